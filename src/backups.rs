@@ -20,9 +20,10 @@ use minfs_security::Tls;
 use tokio::sync::watch;
 
 use crate::actors::raft_node::messages::LeadershipChanged;
+use crate::catalog;
 use crate::config::Backup;
 use crate::domain::upkeep::tolerance;
-use crate::{background, catalog};
+use minfs_state::background;
 
 /// The bounds of the pause after a failure.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));

@@ -37,15 +37,15 @@ pub fn new(scratch: &Path, format: u32) -> Result<Box<dyn Catalog>> {
             "this program cannot read the state format {format} of the backup: upgrade it"
         ))
     })?;
-    Ok(Box::new(Files(ScratchState::create(scratch)?)))
+    Ok(Box::new(Files(
+        ScratchState::create(scratch).map_err(of_scratch)?,
+    )))
 }
 
-impl From<StorageError> for Error {
-    fn from(error: StorageError) -> Self {
-        Error::Place {
-            place: "the temporary copy of the state (TMPDIR)".to_owned(),
-            why: error.to_string(),
-        }
+fn of_scratch(error: StorageError) -> Error {
+    Error::Place {
+        place: "the temporary copy of the state (TMPDIR)".to_owned(),
+        why: error.to_string(),
     }
 }
 
@@ -53,7 +53,7 @@ struct Files(ScratchState);
 
 impl Catalog for Files {
     fn add(&mut self, records: &Records) -> Result<()> {
-        Ok(self.0.put_records(records.iter())?)
+        self.0.put_records(records.iter()).map_err(of_scratch)
     }
 
     fn walk(
@@ -62,12 +62,13 @@ impl Catalog for Files {
         snapshot: Option<&str>,
         visit: &mut dyn FnMut(Item) -> Result<()>,
     ) -> Result<()> {
-        let view = &self.0.view()?;
+        let view = &self.0.view().map_err(of_scratch)?;
         let at = match snapshot {
             None => Stamp::PRESENT,
             Some(name) => {
                 let found = view
-                    .snapshots()?
+                    .snapshots()
+                    .map_err(of_scratch)?
                     .into_iter()
                     .find(|snapshot| snapshot.name == name);
                 found
@@ -78,7 +79,8 @@ impl Catalog for Files {
         let target = CleanPath::parse(path)
             .map_err(|error| Error::Usage(error.to_string()))?
             .into();
-        let root = find(view, Demand::UNCHECKED, &target, at, LastLink::Keep)?
+        let root = find(view, Demand::UNCHECKED, &target, at, LastLink::Keep)
+            .map_err(of_scratch)?
             .ok()
             .flatten();
         let root = root.ok_or_else(|| Error::NotFound(format!("not found in the backup: {path}")))?;
@@ -88,15 +90,17 @@ impl Catalog for Files {
                 .then(|| (String::new(), root.inode, String::new())),
         );
         let mut directories = HashSet::new();
-        visit(item(view, String::new(), root, at)?)?;
+        visit(item(view, String::new(), root, at).map_err(of_scratch)?)?;
         while let Some((prefix, directory, from)) = pages.pop() {
-            let page = children_at(view, directory, &from, at, PAGE)?;
+            let page = children_at(view, directory, &from, at, PAGE).map_err(of_scratch)?;
             pages.extend(page.next.map(|next| (prefix.clone(), directory, next)));
             for (name, entry) in page.children {
                 // A backup is input: no name may lead out of the tree, and no directory may be inside itself.
                 let is_name = !["", ".", ".."].contains(&&*name) && !name.contains('/');
                 if !is_name || entry.is_directory() && !directories.insert(entry.inode) {
-                    return Err(StorageError::Corrupt(format!("invalid entry {name:?}")).into());
+                    return Err(of_scratch(StorageError::Corrupt(format!(
+                        "invalid entry {name:?}"
+                    ))));
                 }
                 let path = format!("{prefix}{name}");
                 pages.extend(
@@ -104,14 +108,14 @@ impl Catalog for Files {
                         .is_directory()
                         .then(|| (format!("{path}/"), entry.inode, String::new())),
                 );
-                visit(item(view, path, entry, at)?)?;
+                visit(item(view, path, entry, at).map_err(of_scratch)?)?;
             }
         }
         Ok(())
     }
 
     fn files_with(&self, blocks: &[u64], visit: &mut dyn FnMut(&str, u64)) -> Result<()> {
-        let view = &self.0.view()?;
+        let view = &self.0.view().map_err(of_scratch)?;
         let among = |file: &Entry| {
             let found = extents(view, file)?.into_iter().map(|extent| extent.block);
             Ok::<Vec<_>, StorageError>(
@@ -125,13 +129,16 @@ impl Catalog for Files {
                 .into_iter()
                 .for_each(|block| visit(path.as_str(), block));
             Ok(true)
-        })?;
-        let mut walk = Walk::new(view, Position::before(InodeId::ROOT))?;
+        })
+        .map_err(of_scratch)?;
+        let mut walk = Walk::new(view, Position::before(InodeId::ROOT)).map_err(of_scratch)?;
         while walk.position().is_some() {
-            let Some(file) = walk.step()? else { continue };
-            let found = among(&file.entry)?;
+            let Some(file) = walk.step().map_err(of_scratch)? else {
+                continue;
+            };
+            let found = among(&file.entry).map_err(of_scratch)?;
             if !found.is_empty() {
-                let label = label(view, &file)?;
+                let label = label(view, &file).map_err(of_scratch)?;
                 found.into_iter().for_each(|block| visit(&label, block));
             }
         }
@@ -140,7 +147,7 @@ impl Catalog for Files {
 }
 
 /// The name of a file of a snapshot or of a version, as `fsck` writes it.
-fn label(view: &StateView<'_>, file: &kept_files::KeptFile) -> Result<String> {
+fn label(view: &StateView<'_>, file: &kept_files::KeptFile) -> std::result::Result<String, StorageError> {
     let path = real_path(view, file.directory, &file.name)?.unwrap_or_else(|| format!("…/{}", file.name));
     Ok(match &file.snapshot {
         Some(snapshot) => format!("{path} (in snapshot {snapshot})"),
@@ -151,7 +158,12 @@ fn label(view: &StateView<'_>, file: &kept_files::KeptFile) -> Result<String> {
     })
 }
 
-fn item(view: &StateView<'_>, path: String, entry: Entry, at: Stamp) -> Result<Item> {
+fn item(
+    view: &StateView<'_>,
+    path: String,
+    entry: Entry,
+    at: Stamp,
+) -> std::result::Result<Item, StorageError> {
     // The record of a directory has no past.
     let record = if entry.is_directory() && at == Stamp::PRESENT {
         view.directory(entry.inode)?

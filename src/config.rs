@@ -24,11 +24,12 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use minfs_daemon::values::{GIB, MIB, TIB};
-use minfs_proto::etcd::DATA_SERVERS;
+use minfs_etcd::DATA_SERVERS;
 use minfs_security::Mode;
 
 use crate::domain::command::MAX_REPLICAS;
 
+pub use minfs_actors::raft_node::settings::{Peer, ReadMode};
 pub use node::{NodeSettings, Overrides};
 pub(crate) use paths::{CONFIG_DIR, STANDALONE_TITLE};
 use read::{section, with_plain_spaces};
@@ -264,30 +265,6 @@ section! {
     }
 }
 
-/// One entry of `raft.peers`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peer {
-    /// `id`: the node's name, such as `meta-9090`.
-    pub id: String,
-    /// `raft_addr`: its `host:port` for the other MetaServers.
-    pub raft_addr: String,
-    /// `grpc_addr`: its `host:port` for clients and DataServers.
-    pub grpc_addr: String,
-}
-
-/// `reads`: the consistency of reads.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReadMode {
-    /// `linearizable`: before a read, the leader confirms its leadership with a majority. Concurrent reads share one
-    /// confirmation.
-    #[default]
-    Linearizable,
-    /// `lease`: the leader answers while its lease is valid. Assumes that clock drift is bounded.
-    Lease,
-    /// `local`: every node answers from its own state; the answer may be stale.
-    Local,
-}
-
 /// openraft's timing settings. See [`Raft::timing`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTiming {
@@ -439,7 +416,7 @@ impl Config {
     /// # Errors
     /// The file cannot be read, is not YAML, or has invalid keys or values.
     pub fn load(path: &Path) -> Result<Loaded, ConfigError> {
-        let text = minfs_proto::text_file::read(path).map_err(|source| ConfigError::Read {
+        let text = minfs_input::text_file::read(path).map_err(|source| ConfigError::Read {
             path: path.to_owned(),
             source,
         })?;

@@ -1,9 +1,10 @@
-//! Checks the module lists in the documentation of `lib.rs`, the domain and the command: they are complete, and every module
-//! imports only modules above it.
+//! Checks the module lists in the documentation of `lib.rs`, the state, the domain and the command: they are complete, and every module
+//! imports only modules above it. Also checks that the lower crates depend on no crate above them.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// The module names in the numbered list of `lib.rs`, from top to bottom.
 fn listed_modules(lib: &str) -> Vec<&str> {
@@ -52,7 +53,8 @@ fn source_files(path: &Path, files: &mut Vec<PathBuf>) {
 #[test]
 fn every_module_imports_only_modules_above_it_in_the_list() {
     check_order("src/lib.rs", "crate::");
-    check_order("src/domain/mod.rs", "domain::");
+    check_order("crates/state/src/lib.rs", "crate::");
+    check_order("crates/state/src/domain/mod.rs", "domain::");
     check_order("crates/cli/src/lib.rs", "crate::");
 }
 
@@ -85,6 +87,53 @@ fn the_modules_in_a_folder_of_the_command_import_each_other_in_no_circle() {
             imports.retain(|(from, to)| from != to && importers.contains(to));
         }
         assert!(imports.is_empty(), "a circle in {folder:?}: {imports:?}");
+    }
+}
+
+/// The names of the crates that `package` needs, also indirectly.
+fn dependencies_of(package: &str) -> BTreeSet<String> {
+    let arguments = [
+        "tree",
+        "--locked",
+        "--offline",
+        "--edges=normal",
+        "--prefix=none",
+        "--package",
+        package,
+    ];
+    let output = Command::new(env!("CARGO")).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let tree = String::from_utf8(output.stdout).unwrap();
+    tree.lines()
+        .filter_map(|line| Some(line.split_once(' ')?.0.to_owned()))
+        .collect()
+}
+
+#[test]
+fn no_crate_depends_on_a_floor_above_it() {
+    let interfaces = [
+        "minfs-cli",
+        "minfs-console",
+        "minfs-csi",
+        "minfs-mount",
+        "minfs-s3",
+        "minfs-sign-on",
+    ];
+    for (package, above) in [
+        // The Rust client must not need the libraries of a server.
+        ("minfs-client", &["actix", "heed", "openraft"][..]),
+        (
+            "minfs-state",
+            &["actix", "openraft", "minfs-backup", "minfs-client"],
+        ),
+        ("minfs-raft", &["minfs-backup", "minfs-client"]),
+        ("minfs-actors", &["minfs-dataserver"]),
+    ] {
+        let found = dependencies_of(package);
+        assert!(found.contains("minfs-proto"), "{found:?}");
+        for name in above.iter().chain(&interfaces) {
+            assert!(!found.contains(*name), "{package} must not depend on {name}");
+        }
     }
 }
 

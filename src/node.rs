@@ -31,7 +31,6 @@ use crate::actors::raft_node::{RaftNodeActor, watch_raft};
 use crate::actors::registrar::Registrar;
 use crate::actors::registrar::messages::Unregister;
 use crate::actors::store::{CloseStore, StoreActor};
-use crate::background;
 use crate::config::NodeSettings;
 use crate::connections::{Grpc, Limited, Port, Routes};
 use crate::domain::state::ServerMode;
@@ -42,6 +41,7 @@ use crate::raft::server::{Raft, RaftServer};
 use crate::raft::snapshot_dir;
 use crate::space::{SpaceMonitor, mebibytes};
 use crate::storage::{StateReader, UnverifiedState};
+use minfs_state::background;
 
 mod actors;
 mod core;

@@ -6,9 +6,9 @@
 use std::time::{Duration, Instant};
 
 use actix::Recipient;
+use minfs_state::domain::command::{Applied, Caller, Op};
 
 use super::raft_node::messages::{Propose, ProposeError};
-use crate::domain::command::{Applied, Caller, Op};
 
 /// How long an upkeep command may take.
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);

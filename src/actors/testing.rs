@@ -10,23 +10,23 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::ids::ServerId;
 use minfs_proto::path::CleanPath;
 use minfs_proto::raft as pb;
+use minfs_state::domain::blocks::placement::Replicas;
+use minfs_state::domain::command::{
+    AllocationPlan, Applied, AttributeChange, ClientOp, Command, Condition, NewKind, Op, Target, UpkeepOp,
+};
+use minfs_state::domain::state::{ALL_OWN, Checksums, DataServer, Stamp};
+use minfs_state::domain::state::{ServerMode, ServerStatus};
+use minfs_state::encoding as convert;
+use minfs_state::space::SpaceStatus;
+use minfs_state::storage::{LogRecord, RecordContent, StateReader, Storage, StorageOptions};
 use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
 
 use super::data_servers::DataServersSettings;
 use super::data_servers::allocation::{AllocationPlanner, Contacts};
 use super::raft_node::messages::{LeadershipChanged, Role};
-use crate::actors::data_servers::messages::DataServerReport;
-use crate::actors::raft_node::messages::{MemberStatus, NodeStatus, RaftStatus};
-use crate::domain::blocks::placement::Replicas;
-use crate::domain::command::{
-    AllocationPlan, Applied, AttributeChange, ClientOp, Command, Condition, NewKind, Op, Target, UpkeepOp,
-};
-use crate::domain::state::{ALL_OWN, Checksums, DataServer, Stamp};
-use crate::domain::state::{ServerMode, ServerStatus};
-use crate::encoding as convert;
-use crate::space::SpaceStatus;
-use crate::storage::{LogRecord, RecordContent, StateReader, Storage, StorageOptions};
+use crate::data_servers::messages::DataServerReport;
+use crate::raft_node::messages::{MemberStatus, NodeStatus, RaftStatus};
 
 type Answer<M> = Box<dyn FnMut(&M) -> ResponseFuture<<M as Message>::Result>>;
 
@@ -221,7 +221,7 @@ impl TestState {
 
     /// The registered DataServers, ordered by number.
     pub fn servers(&self) -> Vec<DataServer> {
-        use crate::domain::tables::ReadTables;
+        use minfs_state::domain::tables::ReadTables;
         self.reader().read(|view| view.servers()).unwrap()
     }
 }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use minfs_actors::raft_node::copies::CopySettings;
 use minfs_daemon::at_rest::AtRest;
 use minfs_proto::address::HostPort;
 use minfs_security::accounts::Owner;
@@ -169,6 +170,16 @@ impl NodeSettings {
                 format!("{name} listens on {listen}, but raft.peers says {key} {advertised}: check {option}")
             })
             .collect()
+    }
+}
+
+impl From<&NodeSettings> for CopySettings {
+    fn from(settings: &NodeSettings) -> Self {
+        CopySettings {
+            me: settings.peer.clone(),
+            peers: settings.config.raft.peers.clone(),
+            data_dir: settings.data_dir.clone(),
+        }
     }
 }
 

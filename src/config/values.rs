@@ -7,8 +7,8 @@ use std::time::Duration;
 use config::{Value, ValueKind};
 use minfs_daemon::addresses::{self, Typed, parse_server};
 use minfs_daemon::values::{KIB, MIB, any_duration, parse_bytes, parse_duration, parse_id, parse_rate};
+use minfs_input::home;
 use minfs_proto::address::HostPort;
-use minfs_proto::home;
 use minfs_security::Mode;
 
 use super::ReadMode;

@@ -11,8 +11,6 @@
 //! - [`refusals`]: the reason and the wording of each refusal
 //! - [`causes`]: the causes of failures on which a client acts, such as a full disk
 //! - [`old_servers`]: which servers do not know a newer call
-//! - [`etcd`]: the registrations in etcd
-//! - [`pem`], [`text_file`]: the files with certificates, keys and passwords
 //! - [`object_keys`]: the paths of S3 objects
 //! - [`Rpc`]: every call of a MetaServer's port for clients
 
@@ -24,12 +22,10 @@ pub mod codec;
 mod convert;
 pub mod direct_reads;
 mod elements;
-pub mod etcd;
 mod file_counts;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod heartbeat;
-pub mod home;
 pub mod ids;
 pub mod limits;
 pub mod metadata;
@@ -37,15 +33,17 @@ pub mod modes;
 pub mod object_keys;
 pub mod old_servers;
 pub mod path;
-pub mod pem;
 pub mod refusals;
 pub mod reports;
 pub mod shards;
 pub mod state_hash;
-pub mod text_file;
 mod timeout;
 
 pub use timeout::grpc_timeout;
+
+// These are no part of the wire. Programs that were written for 0.5.0 find them here.
+pub use minfs_etcd as etcd;
+pub use minfs_input::{home, pem, text_file};
 
 #[allow(missing_docs, clippy::unwrap_used, unused_qualifications)]
 pub mod dfs {

@@ -36,6 +36,9 @@ impl fmt::Debug for StateHash {
     }
 }
 
+/// A record of the state: the number of its table, its key and its value.
+pub type Record<'r> = (u8, &'r [u8], &'r [u8]);
+
 /// The hash of one record: XXH3-128 of the number of its table, the length of the key, the key and the value. `scratch` is a
 /// buffer that callers reuse.
 pub fn record_hash(table: u8, key: &[u8], value: &[u8], scratch: &mut Vec<u8>) -> u128 {

@@ -138,7 +138,7 @@ fn quoted(path: &Path) -> String {
 }
 
 fn read(path: &Path) -> io::Result<AccessKey> {
-    let text = match minfs_proto::text_file::read(path) {
+    let text = match minfs_input::text_file::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => create(path)?,
         text => text.map_err(|error| in_file(path, &error.to_string()))?,
     };

@@ -59,7 +59,7 @@ impl Restore {
             return Err(format!("{shown} {why}").into());
         }
         let (place, name) = Place::open(from)?;
-        let inherited = || std::env::var_os("MINFS_BACKUP_KEY_FILE").map(minfs_proto::home::expand);
+        let inherited = || std::env::var_os("MINFS_BACKUP_KEY_FILE").map(minfs_input::home::expand);
         let place = place.with_key_file(arguments.key_file.clone().or_else(inherited).as_deref())?;
         let begun_name = begun.as_deref().and_then(|begun| begun.trim().rsplit('/').next());
         let chosen = place.choose(name.or(begun_name.map(str::to_owned)), true).await?;

@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use minfs_proto::text_file;
+use minfs_input::text_file;
 use serde::Deserialize;
 
 /// Values by their names.

@@ -77,7 +77,7 @@ impl Place {
             }
             None => {
                 // Only the root is empty without its last slash.
-                let path = minfs_proto::home::expand(if place.is_empty() { "/" } else { place });
+                let path = minfs_input::home::expand(if place.is_empty() { "/" } else { place });
                 let dir = Directory::open(&path).map_err(|error| Error::local(&path, error))?;
                 (path.display().to_string(), Store::Directory(dir))
             }

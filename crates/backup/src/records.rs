@@ -4,6 +4,7 @@
 //! key and the value. Numbers are big-endian. [`Reader`] takes a state in pieces of any size, and computes its hash and its
 //! checksum meanwhile. So nobody needs the whole state, or a database, to know whether it is sound.
 
+pub use minfs_proto::state_hash::Record;
 use minfs_proto::state_hash::{StateHash, record_hash};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -12,9 +13,6 @@ const HEAD: usize = 7;
 
 /// The longest record. A longer one is damage.
 const MAX_RECORD: usize = 256 << 20;
-
-/// A record: the number of its table, its key and its value.
-pub type Record<'r> = (u8, &'r [u8], &'r [u8]);
 
 /// Adds a record to `to`.
 pub fn write_record(to: &mut Vec<u8>, (table, key, value): Record<'_>) {

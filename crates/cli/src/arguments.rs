@@ -178,7 +178,7 @@ impl Command {
                 };
                 *place = format!("{REMOTE}{}{content}", resolve(remote)).into();
             } else if place.as_bytes().starts_with(b"~") {
-                *place = minfs_proto::home::expand(&place).into();
+                *place = minfs_input::home::expand(&place).into();
             }
         }
     }

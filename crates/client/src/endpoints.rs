@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use etcd_client::GetOptions;
 use futures::future::BoxFuture;
+use minfs_etcd::{META_SERVERS, connect_options};
 use minfs_proto::address::{self, HostPort};
-use minfs_proto::etcd::{META_SERVERS, connect_options};
 use minfs_security::Tls;
 use serde::Deserialize;
 

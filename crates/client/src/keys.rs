@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use minfs_input::{home, text_file};
 use minfs_proto::admin::GetKeyResponse;
-use minfs_proto::{home, text_file};
 
 pub use self::temporary::{Holder, TemporaryId, TemporaryKey, is_origin};
 use crate::{Client, Error};

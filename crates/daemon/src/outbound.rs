@@ -6,7 +6,7 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
-use minfs_proto::text_file;
+use minfs_input::text_file;
 use reqwest::{Certificate, Client, Url, redirect};
 
 /// Reads a URL of HTTP or HTTPS.

@@ -140,7 +140,7 @@ pub fn exact_bytes(bytes: u64) -> String {
 /// Lets an argument that is a local path begin with `~`. For [`clap::Command::mut_args`].
 pub fn accept_home(argument: clap::Arg) -> clap::Arg {
     match argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
-        true => argument.value_parser(PathBufValueParser::new().map(minfs_proto::home::expand)),
+        true => argument.value_parser(PathBufValueParser::new().map(minfs_input::home::expand)),
         false => argument,
     }
 }

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use minfs_proto::{home, text_file};
+use minfs_input::{home, text_file};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use minfs_proto::etcd::{EtcdError, Link};
+use minfs_etcd::{EtcdError, Link};
 use minfs_security::Tls;
 
 /// The lease time that the contract gives.

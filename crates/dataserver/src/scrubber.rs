@@ -208,7 +208,7 @@ impl Scrub {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_pass_goes_on_where_it_stopped() {
         let dir = tempfile::tempdir().unwrap();
         let store = BlockStore::open(dir.path(), Some(0)).unwrap();

@@ -14,8 +14,8 @@ use minfs_daemon::addresses::{self, Typed, find_servers, parse_listen, parse_ser
 use minfs_daemon::at_rest::{self, AtRest};
 use minfs_daemon::logging::Logging;
 use minfs_daemon::values::{accept_home, months_warning, parse_bytes, parse_duration, parse_id, parse_rate};
+use minfs_etcd::DATA_SERVERS;
 use minfs_proto::address::HostPort;
-use minfs_proto::etcd::DATA_SERVERS;
 use minfs_security::old_clients::parse_network;
 use minfs_security::settings as security;
 

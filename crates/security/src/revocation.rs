@@ -5,8 +5,8 @@ use std::io::Write;
 use std::path::Path;
 use std::time::SystemTime;
 
-use minfs_proto::pem::{Block, Content};
-use minfs_proto::text_file;
+use minfs_input::pem::{Block, Content};
+use minfs_input::text_file;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams};
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{ASN1Time, CertificateRevocationList, FromDer, X509Certificate};

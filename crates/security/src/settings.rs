@@ -107,7 +107,7 @@ impl Arguments {
     /// # Errors
     /// `MINFS_TLS` is needed and is not a mode.
     pub fn settings(&self, environment: &Environment) -> Result<Settings, String> {
-        let named = environment.security_dir.as_ref().map(minfs_proto::home::expand);
+        let named = environment.security_dir.as_ref().map(minfs_input::home::expand);
         let dir = self.security_dir.clone().or(named);
         let tls = match (self.tls, &environment.tls) {
             (Some(mode), _) => mode,

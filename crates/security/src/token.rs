@@ -230,14 +230,14 @@ impl Token {
     /// # Errors
     /// The file cannot be read, or has no token.
     pub fn from_file(path: &Path) -> Result<Token, TokenError> {
-        let path = minfs_proto::home::expand(path);
+        let path = minfs_input::home::expand(path);
         let token = Token::read(path.clone())?;
         let file = TokenFile::new(path, &token);
         Ok(Token { file, ..token })
     }
 
     fn read(path: PathBuf) -> Result<Token, TokenError> {
-        match minfs_proto::text_file::read(&path) {
+        match minfs_input::text_file::read(&path) {
             Ok(text) => text.parse().map_err(|error| TokenError::Content { path, error }),
             Err(source) => Err(TokenError::File { path, source }),
         }

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use actix::Message;
-
-use crate::domain::apply::state_hash::{Hashes, StateHash};
+use minfs_state::domain::apply::state_hash::{Hashes, StateHash};
 
 /// It is time to compare the state hashes of this node with those of its peers.
 #[derive(Clone, Copy, Debug, Message)]

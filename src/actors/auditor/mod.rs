@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use futures::future::{LocalBoxFuture, join_all};
+use minfs_state::background;
+use minfs_state::domain::apply::state_hash::{Comparison, Difference, Hashes, Participants, compare_hashes};
+use minfs_state::storage::{REFILL_HINT, StateReader};
 use tokio::sync::mpsc;
 
-use crate::actors::notify_every;
-use crate::actors::raft_node::messages::{GetStatus, MemberStatus, NodeStatus};
-use crate::background;
-use crate::domain::apply::state_hash::{Comparison, Difference, Hashes, Participants, compare_hashes};
-use crate::storage::{REFILL_HINT, StateReader};
+use crate::notify_every;
+use crate::raft_node::messages::{GetStatus, MemberStatus, NodeStatus};
 
 pub mod messages;
 #[cfg(test)]

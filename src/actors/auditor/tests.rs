@@ -5,13 +5,13 @@ use std::cell::RefCell;
 use futures::FutureExt;
 use minfs_proto::raft as pb;
 use minfs_proto::state_hash::StateHash;
+use minfs_state::domain::command::Command;
+use minfs_state::encoding::encode_batch;
+use minfs_state::storage::{LogRecord, RecordContent, Storage, StorageOptions};
 use tempfile::TempDir;
 
 use super::*;
-use crate::actors::testing::{create, member, node_status, wait_until};
-use crate::domain::command::Command;
-use crate::encoding::encode_batch;
-use crate::storage::{LogRecord, RecordContent, Storage, StorageOptions};
+use crate::testing::{create, member, node_status, wait_until};
 
 /// Answers with these members.
 struct Status(Vec<MemberStatus>);
@@ -64,7 +64,7 @@ struct Fixture {
     stopped: mpsc::Receiver<String>,
 }
 
-fn open(dir: &TempDir) -> Result<Storage, crate::storage::StorageError> {
+fn open(dir: &TempDir) -> Result<Storage, minfs_state::storage::StorageError> {
     Storage::open(&StorageOptions {
         dir: dir.path().to_owned(),
         map_size: 1 << 26,

@@ -16,15 +16,15 @@ use actix::{Context, Handler, ResponseActFuture};
 use minfs_daemon::copies::KEEP_DISK;
 use minfs_proto::heartbeat::{id_awaited, id_conflict};
 use minfs_proto::ids::{BlockId, ID_LIMIT};
+use minfs_state::domain::command::{Refusal, UpkeepOp};
+use minfs_state::domain::state::{ALL_OWN, DataServer};
+use minfs_state::domain::upkeep::block_set::BlockSet;
 
 use super::DataServersActor;
 use super::health::{HealthTimeouts, LastHeartbeat};
 use super::leader_view::{Heartbeat, LeaderView};
 use super::messages::{AdmitDataServer, HeartbeatError, HeartbeatReceived};
 use super::registration::committed;
-use crate::domain::command::{Refusal, UpkeepOp};
-use crate::domain::state::{ALL_OWN, DataServer};
-use crate::domain::upkeep::block_set::BlockSet;
 
 /// The most conflicts that are kept.
 const MAX_CONFLICTS: usize = 64;

@@ -23,18 +23,18 @@ use std::time::Instant;
 use minfs_proto::blocks::QUORUM;
 use minfs_proto::ids::ServerId;
 use minfs_proto::refusals;
+use minfs_state::domain::blocks::failure_domains::{FailureDomains, places, spread};
+use minfs_state::domain::blocks::placement;
+use minfs_state::domain::command::{AllocationPlan, Refusal};
+use minfs_state::domain::content::inline;
+use minfs_state::domain::history::held_space::snapshots_holding_space;
+use minfs_state::domain::state::{DataServer, ServerMode, Stamp};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::StateReader;
 use tokio::sync::watch;
 
 use super::health::{LastHeartbeat, Space};
 use super::{DataServersSettings, records};
-use crate::domain::blocks::failure_domains::{FailureDomains, places, spread};
-use crate::domain::blocks::placement;
-use crate::domain::command::{AllocationPlan, Refusal};
-use crate::domain::content::inline;
-use crate::domain::history::held_space::snapshots_holding_space;
-use crate::domain::state::{DataServer, ServerMode, Stamp};
-use crate::domain::tables::ReadTables;
-use crate::storage::StateReader;
 
 /// What this node heard of the DataServers, beside what the replicated state says.
 #[derive(Debug, Default)]

@@ -8,11 +8,12 @@
 
 use std::time::Instant;
 
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::state::{DataServer, ServerMode, ServerStatus};
+
 use super::leader_view::BlankDirectory;
 use super::messages::{HeartbeatError, HeartbeatReceived};
 use super::{DataServersActor, admission};
-use crate::domain::command::Refusal;
-use crate::domain::state::{DataServer, ServerMode, ServerStatus};
 
 impl DataServersActor {
     /// Whether a DataServer may use its blank directory.

@@ -7,8 +7,7 @@
 
 use minfs_proto::heartbeat::BlockIds;
 use minfs_proto::reports::{BlockChanges, digest_of};
-
-use crate::domain::upkeep::block_set::BlockSet;
+use minfs_state::domain::upkeep::block_set::BlockSet;
 
 /// The blocks that a DataServer has reported. A clone is cheap.
 #[derive(Clone, Debug, Default)]

@@ -5,13 +5,13 @@ use actix::fut::{self, ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler, ResponseActFuture};
 use minfs_proto::admin::Encryption;
 use minfs_proto::ids::ServerId;
+use minfs_state::domain::command::UpkeepOp;
+use minfs_state::domain::formats::{WITH_PATCHED_BLOCKS, WITH_WIDE_BLOCKS};
+use minfs_state::domain::tables::ReadTables;
 
 use super::DataServersActor;
 use super::messages::{HeartbeatError, SetServerMode};
 use super::registration::committed;
-use crate::domain::command::UpkeepOp;
-use crate::domain::formats::{WITH_PATCHED_BLOCKS, WITH_WIDE_BLOCKS};
-use crate::domain::tables::ReadTables;
 
 /// What a heartbeat says that older formats have no place for.
 #[derive(Clone)]

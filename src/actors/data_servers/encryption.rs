@@ -7,15 +7,15 @@ use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context};
 use minfs_proto::admin::Encryption;
 use minfs_proto::ids::ServerId;
+use minfs_state::domain::command::{Refusal, UpkeepOp};
+use minfs_state::domain::formats::WITH_ENCRYPTION;
+use minfs_state::domain::state::ServerMode;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::StorageError;
 
 use super::DataServersActor;
 use super::messages::{HeartbeatError, HeartbeatReceived};
 use super::registration::committed;
-use crate::domain::command::{Refusal, UpkeepOp};
-use crate::domain::formats::WITH_ENCRYPTION;
-use crate::domain::state::ServerMode;
-use crate::domain::tables::ReadTables;
-use crate::storage::StorageError;
 
 impl DataServersActor {
     pub(super) fn check_encryption(

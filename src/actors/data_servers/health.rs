@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::domain::state::{ServerMode, ServerStatus};
+use minfs_state::domain::state::{ServerMode, ServerStatus};
 
 /// How long a DataServer may send no heartbeat.
 #[derive(Clone, Copy, Debug)]

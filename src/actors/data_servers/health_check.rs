@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler};
+use minfs_state::domain::command::UpkeepOp;
+use minfs_state::domain::state::{DataServer, ServerStatus};
 
 use super::DataServersActor;
 use super::messages::CheckHealth;
-use crate::domain::command::UpkeepOp;
-use crate::domain::state::{DataServer, ServerStatus};
 
 impl DataServersActor {
     /// Proposes the new status of a DataServer that has sent no heartbeat for `silence`.

@@ -8,18 +8,18 @@ use std::time::Instant;
 use actix::fut::{self, ActorFutureExt, WrapFuture};
 use actix::{Context, Handler, ResponseActFuture};
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_state::domain::blocks::epoch::own_numbers_end;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::state::{ALL_OWN, ServerStatus};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::StorageError;
 
 use super::block_report::BlockReport;
 use super::decisions::Abilities;
 use super::leader_view::{Heartbeat, Report};
 use super::messages::{DataServerCommand, HeartbeatError, HeartbeatReceived};
 use super::{DataServersActor, admission, registration};
-use crate::actors::unix_ms;
-use crate::domain::blocks::epoch::own_numbers_end;
-use crate::domain::command::Refusal;
-use crate::domain::state::{ALL_OWN, ServerStatus};
-use crate::domain::tables::ReadTables;
-use crate::storage::StorageError;
+use crate::unix_ms;
 
 /// A longer list of blocks is not read on this thread, which is Raft's, too. In bytes.
 const SHORT_LIST: usize = 16 << 10;

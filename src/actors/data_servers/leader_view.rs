@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::reports::BlockChanges;
+use minfs_state::domain::upkeep::block_set::BlockSet;
 use tokio::sync::watch;
 
 use super::admission::Conflicts;
@@ -18,7 +19,6 @@ use super::block_report::{BlockReport, ReportChange};
 use super::health::{LastHeartbeat, Space};
 use super::messages::HeartbeatReceived;
 use super::orders::{Orders, Rewrites};
-use crate::domain::upkeep::block_set::BlockSet;
 
 /// See the module.
 pub struct LeaderView {

@@ -8,12 +8,11 @@ use minfs_proto::admin::Encryption;
 use minfs_proto::heartbeat::BlockIds;
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::reports::BlockChanges;
-
-use crate::domain::blocks::failure_domains::places;
-use crate::domain::command::Refusal;
-use crate::domain::state::{ServerMode, ServerStatus};
-use crate::domain::upkeep::block_set::BlockSet;
-use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
+use minfs_state::domain::blocks::failure_domains::places;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::state::{ServerMode, ServerStatus};
+use minfs_state::domain::upkeep::block_set::BlockSet;
+use minfs_state::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
 
 /// The key of a DataServer appeared or changed in etcd.
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
@@ -261,9 +260,9 @@ pub struct DataServerReport {
     pub alive: bool,
     /// Whether it has stopped or lost its connection since its last heartbeat. It counts as alive for some time then.
     pub has_left: bool,
-    /// See [`DataServer::own_from`](crate::domain::state::DataServer::own_from).
+    /// See [`DataServer::own_from`](minfs_state::domain::state::DataServer::own_from).
     pub own_from: Option<BlockId>,
-    /// See [`DataServer::zone`](crate::domain::state::DataServer::zone).
+    /// See [`DataServer::zone`](minfs_state::domain::state::DataServer::zone).
     pub zone: String,
     /// What an operator has decided about it. A maintenance that is over does not count.
     pub mode: ServerMode,
@@ -273,7 +272,7 @@ pub struct DataServerReport {
     pub disk_failure: Option<String>,
     /// Whether it has started with an empty data directory, and is refused.
     pub blank: bool,
-    /// See [`DataServer::encryption`](crate::domain::state::DataServer::encryption).
+    /// See [`DataServer::encryption`](minfs_state::domain::state::DataServer::encryption).
     pub encryption: Option<Encryption>,
 }
 

@@ -49,6 +49,10 @@ use std::time::{Duration, Instant};
 
 use actix::{Actor, Context, Handler, Recipient};
 use minfs_proto::ids::ServerId;
+use minfs_state::domain::blocks::placement::Replicas;
+use minfs_state::domain::state::{DataServer, ServerMode};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::{StateReader, StorageError};
 use tokio::sync::watch;
 
 use self::allocation::Contacts;
@@ -61,10 +65,6 @@ use self::registration::Registration;
 use super::proposer::Proposer;
 use super::raft_node::messages::{LeadershipChanged, Propose};
 use super::unix_ms;
-use crate::domain::blocks::placement::Replicas;
-use crate::domain::state::{DataServer, ServerMode};
-use crate::domain::tables::ReadTables;
-use crate::storage::{StateReader, StorageError};
 
 /// Messages that may wait. The gateway bounds heartbeats, too.
 const MAILBOX: usize = 1024;

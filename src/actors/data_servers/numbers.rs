@@ -9,10 +9,9 @@
 use std::collections::HashMap;
 
 use minfs_proto::ids::ServerId;
-
-use crate::domain::state::DataServer;
-use crate::domain::tables::ReadTables;
-use crate::storage::{StateReader, StorageError};
+use minfs_state::domain::state::DataServer;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::{StateReader, StorageError};
 
 /// The numbers of the registered DataServers, by their ids. See the module.
 #[derive(Debug, Default)]
@@ -41,16 +40,17 @@ impl ServerNumbers {
 
 #[cfg(test)]
 mod tests {
+    use minfs_state::domain::command::{Op, UpkeepOp};
+    use minfs_state::domain::state::ServerStatus;
+
     use super::*;
-    use crate::actors::testing::TestState;
-    use crate::domain::command::{Op, UpkeepOp};
-    use crate::domain::state::ServerStatus;
+    use crate::testing::TestState;
 
     fn register(state: &TestState, id: &str, addr: &str) {
         let op = Op::Upkeep(UpkeepOp::RegisterDataServer {
             id: id.to_owned(),
             addr: addr.to_owned(),
-            own_from: crate::domain::state::ALL_OWN,
+            own_from: minfs_state::domain::state::ALL_OWN,
         });
         state.apply(op).unwrap();
     }

@@ -6,12 +6,12 @@ use std::time::Instant;
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context};
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_state::domain::command::{Applied, Outcome, UpkeepOp};
 use tokio::sync::oneshot;
 
 use super::DataServersActor;
 use super::messages::HeartbeatError;
-use crate::actors::raft_node::messages::ProposeError;
-use crate::domain::command::{Applied, Outcome, UpkeepOp};
+use crate::raft_node::messages::ProposeError;
 
 /// The result of a registration.
 pub(super) type Registered = Result<ServerId, HeartbeatError>;

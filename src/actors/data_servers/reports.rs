@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use actix::{Context, Handler, MessageResult};
+use minfs_state::domain::state::{DataServer, ServerMode, ServerStatus};
+use minfs_state::domain::upkeep::block_set::BlockSet;
 
 use super::DataServersActor;
 use super::admission::own_part;
 use super::leader_view::LeaderView;
 use super::messages::{DataServerReport, DataServerReports, GetDataServerReports};
-use crate::domain::state::{DataServer, ServerMode, ServerStatus};
-use crate::domain::upkeep::block_set::BlockSet;
 
 /// What the DataServers that are alive have together.
 pub(super) struct Stock {

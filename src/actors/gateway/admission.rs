@@ -1,13 +1,17 @@
 //! The admission policy for clients: how many calls are in flight, how large each request may be, and how long it may
 //! take.
 //!
-//! [`Limited`](crate::connections::Limited) applies this policy in front of every service. Each call belongs to a class with
+//! [`Limited`](minfs_daemon::connections::Limited) applies this policy in front of every service. Each call belongs to a class with
 //! limits of its own, so that one class cannot block another one. A call that exceeds its class is refused at once, before
 //! its message is read. It counts until its response is sent. No tenant takes all of a class from the others.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use minfs_daemon::connections::{
+    AdmissionPolicy, ByteBudget, CallLimits, Connection, FairBudget, Keyed, MessageLimits, Share, Tenant,
+    UntilSent,
+};
 use minfs_proto::{grpc_timeout, metadata};
 use tonic::Status;
 use tonic::body::Body;
@@ -16,10 +20,6 @@ use tonic::codegen::http::Request;
 use super::call::Deadline;
 use super::guard::tenant_of;
 use super::status::{Failure, status_of};
-use crate::connections::{
-    AdmissionPolicy, ByteBudget, CallLimits, Connection, FairBudget, Keyed, MessageLimits, Share, Tenant,
-    UntilSent,
-};
 
 /// Diagnostic calls. A busy server must answer them, too, and they cost little.
 const DIAGNOSTICS: [&str; 2] = [
@@ -181,12 +181,12 @@ mod tests {
     use std::convert::Infallible;
     use std::time::Instant;
 
+    use minfs_daemon::connections::Limited;
     use tokio::time::timeout_at;
     use tonic::codegen::http::Response;
     use tonic::codegen::{Context, Poll, Service};
 
     use super::*;
-    use crate::connections::Limited;
 
     #[test]
     fn each_class_of_calls_has_its_own_limit() {

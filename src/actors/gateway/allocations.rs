@@ -5,17 +5,17 @@ use std::fmt::Display;
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::refusals;
 use minfs_security::tickets::Operation;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::state::{BlockRun, WriteState};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::tables::StateView;
 
 use super::backend::Backend;
 use super::call::Call;
 use super::locator::Locator;
 use super::scanner::ScanError;
 use super::status::Failure;
-use crate::actors::raft_node::messages::ProposeError;
-use crate::domain::command::Refusal;
-use crate::domain::state::{BlockRun, WriteState};
-use crate::domain::tables::ReadTables;
-use crate::storage::tables::StateView;
+use crate::raft_node::messages::ProposeError;
 
 /// Checks that a file may have `size` bytes. `file` names it in the message.
 pub(super) fn check_size(size: u64, max: u64, file: &impl Display) -> Result<(), Refusal> {

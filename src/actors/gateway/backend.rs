@@ -4,7 +4,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use minfs_daemon::connections::{Encoded, FairBudget, Share, UNCOUNTED};
+use minfs_raft::types::Node;
 use minfs_security::{Guesses, Secrets};
+use minfs_state::domain::command::{Op, Outcome, Refusal};
+use minfs_state::storage::StateReader;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 use tonic::{Request, Response, Status};
@@ -22,11 +26,7 @@ use super::scanner::Scanner;
 use super::settings::GatewaySettings;
 use super::slow::SlowRequests;
 use super::status::{Failure, status_of};
-use crate::actors::data_servers::messages::DataServerReports;
-use crate::connections::{Encoded, FairBudget, Share, UNCOUNTED};
-use crate::domain::command::{Op, Outcome, Refusal};
-use crate::raft::types::Node;
-use crate::storage::StateReader;
+use crate::data_servers::messages::DataServerReports;
 
 /// Bytes of all large answers that are built or sent, and of large requests that are decoded. The blocks of a file of 16 TiB
 /// take some 250 MiB.

@@ -6,13 +6,12 @@
 use minfs_proto::admin::Grant;
 use minfs_proto::metadata::{ANONYMOUS, BY_KEY, BY_POLICY, MAX_BY_POLICY, USER};
 use minfs_proto::path::CleanPath;
+use minfs_state::domain::command::{Credential, Limit, Subject};
+use minfs_state::domain::state::Right;
+use minfs_state::encoding::grant_from_proto;
 use prost::Message;
 use tonic::codegen::http::{HeaderMap, HeaderName};
 use tonic::metadata::MetadataMap;
-
-use crate::domain::command::{Credential, Limit, Subject};
-use crate::domain::state::Right;
-use crate::encoding::grant_from_proto;
 
 /// What a request says about itself.
 pub(super) struct ByPolicy {

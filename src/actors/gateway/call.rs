@@ -5,9 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use minfs_daemon::connections::{Connection, Tenant};
 use minfs_daemon::record::{Author, Deed};
 use minfs_proto::metadata;
 use minfs_security::old_clients::FromOldClient;
+use minfs_state::domain::command::{Caller, Refusal, RequestId, Subject};
+use minfs_state::domain::state::SessionId;
 use tonic::Request;
 use tonic::body::Body;
 use tonic::codegen::http;
@@ -17,9 +20,6 @@ use tonic::transport::server::TcpConnectInfo;
 use super::record::Trace;
 use super::rights::{Reader, Rule};
 use super::slow::{CoarseTime, SlowRequests, Wait, Waits};
-use crate::connections::{Connection, Tenant};
-use crate::domain::command::{Caller, Refusal, RequestId, Subject};
-use crate::domain::state::SessionId;
 
 /// The longest name of a user. A longer one is ignored.
 const MAX_USER_BYTES: usize = 64;

@@ -10,17 +10,17 @@ use minfs_daemon::logging::LogThrottle;
 use minfs_proto::dfs::HeartbeatRequest;
 use minfs_proto::heartbeat::{LACKS_SERVED_STATE, ORIGINAL, id_conflict, original_service};
 use minfs_security::Role;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::formats::WITH_POSITIONS;
+use minfs_state::storage::tables::StateView;
+use minfs_state::storage::{Progress, StorageError};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::backend::Backend;
 use super::call::Call;
 use super::status::Failure;
-use crate::actors::data_servers::messages::DataServerLeft;
-use crate::domain::command::Refusal;
-use crate::domain::formats::WITH_POSITIONS;
-use crate::storage::tables::StateView;
-use crate::storage::{Progress, StorageError};
+use crate::data_servers::messages::DataServerLeft;
 
 /// A [`position`].
 struct Position<'p> {
@@ -51,11 +51,7 @@ impl Position<'_> {
 }
 
 /// Whether `served` is a position of `cluster` that the state never had.
-pub(crate) fn lacks_position(
-    view: &StateView<'_>,
-    cluster: &str,
-    served: &str,
-) -> Result<bool, StorageError> {
+pub fn lacks_position(view: &StateView<'_>, cluster: &str, served: &str) -> Result<bool, StorageError> {
     let served = Position::parse(served).filter(|served| served.cluster == cluster);
     served.map_or(Ok(false), |served| Ok(!served.is_in(view)?))
 }

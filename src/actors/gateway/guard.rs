@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::Either;
+use minfs_daemon::connections::Tenant;
 use minfs_daemon::logging::LogThrottle;
 use minfs_daemon::record::Author;
 use minfs_proto::{Rpc, metadata};
@@ -20,6 +21,9 @@ use minfs_security::SecretsError;
 use minfs_security::accounts::{Account, NEEDS_TOKEN};
 use minfs_security::old_clients::FromOldClient;
 use minfs_security::{Identity, Role, Token, TokenLimit, is_this_process};
+use minfs_state::domain::access::rights::{Access, user};
+use minfs_state::domain::command::{Credential, Limit, Refusal, Subject};
+use minfs_state::domain::state::Right;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
@@ -32,11 +36,7 @@ use super::by_policy::ByPolicy;
 use super::call::{Asker, Call, Deadline};
 use super::rights::{Rule, rule_of};
 use super::status::Failure;
-use crate::actors::unix_ms;
-use crate::connections::Tenant;
-use crate::domain::access::rights::{Access, user};
-use crate::domain::command::{Credential, Limit, Refusal, Subject};
-use crate::domain::state::Right;
+use crate::unix_ms;
 
 /// A service behind the guard.
 #[derive(Clone)]
@@ -429,6 +429,6 @@ impl Backend {
 }
 
 /// For whom a secret is encrypted.
-pub(crate) fn owner_of(user: &str, key: &str) -> String {
+pub fn owner_of(user: &str, key: &str) -> String {
     format!("{user}/{key}")
 }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use minfs_daemon::connections::Connection;
 use minfs_proto::address::HostPort;
 use minfs_proto::admin::reports_client::ReportsClient;
 use minfs_proto::admin::{Encryption, ReportBlocksRequest, ReportBlocksResponse};
@@ -13,6 +14,8 @@ use minfs_proto::dfs::{Command, HeartbeatRequest, HeartbeatResponse, TicketKey};
 use minfs_proto::ids::BlockId;
 use minfs_proto::reports::BlockChanges;
 use minfs_security::tickets::{Operation, ticket};
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::tables::ReadTables;
 use prost::Message;
 
 use super::backend::Backend;
@@ -20,11 +23,8 @@ use super::call::Call;
 use super::copies;
 use super::locator::NO_DATA_SERVER;
 use super::status::Failure;
-use crate::actors::data_servers::messages::{DataServerCommand, DataServerLeft, HeartbeatReceived};
-use crate::actors::raft_node::messages::Leader;
-use crate::connections::Connection;
-use crate::domain::command::Refusal;
-use crate::domain::tables::ReadTables;
+use crate::data_servers::messages::{DataServerCommand, DataServerLeft, HeartbeatReceived};
+use crate::raft_node::messages::Leader;
 
 /// The longest id of a DataServer, and the longest name of a zone, in bytes. The state keeps them for ever.
 const MAX_SERVER_ID_BYTES: usize = 255;

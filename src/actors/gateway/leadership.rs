@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::metadata;
 use minfs_security::{Channels, Role, Tls};
+use minfs_state::domain::command::{Refusal, Subject};
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 use tonic::metadata::MetadataValue;
@@ -14,8 +15,7 @@ use tonic::{Code, Request, Response, Status};
 use super::call::Call;
 use super::slow::Wait;
 use super::status::Failure;
-use crate::actors::raft_node::messages::{Leader, LeadershipChanged};
-use crate::domain::command::{Refusal, Subject};
+use crate::raft_node::messages::{Leader, LeadershipChanged};
 
 /// The largest answer of the leader that is passed on, in bytes: it is decoded on the shared thread. Old clients accept 4 MiB.
 const MAX_FORWARDED_BYTES: usize = 8 << 20;

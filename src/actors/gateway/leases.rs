@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 use minfs_leases::{Need, table};
 use minfs_proto::ids::InodeId;
 use minfs_proto::limits::MAX_OPERATIONS;
+use minfs_state::domain::command::{Op, Outcome, UpkeepOp};
+use minfs_state::domain::mounts::claims::Leases;
+use minfs_state::domain::state::{Right, SessionId};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::tables::StateView;
+use minfs_state::storage::{StateReader, StorageError};
 
 use super::call::Call;
 use super::neighbours::RaftNodeClient;
 use super::rights::Look;
 use super::slow::Wait;
 use super::status::Failure;
-use crate::domain::command::{Op, Outcome, UpkeepOp};
-use crate::domain::mounts::claims::Leases;
-use crate::domain::state::{Right, SessionId};
-use crate::domain::tables::ReadTables;
-use crate::storage::tables::StateView;
-use crate::storage::{StateReader, StorageError};
 
 /// A recall is repeated after this time, so that its back-off goes on.
 const REPEAT: Duration = Duration::from_millis(500);

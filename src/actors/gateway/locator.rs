@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::ops::Range;
 
+use minfs_daemon::connections::Encoded;
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::{refusals, v1};
@@ -11,17 +12,16 @@ use minfs_security::old_clients::address_for_old_clients;
 use minfs_security::tickets::{
     Operation, TicketKey, TicketOffice, WriteLimit, fingerprint, ticket, ticket_to_write,
 };
+use minfs_state::domain::blocks::pieces::runs_of;
+use minfs_state::domain::blocks::replicas::replicas_of;
+use minfs_state::domain::command::Subject;
+use minfs_state::domain::state::{BlockRun, DataServer, Entry, ServerMode, ServerStatus, Storage, UsedRun};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::upkeep::replica_map::{ReplicaMap, number_of};
+use minfs_state::storage::StorageError;
+use minfs_state::storage::tables::StateView;
 
 use super::scanner::ScanError;
-use crate::connections::Encoded;
-use crate::domain::blocks::pieces::runs_of;
-use crate::domain::blocks::replicas::replicas_of;
-use crate::domain::command::Subject;
-use crate::domain::state::{BlockRun, DataServer, Entry, ServerMode, ServerStatus, Storage, UsedRun};
-use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::replica_map::{ReplicaMap, number_of};
-use crate::storage::StorageError;
-use crate::storage::tables::StateView;
 
 /// The work of locating a block and making its ticket, in the units of a read's budget.
 const BLOCK_WORK: u64 = 6;

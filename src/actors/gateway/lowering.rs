@@ -5,18 +5,19 @@
 //!
 //! Invariant: a lower factor leaves a readable block readable.
 
+use minfs_state::domain::blocks::replication::runs_to_set;
+use minfs_state::domain::command::{ClientOp, UpkeepOp};
+use minfs_state::domain::state::{BlockRun, Piece, Right, Stamp};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::tree::walk::{LastLink, place_of};
+use minfs_state::domain::upkeep::judge::judge;
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
+use minfs_state::storage::tables::StateView;
+
 use super::backend::{Backend, check_complete};
 use super::call::Call;
 use super::scanner::ScanError;
 use super::status::Failure;
-use crate::domain::blocks::replication::runs_to_set;
-use crate::domain::command::{ClientOp, UpkeepOp};
-use crate::domain::state::{BlockRun, Piece, Right, Stamp};
-use crate::domain::tables::ReadTables;
-use crate::domain::tree::walk::{LastLink, place_of};
-use crate::domain::upkeep::judge::judge;
-use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::storage::tables::StateView;
 
 /// The records that one command writes.
 const RECORDS: usize = 1024;

@@ -23,7 +23,9 @@ use std::time::Duration;
 use actix::prelude::*;
 use futures::FutureExt;
 use minfs_daemon::calls::Calls;
+use minfs_daemon::connections::Threads;
 use minfs_security::old_clients::OldClients;
+use minfs_state::storage::StateReader;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -31,9 +33,7 @@ use tonic::server::NamedService;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::actors::raft_node::messages::LeadershipChanged;
-use crate::connections::Threads;
-use crate::storage::StateReader;
+use crate::raft_node::messages::LeadershipChanged;
 
 mod about;
 mod admission;
@@ -64,8 +64,6 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::copies::lacks_position;
-pub(crate) use self::guard::owner_of;
 use backend::Backend;
 pub(crate) use locator::Locator;
 use messages::Stop;
@@ -75,6 +73,9 @@ pub use neighbours::{
 };
 pub use server::count_calls;
 pub use settings::{GatewaySettings, Security};
+
+pub use self::copies::lacks_position;
+pub use self::guard::owner_of;
 
 /// The gateway. See the module's documentation.
 pub struct GatewayActor {

@@ -5,30 +5,30 @@
 use std::time::Instant;
 
 use actix::{Actor, Addr, Context, Handler, MailboxError, Message, Recipient};
+use minfs_raft::types::Node;
+use minfs_state::domain::command::{Op, Outcome, UpkeepOp};
+use minfs_state::domain::state::SessionId;
+use minfs_state::storage::tables::StateView;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout_at;
 
 use super::call::{Call, Deadline};
 use super::slow::Wait;
 use super::status::{Failure, NoAnswer};
-use crate::actors::auditor::messages::{VerifyState, VerifyStatus};
-use crate::actors::data_servers::messages::{
+use crate::auditor::messages::{VerifyState, VerifyStatus};
+use crate::data_servers::messages::{
     AdmitDataServer, DataServerCommand, DataServerLeft, DataServerReports, GetDataServerReports, GetOrders,
     HeartbeatReceived, OrderCounts, SetServerMode,
 };
-use crate::actors::raft_node::membership::requests::{MemberRequest, MembershipRequest};
-use crate::actors::raft_node::messages::{
+use crate::raft_node::membership::requests::{MemberRequest, MembershipRequest};
+use crate::raft_node::messages::{
     AwaitLeader, AwaitRead, GetStatus, LeadershipChanged, NodeStatus, Propose, ProposeError,
 };
-use crate::actors::scheduler::messages::{
+use crate::scheduler::messages::{
     AllowMassDelete, GetUpkeepStatus, LockWanted, SessionRenewed, UpkeepStatus,
 };
-use crate::actors::store::CopyAtSnapshot;
-use crate::actors::surveyor::GetTolerance;
-use crate::domain::command::{Op, Outcome, UpkeepOp};
-use crate::domain::state::SessionId;
-use crate::raft::types::Node;
-use crate::storage::tables::StateView;
+use crate::store::CopyAtSnapshot;
+use crate::surveyor::GetTolerance;
 
 /// What the gateway needs of the other actors.
 #[derive(Clone)]

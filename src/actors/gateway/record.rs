@@ -5,12 +5,14 @@ use std::collections::HashMap;
 
 use minfs_daemon::record::{Author, Deed, Recorder};
 use minfs_proto::ids::InodeId;
+use minfs_state::domain::access::rights::real_path;
+use minfs_state::domain::command::{
+    Applied, ClientOp, MountOp, Op, Outcome, Refusal, RefusalKind, Target, UserOp,
+};
+use minfs_state::storage::StateReader;
+use minfs_state::storage::tables::meter::ReadBudget;
 
 use super::scanner::MEDIUM;
-use crate::domain::access::rights::real_path;
-use crate::domain::command::{Applied, ClientOp, MountOp, Op, Outcome, Refusal, RefusalKind, Target, UserOp};
-use crate::storage::StateReader;
-use crate::storage::tables::meter::ReadBudget;
 
 /// Who did what.
 #[derive(Clone, Debug)]

@@ -6,13 +6,13 @@
 
 use minfs_proto::Rpc;
 use minfs_proto::ids::InodeId;
+use minfs_state::domain::access::rights::{Access, Demand};
+use minfs_state::domain::command::{Subject, Target};
+use minfs_state::domain::state::Right;
+use minfs_state::storage::tables::StateView;
 
 use super::scanner::ScanError;
-use crate::actors::unix_ms;
-use crate::domain::access::rights::{Access, Demand};
-use crate::domain::command::{Subject, Target};
-use crate::domain::state::Right;
-use crate::storage::tables::StateView;
+use crate::unix_ms;
 
 /// What a call needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

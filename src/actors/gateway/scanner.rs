@@ -11,9 +11,18 @@ use std::sync::Arc;
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
+use minfs_daemon::connections::{Exhausted, Keyed, Tenant};
 use minfs_leases::Need;
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
+use minfs_state::background;
+use minfs_state::domain::access::rights::Demand;
+use minfs_state::domain::command::{Refusal, RefusalKind};
+use minfs_state::domain::state::{Entry, SessionId, Stamp};
+use minfs_state::domain::tree::walk::{LastLink, find};
+use minfs_state::storage::tables::StateView;
+use minfs_state::storage::tables::meter::ReadBudget;
+use minfs_state::storage::{StateReader, StorageError};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout_at;
 
@@ -21,15 +30,6 @@ use super::call::Call;
 use super::leases::{Recaller, TRY_AGAIN};
 use super::slow::Wait;
 use super::status::{Failure, NoAnswer};
-use crate::background;
-use crate::connections::{Exhausted, Keyed, Tenant};
-use crate::domain::access::rights::Demand;
-use crate::domain::command::{Refusal, RefusalKind};
-use crate::domain::state::{Entry, SessionId, Stamp};
-use crate::domain::tree::walk::{LastLink, find};
-use crate::storage::tables::StateView;
-use crate::storage::tables::meter::ReadBudget;
-use crate::storage::{StateReader, StorageError};
 
 /// The work that a scan does at once: it takes a third of a millisecond at most.
 const SMALL: ReadBudget = ReadBudget::of_work(1024);
@@ -305,7 +305,7 @@ mod tests {
     use std::sync::Barrier;
 
     use super::*;
-    use crate::actors::testing::TestState;
+    use crate::testing::TestState;
 
     #[actix::test]
     async fn large_scans_wait_for_a_slot_and_one_tenant_gets_half_of_them() {

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
 use minfs_daemon::calls::{Calls, Measured};
+use minfs_daemon::connections::{
+    ConnectionLimits, FairBudget, Grpc, Limited, Port, ResponseLimits, Routes, Threads, reflection,
+};
 use minfs_proto::DESCRIPTORS;
 use minfs_proto::admin::admin_service_server::AdminServiceServer;
 use minfs_proto::admin::reports_server::ReportsServer;
@@ -23,9 +26,6 @@ use super::contract::MetaService;
 use super::files::{self, FileService};
 use super::guard::Guarded;
 use super::operators::OperatorService;
-use crate::connections::{
-    ConnectionLimits, FairBudget, Grpc, Limited, Port, ResponseLimits, Routes, Threads, reflection,
-};
 
 /// The contract's service, as tonic serves it.
 pub(super) type ContractService = MetaServerServiceServer<MetaService>;

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use minfs_daemon::connections::{Capacity, ConnectionMetrics};
 use minfs_daemon::record::Recorder;
 use minfs_security::old_clients::OldClients;
 use minfs_security::tickets::TicketOffice;
 use minfs_security::{Secrets, Tls};
-
-use crate::connections::{Capacity, ConnectionMetrics};
 
 /// The settings of the gateway.
 #[derive(Clone, Debug)]

@@ -11,20 +11,20 @@
 use std::fmt;
 use std::time::Duration;
 
+use minfs_daemon::connections::Exhausted;
 use minfs_proto::causes::Cause;
 use minfs_proto::dfs::SimpleResponse;
 use minfs_proto::heartbeat::LACKS_SERVED_STATE;
 use minfs_proto::path::InvalidPath;
 use minfs_proto::{metadata, v1};
 use minfs_security::SecretsError;
+use minfs_state::domain::command::{Outcome, Refusal, RefusalKind};
+use minfs_state::storage::StorageError;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::actors::data_servers::messages::HeartbeatError;
-use crate::actors::raft_node::messages::{Leader, ProposeError, ReadError};
-use crate::connections::Exhausted;
-use crate::domain::command::{Outcome, Refusal, RefusalKind};
-use crate::storage::StorageError;
+use crate::data_servers::messages::HeartbeatError;
+use crate::raft_node::messages::{Leader, ProposeError, ReadError};
 
 /// The longest encoded message, in bytes. A status is a header, and clients limit headers to 8 KiB.
 const MAX_MESSAGE: usize = 2048;
@@ -299,8 +299,9 @@ fn shortened(message: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use minfs_raft::types::Node;
+
     use super::*;
-    use crate::raft::types::Node;
 
     fn leader() -> Leader {
         Leader {

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use minfs_raft::read_index::Confirmations;
+pub use minfs_raft::read_index::ReadIndexError;
+use minfs_raft::server::Raft;
+use minfs_raft::types::{Batch, BatchOutcome, Leaving, NodeId, TypeConfig};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{RaftMetrics, ServerState};
 
 use super::messages::{Leader, LeadershipChanged, MemberStatus, RaftStatus, Role};
-use crate::raft::read_index::Confirmations;
-pub use crate::raft::read_index::ReadIndexError;
-use crate::raft::server::Raft;
-use crate::raft::types::{Batch, BatchOutcome, Leaving, NodeId, TypeConfig};
 
 /// What the Raft node actor needs from Raft.
 pub trait Consensus {

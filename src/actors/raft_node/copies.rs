@@ -16,14 +16,14 @@ use minfs_daemon::durable;
 use minfs_daemon::logging::LogThrottle;
 use minfs_proto::address::HostPort;
 use minfs_proto::raft::CheckCopyRequest;
+use minfs_raft::server::Raft;
+use minfs_raft::types::{Node, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::peers::GrpcPeers;
-use crate::config::{NodeSettings, Peer};
-use crate::raft::server::Raft;
-use crate::raft::types::{Node, NodeId};
+use crate::raft_node::settings::Peer;
 
 /// The time between two checks: while the new address is not recorded, and otherwise.
 const WHILE_MOVING: Duration = Duration::from_millis(200);
@@ -66,20 +66,31 @@ pub struct CopyCheck {
     last_log_index: u64,
 }
 
+/// What a [`CopyCheck`] needs to know of its node.
+pub struct CopySettings {
+    /// This node's entry in `raft.peers`.
+    pub me: Peer,
+    /// All entries of `raft.peers`.
+    pub peers: Vec<Peer>,
+    /// The data directory.
+    pub data_dir: PathBuf,
+}
+
 impl CopyCheck {
     /// For a node whose Raft has neither sent nor received anything.
     ///
     /// # Errors
     /// Raft has stopped, or the data directory takes no writes.
-    pub async fn new(raft: Raft, peers: GrpcPeers, settings: &NodeSettings) -> io::Result<Self> {
+    pub async fn new(raft: Raft, peers: GrpcPeers, settings: impl Into<CopySettings>) -> io::Result<Self> {
+        let settings = settings.into();
         // Raft has published its first metrics when it answers.
         raft.is_initialized().await.map_err(io::Error::other)?;
         let metrics = raft.metrics().borrow_watched().clone();
         let membership = &metrics.membership_config;
-        let (me, dir) = (settings.peer.clone(), settings.data_dir.join("raft"));
+        let (me, dir) = (settings.me, settings.data_dir.join("raft"));
         let former = recorded_address(&raft, metrics.id).filter(|recorded| *recorded != me.raft_addr);
 
-        let others = settings.config.raft.peers.iter().filter(|peer| peer.id != me.id);
+        let others = settings.peers.iter().filter(|peer| peer.id != me.id);
         let line = |peer: &Peer| format!("{} {}", peer.id, peer.raft_addr);
         let before = fs::read_to_string(dir.join(FORMER_PEERS)).unwrap_or_default();
         let now: String = others.clone().map(|peer| line(peer) + "\n").collect();

@@ -3,15 +3,13 @@
 //! Every forwarded proposal has a request id, so it can be sent again to the next leader. Requests to the old leader
 //! are cancelled when leadership changes.
 
-use std::time::Instant;
-
 use actix::prelude::*;
+use minfs_state::domain::command::ClientOp;
 
 use super::messages::{Leader, ProposeError};
 use super::peers::{PeerError, ProposalResult};
 use super::proposals::Proposal;
 use super::{READ_ROUND_TIMEOUT, RaftNodeActor};
-use crate::domain::command::ClientOp;
 
 /// How many batches of proposals are sent to the leader at a time.
 const FORWARDS_IN_FLIGHT: usize = 8;
@@ -20,7 +18,7 @@ impl RaftNodeActor {
     /// Sends the waiting proposals to the leader.
     pub(super) fn forward(&mut self, leader: &Leader, ctx: &mut Context<Self>) {
         while self.in_flight < FORWARDS_IN_FLIGHT {
-            let mut batch = self.queue.next_batch(Instant::now(), |_| Ok(()));
+            let mut batch = self.queue.next_batch(crate::now(), |_| Ok(()));
             let Some(deadline) = batch.iter().map(|proposal| proposal.deadline).max() else {
                 break;
             };
@@ -99,8 +97,8 @@ impl RaftNodeActor {
 
     /// Asks the leader for the read index of the waiting reads.
     pub(super) fn forward_reads(&mut self, leader: &Leader, ctx: &mut Context<Self>) {
-        if let Some(round) = self.reads.begin_round(Instant::now()) {
-            let answered = self.peers.read_index(leader, Instant::now() + READ_ROUND_TIMEOUT);
+        if let Some(round) = self.reads.begin_round(crate::now()) {
+            let answered = self.peers.read_index(leader, crate::now() + READ_ROUND_TIMEOUT);
             let mut leadership = self.watch_leadership();
             let asked = async move {
                 tokio::select! {

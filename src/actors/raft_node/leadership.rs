@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix::prelude::*;
+use minfs_raft::channels::Channels;
+use minfs_raft::server::Raft;
+use minfs_raft::types::{Leaving, Node, TypeConfig};
 use openraft::alias::InstantOf;
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -13,9 +16,6 @@ use tokio::sync::watch;
 #[cfg(feature = "planted-bugs")]
 use super::planted;
 use super::{RaftNodeActor, consensus};
-use crate::raft::channels::Channels;
-use crate::raft::server::Raft;
-use crate::raft::types::{Leaving, Node, TypeConfig};
 
 /// Gets the members that serve clients, after each change.
 pub type MembersWatch = watch::Sender<Vec<Node>>;

@@ -3,22 +3,21 @@
 //! A few log entries are written at a time, while the next batch fills. An allocation gets its placement before it
 //! enters the log.
 
-use std::time::Instant;
-
 use actix::prelude::*;
-
 use minfs_proto::refusals;
+use minfs_raft::types::{Batch, BatchOutcome};
+use minfs_state::domain::command::{
+    AllocationPlan, ClientOp, Command, LeaseOp, MountOp, Op, Outcome, Refusal,
+};
+use minfs_state::domain::formats::{WITH_LIMITS, WITH_OBJECT_LOCK};
+use minfs_state::domain::state::Tenure;
+use minfs_state::encoding::{drop_newer_fields, encode_batch, format_of};
 
 use super::consensus::{ReadIndexError, WriteError};
 use super::proposals::Proposal;
 use super::{READ_ROUND_TIMEOUT, RaftNodeActor};
-use crate::actors::unix_ms;
-use crate::config::ReadMode;
-use crate::domain::command::{AllocationPlan, ClientOp, Command, LeaseOp, MountOp, Op, Outcome, Refusal};
-use crate::domain::formats::{WITH_LIMITS, WITH_OBJECT_LOCK};
-use crate::domain::state::Tenure;
-use crate::encoding::{drop_newer_fields, encode_batch, format_of};
-use crate::raft::types::{Batch, BatchOutcome};
+use crate::raft_node::settings::ReadMode;
+use crate::unix_ms;
 
 /// How many log entries are written at a time. The next batch fills meanwhile.
 const ENTRIES_IN_FLIGHT: usize = 4;
@@ -68,7 +67,7 @@ impl RaftNodeActor {
     /// Writes the waiting proposals into the log.
     pub(super) fn write(&mut self, ctx: &mut Context<Self>) {
         while self.in_flight < ENTRIES_IN_FLIGHT {
-            let now = Instant::now();
+            let now = crate::now();
             let (planner, term) = (&mut self.planner, self.leadership.borrow().term);
             let (format, max_file_size) = (*self.format.borrow(), self.settings.max_file_size);
             let ms = now.saturating_duration_since(self.in_role_since).as_millis() as u64;
@@ -166,7 +165,7 @@ impl RaftNodeActor {
 
     /// Confirms with a majority that this node leads, for the waiting reads.
     pub(super) fn confirm_reads(&mut self, ctx: &mut Context<Self>) {
-        if let Some(round) = self.reads.begin_round(Instant::now()) {
+        if let Some(round) = self.reads.begin_round(crate::now()) {
             let lease = self.settings.reads == ReadMode::Lease;
             let confirmed = self.consensus.read_index(lease, READ_ROUND_TIMEOUT);
             ctx.spawn(confirmed.into_actor(self).map(move |confirmed, actor, ctx| {

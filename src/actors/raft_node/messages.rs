@@ -3,10 +3,9 @@
 use std::time::Instant;
 
 use actix::Message;
-
-use crate::domain::command::{Applied, Caller, Op, Refusal, RequestId};
-use crate::raft::types::{Node, NodeId};
-use crate::space::SpaceStatus;
+use minfs_raft::types::{Node, NodeId};
+use minfs_state::domain::command::{Applied, Caller, Op, Refusal, RequestId};
+use minfs_state::space::SpaceStatus;
 
 /// Who leads, as far as this node knows. Every subscriber gets it at first and after every change.
 #[derive(Clone, Debug, PartialEq, Eq, Message)]

@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use futures::future::LocalBoxFuture;
+use minfs_state::space::{Level, SpaceStatus};
+use minfs_state::storage::costs::ApplyCosts;
 use tokio::sync::watch;
 
-use crate::actors::data_servers::allocation::AllocationPlanner;
-use crate::actors::store::{AppliedIndex, ClusterFormat};
-use crate::config::ReadMode;
-use crate::space::{Level, SpaceStatus};
-use crate::storage::costs::ApplyCosts;
+use crate::data_servers::allocation::AllocationPlanner;
+use crate::raft_node::settings::ReadMode;
+use crate::store::{AppliedIndex, ClusterFormat};
 
 pub mod consensus;
 pub mod copies;
@@ -38,6 +38,7 @@ mod planted;
 mod proposals;
 mod queue;
 mod reads;
+pub mod settings;
 pub mod snapshots;
 pub mod space;
 #[cfg(test)]
@@ -119,7 +120,7 @@ impl RaftNodeActor {
             queue: Queue::default(),
             costs: ApplyCosts::default(),
             in_flight: 0,
-            in_role_since: Instant::now(),
+            in_role_since: crate::now(),
             reads: ReadQueue::default(),
             space: ClusterSpace::new(space),
             retry_delayed: false,
@@ -178,7 +179,7 @@ impl RaftNodeActor {
             return;
         }
         for (caller, cost) in self.costs.take() {
-            if let Some(pause) = self.queue.charge(caller, cost, Instant::now()) {
+            if let Some(pause) = self.queue.charge(caller, cost, crate::now()) {
                 ctx.run_later(pause, Self::schedule_send);
             }
         }
@@ -272,7 +273,7 @@ impl Actor for RaftNodeActor {
 }
 
 impl Handler<Propose> for RaftNodeActor {
-    type Result = ResponseFuture<Result<crate::domain::command::Applied, ProposeError>>;
+    type Result = ResponseFuture<Result<minfs_state::domain::command::Applied, ProposeError>>;
 
     fn handle(&mut self, message: Propose, ctx: &mut Self::Context) -> Self::Result {
         if self.queue.len() >= self.settings.max_waiting {
@@ -305,7 +306,7 @@ impl Handler<AwaitRead> for RaftNodeActor {
         let is_stuck = self.space.own().level == Level::Full && !self.leadership.borrow().is_leader();
         Box::pin(async move {
             let index = index.await?;
-            let soon = is_stuck.then(|| Instant::now() + WAIT_IF_FULL);
+            let soon = is_stuck.then(|| crate::now() + WAIT_IF_FULL);
             wait_until_applied(applied, index, soon.map_or(deadline, |soon| soon.min(deadline))).await
         })
     }
@@ -357,10 +358,10 @@ impl Handler<LeadershipChanged> for RaftNodeActor {
         }
         log_role_change(&before, &now);
         if before.is_leader() != now.is_leader() {
-            self.space.set_leading(now.is_leader(), Instant::now());
+            self.space.set_leading(now.is_leader(), crate::now());
         }
         if (before.term, before.role) != (now.term, now.role) {
-            self.in_role_since = Instant::now();
+            self.in_role_since = crate::now();
         }
         self.leadership.send_replace(now);
         self.retry_delayed = false;

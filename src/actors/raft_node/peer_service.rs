@@ -15,6 +15,16 @@ use minfs_proto::metadata::MEMBER_OF;
 use minfs_proto::raft as pb;
 use minfs_proto::raft::peer_service_server::{PeerService, PeerServiceServer};
 use minfs_proto::state_hash::StateHash;
+use minfs_raft::call_metadata::check;
+use minfs_raft::channels::{Channels, MAX_MESSAGE_BYTES};
+use minfs_raft::identity::{ClaimOutcome, ClusterId, Identity};
+use minfs_raft::server::Raft;
+use minfs_raft::types::NodeId;
+use minfs_state::domain::command::Applied;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::encoding::{FORMAT, applied_to_proto, command_from_proto, refusal_to_proto};
+use minfs_state::space::SpaceWatch;
+use minfs_state::storage::StateReader;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
@@ -22,17 +32,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::copies::{Moves, PROCESS, objection};
 use super::messages::{GetReadIndex, Leader, Propose, ProposeError, ReadError};
 use super::peers::GrpcPeers;
-use crate::config::Peer;
-use crate::domain::command::Applied;
-use crate::domain::tables::ReadTables;
-use crate::encoding::{FORMAT, applied_to_proto, command_from_proto, refusal_to_proto};
-use crate::raft::call_metadata::check;
-use crate::raft::channels::{Channels, MAX_MESSAGE_BYTES};
-use crate::raft::identity::{ClaimOutcome, ClusterId, Identity};
-use crate::raft::server::Raft;
-use crate::raft::types::NodeId;
-use crate::space::SpaceWatch;
-use crate::storage::StateReader;
+use crate::raft_node::settings::Peer;
 
 /// The gRPC service for other nodes.
 pub struct PeerServer {

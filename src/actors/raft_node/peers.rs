@@ -10,19 +10,19 @@ use minfs_daemon::copies::{PROBE_TIMEOUT, Probe, probe};
 use minfs_proto::metadata::MEMBER_OF;
 use minfs_proto::raft as pb;
 use minfs_proto::raft::peer_service_client::PeerServiceClient;
+use minfs_raft::call_metadata::stamp;
+use minfs_raft::channels::{Channels, ConnectionClass, MAX_MESSAGE_BYTES};
+use minfs_raft::identity::{ClusterId, Identity};
+use minfs_raft::request_stream::{RequestStream, send_or_reopen};
+use minfs_raft::types::NodeId;
 use minfs_security::{Role, Tls};
+use minfs_state::domain::apply::state_hash::{Hashes, StateHash};
+use minfs_state::domain::command::{Applied, Command};
+use minfs_state::encoding::{applied_from_proto, command_to_proto, refusal_from_proto};
 use tonic::transport::Channel;
 
 use super::messages::{Leader, MemberStatus, ProposeError};
-use crate::actors::auditor::PeerHashes;
-use crate::domain::apply::state_hash::{Hashes, StateHash};
-use crate::domain::command::{Applied, Command};
-use crate::encoding::{applied_from_proto, command_to_proto, refusal_from_proto};
-use crate::raft::call_metadata::stamp;
-use crate::raft::channels::{Channels, ConnectionClass, MAX_MESSAGE_BYTES};
-use crate::raft::identity::{ClusterId, Identity};
-use crate::raft::request_stream::{RequestStream, send_or_reopen};
-use crate::raft::types::NodeId;
+use crate::auditor::PeerHashes;
 
 /// The answer to one forwarded proposal.
 pub type ProposalResult = Result<Applied, ProposeError>;
@@ -386,7 +386,7 @@ impl Peers for GrpcPeers {
 
 fn result_from_proto(result: pb::ProposeResult) -> Result<ProposalResult, PeerError> {
     use pb::propose_result::Result as P;
-    let invalid = |error: crate::encoding::DecodeError| PeerError(error.to_string());
+    let invalid = |error: minfs_state::encoding::DecodeError| PeerError(error.to_string());
     Ok(
         match result
             .result

@@ -1,18 +1,18 @@
-//! Deliberate bugs of a leader, to test the tests; see [`crate::planted`].
+//! Deliberate bugs of a leader, to test the tests; see [`minfs_raft::planted`].
 
 use std::time::Duration;
 
 use minfs_proto::ids::InodeId;
+use minfs_raft::planted::is_planted;
+use minfs_raft::server::Raft;
+use minfs_raft::types::{Batch, BatchOutcome, TypeConfig};
+use minfs_state::domain::command::{ClientOp, Command, Op, Outcome};
+use minfs_state::domain::state::Stamp;
+use minfs_state::encoding::decode_batch;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
 
 use super::consensus::WriteError;
-use crate::domain::command::{ClientOp, Command, Op, Outcome};
-use crate::domain::state::Stamp;
-use crate::encoding::decode_batch;
-use crate::planted::is_planted;
-use crate::raft::server::Raft;
-use crate::raft::types::{Batch, BatchOutcome, TypeConfig};
 
 /// How long the leader waits for the commit before it acknowledges without one.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(300);

@@ -8,11 +8,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Instant;
 
+use minfs_state::domain::command::{Applied, Command, Outcome, RequestId};
+use minfs_state::encoding::digest_by;
 use tokio::sync::oneshot;
 
 use super::messages::{Leader, Propose, ProposeError};
-use crate::domain::command::{Applied, Command, Outcome, RequestId};
-use crate::encoding::digest_by;
 
 /// How many commands, and how many of their operations, share a log entry at most.
 pub const MAX_COMMANDS: usize = 1024;

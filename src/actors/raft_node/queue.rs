@@ -9,10 +9,11 @@ use std::collections::{HashMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
+use minfs_state::domain::command::{Command, Op, Refusal};
+use minfs_state::storage::costs::Cost;
+
 use super::messages::ProposeError;
 use super::proposals::{MAX_BYTES, MAX_COMMANDS, Proposal};
-use crate::domain::command::{Command, Op, Refusal};
-use crate::storage::costs::Cost;
 
 /// What a command takes in the log besides its parameters of variable size, in bytes.
 const FIXED_BYTES: usize = 64;
@@ -69,7 +70,7 @@ impl Queue {
         let caller = proposal.command.caller.tenant();
         // Upkeep has no name.
         if !caller.is_empty() && caller != self.last_client {
-            self.shared_until = (!self.last_client.is_empty()).then(|| Instant::now() + MEMORY);
+            self.shared_until = (!self.last_client.is_empty()).then(|| crate::now() + MEMORY);
             caller.clone_into(&mut self.last_client);
         }
         self.add(proposal, VecDeque::push_back);
@@ -254,7 +255,7 @@ mod tests {
     use super::super::messages::Propose;
     use super::super::proposals::Waiter;
     use super::*;
-    use crate::actors::testing::create;
+    use crate::testing::create;
 
     const MS: Duration = Duration::from_millis(1);
 
@@ -264,7 +265,7 @@ mod tests {
                 op: create("/f"),
                 request_id: None,
                 caller: caller.into(),
-                deadline: Instant::now() + Duration::from_secs(3600),
+                deadline: crate::now() + Duration::from_secs(3600),
                 forwarded: false,
             });
             queue.push(proposal);
@@ -293,8 +294,8 @@ mod tests {
     fn a_caller_does_not_wait_behind_all_proposals_of_another() {
         let mut queue = Queue::default();
         let _waiters = (push(&mut queue, "anna", 4000), push(&mut queue, "bob", 1));
-        assert_eq!(callers(&next(&mut queue, Instant::now())), ["anna"; MAX_COMMANDS]);
-        assert_eq!(callers(&next(&mut queue, Instant::now()))[..2], ["bob", "anna"]);
+        assert_eq!(callers(&next(&mut queue, crate::now())), ["anna"; MAX_COMMANDS]);
+        assert_eq!(callers(&next(&mut queue, crate::now()))[..2], ["bob", "anna"]);
         assert_eq!(queue.len(), 4001 - 2 * MAX_COMMANDS);
     }
 
@@ -302,7 +303,7 @@ mod tests {
     fn a_slow_caller_has_one_small_entry_under_way_and_pauses_for_others() {
         let mut queue = Queue::default();
         let _waiters = (push(&mut queue, "anna", 100), push(&mut queue, "bob", 1));
-        let now = Instant::now();
+        let now = crate::now();
         assert_eq!(queue.charge("anna".into(), cost(50, 6), now), Some(50 * MS));
         assert_eq!(callers(&next(&mut queue, now)), ["bob"]);
         assert!(next(&mut queue, now + 49 * MS).is_empty());
@@ -321,7 +322,7 @@ mod tests {
     fn a_caller_that_is_alone_does_not_pause() {
         let mut queue = Queue::default();
         let _waiters = (push(&mut queue, "anna", 3000), push(&mut queue, "", 1));
-        let now = Instant::now();
+        let now = crate::now();
         assert_eq!(queue.charge("anna".into(), cost(19, 1000), now), None);
         let under_way = [next(&mut queue, now), next(&mut queue, now)];
         assert_eq!(under_way.each_ref().map(Vec::len), [MAX_COMMANDS; 2]);

@@ -8,11 +8,10 @@
 use std::time::{Duration, Instant};
 
 use minfs_daemon::logging::LogThrottle;
+use minfs_raft::log_store::LogStore;
+use minfs_raft::server::Raft;
+use minfs_state::space::{Level, SpaceStatus, SpaceWatch, mebibytes};
 use openraft::async_runtime::watch::WatchReceiver;
-
-use crate::raft::log_store::LogStore;
-use crate::raft::server::Raft;
-use crate::space::{Level, SpaceStatus, SpaceWatch, mebibytes};
 
 /// How often the task checks whether a snapshot is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,7 +80,7 @@ pub async fn take_snapshots(raft: Raft, log: LogStore, policy: SnapshotPolicy, m
         let (running, applied, covered) = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
-            let index = |id: Option<_>| id.map_or(0, |id: crate::raft::types::LogId| id.index);
+            let index = |id: Option<_>| id.map_or(0, |id: minfs_raft::types::LogId| id.index);
             (
                 metrics.running_state.is_ok(),
                 index(metrics.last_applied),

@@ -18,13 +18,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
+use minfs_raft::types::NodeId;
+use minfs_state::domain::command::Op;
+use minfs_state::space::{LAST_BYTES, Level, SpaceMonitor, SpaceStatus};
 use tokio::sync::watch;
 
 use super::RaftNodeActor;
 use super::messages::{MemberStatus, PeerSpace, PeerSpaceReports, ProposeError, RaftStatus, SpaceMeasured};
-use crate::domain::command::Op;
-use crate::raft::types::NodeId;
-use crate::space::{LAST_BYTES, Level, SpaceMonitor, SpaceStatus};
 
 /// How often a node measures its disk space. What all clients write in this time must fit into half of
 /// `database.min_free_space`.
@@ -206,7 +206,7 @@ impl RaftNodeActor {
     /// As leader: rejects what there is no space for, or hands leadership over. Returns whether the remaining
     /// proposals may be written now.
     pub(super) fn check_space(&mut self, ctx: &mut Context<Self>) -> bool {
-        let now = Instant::now();
+        let now = crate::now();
         let rejection = match self.decide_on_space(now) {
             SpaceDecision::Accept => return true,
             SpaceDecision::Wait => return false,
@@ -264,7 +264,7 @@ impl RaftNodeActor {
         if !self.is_leader() {
             return self.space.own.shortage();
         }
-        match self.decide_on_space(Instant::now()) {
+        match self.decide_on_space(crate::now()) {
             SpaceDecision::Accept => None,
             SpaceDecision::Reject(rejection) => Some(rejection.reason),
             SpaceDecision::HandOver { .. } | SpaceDecision::Wait => self.space.own.shortage(),
@@ -285,7 +285,7 @@ impl Handler<PeerSpaceReports> for RaftNodeActor {
     type Result = ();
 
     fn handle(&mut self, reports: PeerSpaceReports, ctx: &mut Self::Context) {
-        self.space.record(reports, Instant::now());
+        self.space.record(reports, crate::now());
         self.schedule_send(ctx);
     }
 }

@@ -9,19 +9,21 @@ use actix::prelude::*;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use minfs_proto::ids::{InodeId, ServerId};
+use minfs_raft::types::{Batch, BatchOutcome, Node, NodeId};
+use minfs_state::domain::command::{
+    Applied, ClientOp, Command, Group, Op, Outcome, Refusal, RequestId, UpkeepOp,
+};
+use minfs_state::domain::state::Stamp;
+use minfs_state::encoding::{FORMAT, OLDEST_FORMAT, decode_batch, digest};
+use minfs_state::space::SpaceStatus;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::consensus::{Consensus, ReadIndexError, WriteError};
 use super::messages::*;
 use super::peers::{PeerError, Peers, ProposalResult};
 use super::{RaftNodeActor, RaftNodeSettings};
-use crate::actors::testing::{self, TestState};
-use crate::config::ReadMode;
-use crate::domain::command::{Applied, ClientOp, Command, Group, Op, Outcome, Refusal, RequestId, UpkeepOp};
-use crate::domain::state::Stamp;
-use crate::encoding::{FORMAT, OLDEST_FORMAT, decode_batch, digest};
-use crate::raft::types::{Batch, BatchOutcome, Node, NodeId};
-use crate::space::SpaceStatus;
+use crate::raft_node::settings::ReadMode;
+use crate::testing::{self, TestState};
 
 /// A log entry that the actor writes, and the sender of its result.
 struct Write {
@@ -139,7 +141,9 @@ struct Fixture {
     state: TestState,
 }
 
+/// Pauses the clock: time passes only while the test and the actor both wait. So a busy machine lets no deadline pass early.
 fn fixture(reads: ReadMode) -> Fixture {
+    tokio::time::pause();
     let state = TestState::empty();
     let (writes_tx, writes) = mpsc::unbounded_channel();
     let (rounds_tx, rounds) = mpsc::unbounded_channel();
@@ -218,7 +222,7 @@ impl Fixture {
     fn read(&self, within: Duration) -> LocalBoxFuture<'static, Result<(), ReadError>> {
         let answer = self.node.send(AwaitRead {
             is_linearizable: false,
-            deadline: Instant::now() + within,
+            deadline: crate::now() + within,
         });
         let (tx, rx) = oneshot::channel();
         actix::spawn(async move { tx.send(answer.await.unwrap()).ok() });
@@ -234,7 +238,7 @@ fn create(path: &str) -> Propose {
         op: testing::create(path),
         request_id: None,
         caller: Default::default(),
-        deadline: Instant::now() + LONG,
+        deadline: crate::now() + LONG,
         forwarded: false,
     }
 }
@@ -349,7 +353,7 @@ async fn a_log_entry_ends_with_a_snapshot_so_that_a_backup_has_the_state_at_that
 async fn without_a_leader_the_caller_gets_an_error_at_its_deadline_and_nothing_is_written() {
     let mut fixture = fixture(ReadMode::Linearizable);
     let proposal = Propose {
-        deadline: Instant::now() + SHORT,
+        deadline: crate::now() + SHORT,
         ..create("/a")
     };
     assert!(matches!(
@@ -375,7 +379,7 @@ async fn the_outcome_is_unknown_if_a_log_entry_is_not_applied_in_time() {
     let mut fixture = fixture(ReadMode::Linearizable);
     fixture.lead(1).await;
     let answer = fixture.propose(Propose {
-        deadline: Instant::now() + SHORT,
+        deadline: crate::now() + SHORT,
         ..create("/a")
     });
     let _write = next_write(&mut fixture).await;
@@ -453,7 +457,7 @@ async fn the_outcome_is_unknown_if_the_connection_to_the_leader_fails_until_the_
     let mut fixture = fixture(ReadMode::Linearizable);
     fixture.follow(1, Some("meta-2")).await;
     let answer = fixture.propose(Propose {
-        deadline: Instant::now() + Duration::from_millis(300),
+        deadline: crate::now() + Duration::from_millis(300),
         ..create("/a")
     });
     for _ in 0..2 {
@@ -494,7 +498,7 @@ async fn a_forwarded_request_is_not_forwarded_again() {
     let answer = fixture
         .node
         .send(GetReadIndex {
-            deadline: Instant::now() + LONG,
+            deadline: crate::now() + LONG,
         })
         .await
         .unwrap();

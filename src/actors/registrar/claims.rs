@@ -5,15 +5,15 @@
 //! that claims to lead clears the claims of older terms.
 //!
 //! etcd commits all [`Write`]s of a [`Plan`] together, and only if nothing under the prefix has changed since the list that
-//! the plan was made from ([`Link::commit`](minfs_proto::etcd::Link::commit)). So each
+//! the plan was made from ([`Link::commit`](minfs_etcd::Link::commit)). So each
 //! committed plan knew exactly what it replaced, and etcd never holds two claims that this code wrote.
 
 use std::collections::BTreeMap;
 
-use minfs_proto::etcd::{Key, KeyEvent, Write};
+use minfs_etcd::{Key, KeyEvent, Write};
 
 use super::discovery_json::{Claim, NodeRecord, without_claim};
-use crate::actors::raft_node::messages::LeadershipChanged;
+use crate::raft_node::messages::LeadershipChanged;
 
 /// What this node knows about the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -166,10 +166,11 @@ fn clearing(key: &Key) -> Option<Write> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::actors::raft_node::messages::{Leader, Role};
-    use crate::raft::types::Node;
+    use minfs_raft::types::Node;
     use proptest::prelude::*;
+
+    use super::*;
+    use crate::raft_node::messages::{Leader, Role};
 
     const LEASE: i64 = 100;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::discovery_json::data_server_addr;
-use crate::actors::data_servers::messages::{DataServerAnnounced, DataServerWithdrawn};
+use crate::data_servers::messages::{DataServerAnnounced, DataServerWithdrawn};
 
 /// A change that the DataServer registry must know.
 #[derive(Clone, Debug, PartialEq, Eq)]

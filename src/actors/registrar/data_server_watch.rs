@@ -7,7 +7,7 @@
 use std::convert::Infallible;
 
 use actix::WeakAddr;
-use minfs_proto::etcd::{Key, KeyEvent, Link};
+use minfs_etcd::{Key, KeyEvent, Link};
 use tokio::sync::watch;
 
 use super::data_server_keys::DataServerKey;

@@ -3,15 +3,14 @@
 //! Clients find the address by the text `"addr":"`. So a record is compact JSON with its keys in a fixed order, and
 //! clearing a claim changes only the bytes of `is_leader`.
 
+use minfs_proto::address::{HostPort, InvalidAddress};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-
-use minfs_proto::address::{HostPort, InvalidAddress};
 
 /// The role that every MetaServer states.
 pub const ROLE: &str = "metaServer";
 
-/// A MetaServer's record under [`META_SERVERS`](minfs_proto::etcd::META_SERVERS). The order of the fields is the order on the
+/// A MetaServer's record under [`META_SERVERS`](minfs_etcd::META_SERVERS). The order of the fields is the order on the
 /// wire.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {

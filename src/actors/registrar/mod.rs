@@ -8,7 +8,7 @@
 //! Invariant: etcd never holds two claims to lead that registrars wrote (see `claims`).
 //!
 //! In reading order: `messages`, this file, `discovery_json`, `claims`, `registration`, `data_server_keys`,
-//! `data_server_watch`, `supervisor`. Connections to etcd: [`minfs_proto::etcd`].
+//! `data_server_watch`, `supervisor`. Connections to etcd: [`minfs_etcd`].
 
 mod claims;
 mod data_server_keys;
@@ -35,8 +35,8 @@ use self::data_server_keys::{DataServerChange, KnownDataServers};
 use self::messages::{
     DataServerKeyGone, DataServerKeyPut, DataServersListed, EtcdLost, EtcdReached, EtcdTask, Unregister,
 };
-use crate::actors::data_servers::messages::{DataServerAnnounced, DataServerWithdrawn};
-use crate::actors::raft_node::messages::LeadershipChanged;
+use crate::data_servers::messages::{DataServerAnnounced, DataServerWithdrawn};
+use crate::raft_node::messages::LeadershipChanged;
 
 /// How long etcd keeps the key of a node that has died.
 pub const LEASE_TTL: Duration = Duration::from_secs(10);
@@ -55,7 +55,7 @@ pub struct RegistrarSettings {
     pub has_old_clients: bool,
     /// The endpoints of etcd, `host:port` or `http://host:port`. Without one, discovery is off.
     pub endpoints: Vec<String>,
-    /// Where the files for a secured etcd are: see [`minfs_proto::etcd::connect_options`].
+    /// Where the files for a secured etcd are: see [`minfs_etcd::connect_options`].
     pub security_dir: Option<PathBuf>,
     /// The timeout of each connection attempt and each request.
     pub timeout: Duration,

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use actix::WeakAddr;
-use minfs_proto::etcd::{EtcdError, Link};
+use minfs_etcd::{EtcdError, Link};
 use tokio::sync::watch;
 
 use super::messages::{EtcdLost, EtcdReached, EtcdTask};

@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex};
 
 use actix::{ActorContext, Addr};
+use minfs_raft::types::Node;
 
 use super::data_server_keys::DataServerKey;
 use super::*;
-use crate::actors::raft_node::messages::{Leader, Role};
-use crate::raft::types::Node;
+use crate::raft_node::messages::{Leader, Role};
 
 /// Takes the place of the DataServer registry.
 #[derive(Clone, Default)]

@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context};
 use minfs_proto::ids::BlockId;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::upkeep::fsck::Replica;
+use minfs_state::domain::upkeep::gc::DueGarbage;
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
+use minfs_state::domain::upkeep::slices::SLICE;
 
 use super::SchedulerActor;
 use super::gc::{MAX_REMOVALS, orders_to_remove};
 use super::passes::{
     self, Cancel, FIRST_BLOCK, PassError, PassSources, RunningPass, SliceReader, has_rested,
 };
-use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::fsck::Replica;
-use crate::domain::upkeep::gc::DueGarbage;
-use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::domain::upkeep::slices::SLICE;
 
 /// Checks take at most one part in so many of the time.
 const TIME_SHARE: u32 = 10;

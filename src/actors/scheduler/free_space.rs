@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use minfs_proto::ids::ServerId;
+use minfs_state::domain::history::expiry::share_for_space;
+use minfs_state::domain::state::ServerStatus;
 
-use crate::actors::data_servers::messages::{DataServerReport, DataServerReports};
-use crate::domain::history::expiry::share_for_space;
-use crate::domain::state::ServerStatus;
+use crate::data_servers::messages::{DataServerReport, DataServerReports};
 
 /// The grace time, as a multiple of `cluster.permanent_down_threshold`. A repair can be undone, and an expiry cannot.
 const GRACE_FACTOR: u32 = 10;

@@ -9,19 +9,19 @@ use std::time::{Duration, Instant};
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler};
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_state::domain::state::Erasure;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::upkeep::balance::{Relocations, ServerUse};
+use minfs_state::domain::upkeep::fsck::{Checked, FsckCounts, FsckPlan, FsckSettings, Ledger, Policy};
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
+use minfs_state::domain::upkeep::slices::read_runs;
+use minfs_state::storage::StateReader;
 
 use super::SchedulerActor;
 use super::messages::{FsckDue, FsckSummary};
 use super::passes::{Cancel, PassError, PassSources, RunningPass, SHORT_PASS, SliceReader, has_rested};
 use super::proposals::{abandon_writes, move_replicas, switch_forms};
-use crate::actors::data_servers::messages::{DataServerReports, Removal, Repair, RepairReplicas};
-use crate::domain::state::Erasure;
-use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::balance::{Relocations, ServerUse};
-use crate::domain::upkeep::fsck::{Checked, FsckCounts, FsckPlan, FsckSettings, Ledger, Policy};
-use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::domain::upkeep::slices::read_runs;
-use crate::storage::StateReader;
+use crate::data_servers::messages::{DataServerReports, Removal, Repair, RepairReplicas};
 
 /// The bounds of one plan. The next pass finds the rest again.
 const SETTINGS: FsckSettings = FsckSettings {
@@ -170,7 +170,7 @@ fn compare(
         epoch_from: BlockId(counters.epoch_from),
         policy: Policy {
             erasure: counters.erasure,
-            now_ms: crate::actors::unix_ms(),
+            now_ms: crate::unix_ms(),
             delay_ms: input.erasure_delay.as_millis() as u64,
         },
         ..SETTINGS
@@ -437,7 +437,7 @@ impl Handler<FsckDue> for SchedulerActor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actors::testing::{TestState, report};
+    use crate::testing::{TestState, report};
 
     #[test]
     fn the_loss_of_a_data_server_does_not_wait_for_the_rest_after_a_long_pass() {

@@ -11,20 +11,20 @@ use std::time::{Duration, Instant};
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler};
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_state::domain::blocks::epoch;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::upkeep::fsck::Replica;
+use minfs_state::domain::upkeep::gc::{Collector, GcPlan, GcSettings, Now, UnrecordedBlocks};
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
+use minfs_state::domain::upkeep::slices::{SLICE, read_named};
+use minfs_state::storage::StateReader;
 
 use super::SchedulerActor;
 use super::messages::{AllowMassDelete, GcDue, GcSummary};
 use super::passes::{Cancel, PassError, PassSources, RunningPass, SliceReader, has_rested};
 use super::proposals::{discard_orphans, release_garbage, skip_numbers};
-use crate::actors::data_servers::messages::{DataServerReports, Removal, RemoveGarbage};
-use crate::actors::unix_ms;
-use crate::domain::blocks::epoch;
-use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::fsck::Replica;
-use crate::domain::upkeep::gc::{Collector, GcPlan, GcSettings, Now, UnrecordedBlocks};
-use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::domain::upkeep::slices::{SLICE, read_named};
-use crate::storage::StateReader;
+use crate::data_servers::messages::{DataServerReports, Removal, RemoveGarbage};
+use crate::unix_ms;
 
 /// The bounds of one plan. The next pass finds the rest again.
 pub(super) const MAX_REMOVALS: usize = 500_000;

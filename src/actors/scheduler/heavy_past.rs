@@ -1,10 +1,11 @@
-//! Lets the past of [heavy](crate::domain::history::past_shares) directories expire before that of others, when space is short.
+//! Lets the past of [heavy](minfs_state::domain::history::past_shares) directories expire before that of others, when space is short.
 
-use crate::actors::proposer::Proposer;
-use crate::domain::command::{Outcome, UpkeepOp};
-use crate::domain::history::past_shares::{Share, Shares, Shortage, Sums};
-use crate::domain::tables::ExpiryKey;
-use crate::storage::{StateReader, StorageError};
+use minfs_state::domain::command::{Outcome, UpkeepOp};
+use minfs_state::domain::history::past_shares::{Share, Shares, Shortage, Sums};
+use minfs_state::domain::tables::ExpiryKey;
+use minfs_state::storage::{StateReader, StorageError};
+
+use crate::proposer::Proposer;
 
 /// The past entries that one read transaction looks at.
 const SLICE: usize = 2000;

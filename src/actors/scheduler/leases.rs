@@ -7,13 +7,13 @@ use actix::fut::ActorFutureExt;
 use actix::{AsyncContext, Context, Handler};
 use minfs_leases::Watchdog;
 use minfs_leases::table::{self, Standing};
+use minfs_state::domain::command::{Outcome, UpkeepOp};
+use minfs_state::domain::mounts::claims::Leases;
+use minfs_state::domain::state::SessionId;
+use minfs_state::domain::tables::ReadTables;
 
 use super::SchedulerActor;
 use super::messages::LeaseCheckDue;
-use crate::domain::command::{Outcome, UpkeepOp};
-use crate::domain::mounts::claims::Leases;
-use crate::domain::state::SessionId;
-use crate::domain::tables::ReadTables;
 
 /// The time between two checks.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);

@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 
 use actix::Message;
 use minfs_proto::ids::ServerId;
-
-use crate::domain::state::{Erasure, SessionId, Stamp};
-use crate::domain::upkeep::balance::ServerUse;
-use crate::domain::upkeep::fsck::FsckCounts;
-use crate::domain::upkeep::gc::{GcCounts, UnrecordedBlocks};
+use minfs_state::domain::state::{Erasure, SessionId, Stamp};
+use minfs_state::domain::upkeep::balance::ServerUse;
+use minfs_state::domain::upkeep::fsck::FsckCounts;
+use minfs_state::domain::upkeep::gc::{GcCounts, UnrecordedBlocks};
 
 /// It is time to check the health of the DataServers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]

@@ -40,6 +40,9 @@ use std::time::{Duration, Instant};
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::prelude::SendError;
 use actix::{Actor, AsyncContext, Context, Handler, Message, MessageResult, Recipient};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::space::SpaceWatch;
+use minfs_state::storage::StateReader;
 
 use self::abandoned::AbandonedState;
 use self::fsck::FsckState;
@@ -55,9 +58,6 @@ use super::data_servers::messages::{CheckHealth, GetDataServerReports, RemoveGar
 use super::notify_every;
 use super::proposer::Proposer;
 use super::raft_node::messages::{GetReadIndex, LeadershipChanged, Propose};
-use crate::domain::tables::ReadTables;
-use crate::space::SpaceWatch;
-use crate::storage::StateReader;
 
 /// The bounds of the time between two health checks.
 const HEALTH_CHECK: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
@@ -84,7 +84,7 @@ pub struct SchedulerSettings {
     pub late_writes: Duration,
     /// `scheduler.orphan_grace`: how long a block may be reported without a record.
     pub orphan_grace: Duration,
-    /// `scheduler.mass_delete_share`: see [`crate::domain::upkeep::gc`].
+    /// `scheduler.mass_delete_share`: see [`minfs_state::domain::upkeep::gc`].
     pub mass_delete_share: f64,
     /// Whether replicas move to less full DataServers, and to better failure domains.
     pub balances: bool,

@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 
 use actix::Recipient;
 use minfs_proto::ids::BlockId;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::tables::StateView;
+use minfs_state::storage::{StateReader, StorageError};
 
-use crate::actors::data_servers::messages::{DataServerReports, GetDataServerReports};
-use crate::actors::raft_node::messages::{GetReadIndex, ReadError};
-use crate::domain::tables::ReadTables;
-use crate::storage::tables::StateView;
-use crate::storage::{StateReader, StorageError};
+use crate::data_servers::messages::{DataServerReports, GetDataServerReports};
+use crate::raft_node::messages::{GetReadIndex, ReadError};
 
 /// A pass pauses when it has worked for so long.
 const MIN_WORK: Duration = Duration::from_millis(2);

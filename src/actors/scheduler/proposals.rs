@@ -5,12 +5,12 @@
 
 use futures::StreamExt;
 use minfs_proto::ids::BlockId;
+use minfs_state::domain::command::{Orphan, Outcome, UpkeepOp};
+use minfs_state::domain::state::BlockRun;
+use minfs_state::domain::upkeep::fsck::Move;
 
 use super::passes::Cancel;
-use crate::actors::proposer::Proposer;
-use crate::domain::command::{Orphan, Outcome, UpkeepOp};
-use crate::domain::state::BlockRun;
-use crate::domain::upkeep::fsck::Move;
+use crate::proposer::Proposer;
 
 /// The most moves under way. They share log entries.
 const MAX_MOVES_UNDER_WAY: usize = 64;

@@ -5,16 +5,16 @@
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context};
 use minfs_proto::ids::BlockId;
+use minfs_state::domain::command::UpkeepOp;
+use minfs_state::domain::content::allocations::needs_review;
+use minfs_state::domain::formats::WITH_QUOTA_RESERVATIONS;
+use minfs_state::domain::state::{BlockRun, WriteState};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
 
 use super::SchedulerActor;
 use super::passes::{PassError, PassSources, reports};
-use crate::actors::proposer::Proposer;
-use crate::domain::command::UpkeepOp;
-use crate::domain::content::allocations::needs_review;
-use crate::domain::formats::WITH_QUOTA_RESERVATIONS;
-use crate::domain::state::{BlockRun, WriteState};
-use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::replica_map::ReplicaMap;
+use crate::proposer::Proposer;
 
 /// The open writes that one review looks at.
 const WRITES_PER_REVIEW: usize = 512;

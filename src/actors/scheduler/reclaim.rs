@@ -13,21 +13,21 @@ use std::time::{Duration, Instant};
 
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler};
+use minfs_state::domain::apply::root_without_time;
+use minfs_state::domain::command::{Applied, ClientOp, Outcome, UpkeepOp};
+use minfs_state::domain::formats::WITH_EARLY_EXPIRY;
+use minfs_state::domain::history::expiry::{horizon_for, horizon_for_share, is_due};
+use minfs_state::domain::history::past_shares::Shortage;
+use minfs_state::domain::state::Stamp;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::StorageError;
+use minfs_state::storage::tables::StateView;
 
 use super::free_space::FreeSpace;
 use super::messages::ReclaimDue;
 use super::{SchedulerActor, heavy_past};
-use crate::actors::data_servers::messages::DataServerReports;
-use crate::actors::raft_node::messages::ProposeError;
-use crate::domain::apply::root_without_time;
-use crate::domain::command::{Applied, ClientOp, Outcome, UpkeepOp};
-use crate::domain::formats::WITH_EARLY_EXPIRY;
-use crate::domain::history::expiry::{horizon_for, horizon_for_share, is_due};
-use crate::domain::history::past_shares::Shortage;
-use crate::domain::state::Stamp;
-use crate::domain::tables::ReadTables;
-use crate::storage::StorageError;
-use crate::storage::tables::StateView;
+use crate::data_servers::messages::DataServerReports;
+use crate::raft_node::messages::ProposeError;
 
 /// The most records that one command frees. That is about as much work as a full log entry of client commands. In a
 /// measurement with a quarter of it, clients did not wait less, and freeing a tree took three times as long.
@@ -134,7 +134,7 @@ impl SchedulerActor {
             let mut snapshots = view.snapshots()?.into_iter();
             Ok(
                 snapshots.find(|snapshot| match minfs_backup::Hold::parse(&snapshot.name) {
-                    Some(hold) => hold.has_lapsed(crate::actors::unix_ms()),
+                    Some(hold) => hold.has_lapsed(crate::unix_ms()),
                     None => snapshot.at <= until && minfs_backup::time_of(&snapshot.name).is_some(),
                 }),
             )

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler, ResponseFuture};
+use minfs_state::domain::command::{Outcome, UpkeepOp};
+use minfs_state::domain::state::{Session, SessionId, Stamp};
+use minfs_state::domain::tables::ReadTables;
 
 use super::SchedulerActor;
 use super::messages::{LockWanted, SessionRenewed};
-use crate::domain::command::{Outcome, UpkeepOp};
-use crate::domain::state::{Session, SessionId, Stamp};
-use crate::domain::tables::ReadTables;
 
 /// A session that is silent for so long ends when somebody wants one of its locks.
 const SILENCE_WHEN_WANTED: Duration = Duration::from_secs(10);

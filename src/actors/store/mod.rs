@@ -8,19 +8,18 @@
 use std::io;
 
 use actix::prelude::*;
-use tokio::sync::{oneshot, watch};
-
-use crate::background;
-use crate::domain::command::{Applied, ClientOp};
-use crate::encoding::decode_batch;
-use crate::raft::convert::{FromProto, ToProto};
-use crate::raft::ports::{
+use minfs_raft::convert::{FromProto, ToProto};
+use minfs_raft::ports::{
     AppliedState, ApplyEntries, BuildSnapshot, GetAppliedState, GetCurrentSnapshot, InstallSnapshot, Snapshot,
 };
-use crate::raft::types::{BatchOutcome, Entry, EntryPayload, LogId, StoredMembership};
-use crate::storage::snapshot::SnapshotFile;
-use crate::storage::tables::StateView;
-use crate::storage::{LogRecord, Progress, RecordContent, Storage, StorageError};
+use minfs_raft::types::{BatchOutcome, Entry, EntryPayload, LogId, StoredMembership};
+use minfs_state::background;
+use minfs_state::domain::command::{Applied, ClientOp};
+use minfs_state::encoding::decode_batch;
+use minfs_state::storage::snapshot::SnapshotFile;
+use minfs_state::storage::tables::StateView;
+use minfs_state::storage::{LogRecord, Progress, RecordContent, Storage, StorageError};
+use tokio::sync::{oneshot, watch};
 
 #[cfg(test)]
 mod tests;
@@ -269,5 +268,5 @@ async fn in_background<T: Send + 'static>(
 fn snapshot(SnapshotFile { mut meta, path }: SnapshotFile) -> io::Result<Snapshot> {
     meta.last_membership
         .get_or_insert_with(|| StoredMembership::default().to_proto());
-    crate::raft::convert::snapshot_from_meta(meta, path).map_err(invalid)
+    minfs_raft::convert::snapshot_from_meta(meta, path).map_err(invalid)
 }

@@ -3,23 +3,23 @@
 use std::path::Path;
 
 use actix::prelude::*;
+use minfs_raft::log_store::{LogLimits, LogStore};
+use minfs_raft::ports::{ApplyEntries, BuildSnapshot, GetAppliedState, GetCurrentSnapshot, InstallSnapshot};
+use minfs_raft::recovery::snapshot_if_ahead_of_log;
+use minfs_raft::state_machine::StateMachinePort;
+use minfs_raft::types::{Batch, Entry, EntryPayload, LeaderId, LogId};
+use minfs_state::domain::access::rights::Demand;
+use minfs_state::domain::command::{ClientOp, Command, Outcome};
+use minfs_state::domain::state::Stamp;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::tree::walk::{LastLink, find};
+use minfs_state::encoding::encode_batch;
+use minfs_state::storage::{StateReader, Storage, StorageOptions};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use tempfile::TempDir;
 
 use super::{AppliedIndex, CloseStore, CopyAtSnapshot, StoreActor};
-use crate::actors::testing::{create, target};
-use crate::domain::access::rights::Demand;
-use crate::domain::command::{ClientOp, Command, Outcome};
-use crate::domain::state::Stamp;
-use crate::domain::tables::ReadTables;
-use crate::domain::tree::walk::{LastLink, find};
-use crate::encoding::encode_batch;
-use crate::raft::log_store::{LogLimits, LogStore};
-use crate::raft::ports::{ApplyEntries, BuildSnapshot, GetAppliedState, GetCurrentSnapshot, InstallSnapshot};
-use crate::raft::recovery::snapshot_if_ahead_of_log;
-use crate::raft::state_machine::StateMachinePort;
-use crate::raft::types::{Batch, Entry, EntryPayload, LeaderId, LogId};
-use crate::storage::{StateReader, Storage, StorageOptions};
+use crate::testing::{create, target};
 
 const MAP_SIZE: u64 = 1 << 30;
 
@@ -123,7 +123,7 @@ async fn a_backup_gets_the_state_as_it_was_at_its_snapshot() {
     })
     .unwrap();
     let mut records = Vec::new();
-    let collect = |(table, key, value): minfs_backup::records::Record<'_>| {
+    let collect = |(table, key, value): minfs_proto::state_hash::Record<'_>| {
         records.push((table, key.to_vec(), value.to_vec()));
         Ok(true)
     };
@@ -167,14 +167,14 @@ fn port(store: &Addr<StoreActor>) -> StateMachinePort {
 
 #[actix::test]
 async fn the_store_passes_openrafts_storage_suite() {
-    crate::raft::testing::storage_suite(|dir| port(&start(dir).0)).await;
+    minfs_raft::testing::storage_suite(|dir| port(&start(dir).0)).await;
 }
 
 #[actix::test]
 async fn entries_that_only_the_state_has_are_in_a_snapshot_before_the_log_is_purged() {
     let dir = TempDir::new().unwrap();
     let (store, ..) = start(dir.path());
-    let mut log = LogStore::open(&crate::raft::log_dir(dir.path()), LogLimits::default()).unwrap();
+    let mut log = LogStore::open(&minfs_raft::log_dir(dir.path()), LogLimits::default()).unwrap();
     let covered = async || {
         let snapshot = store.send(GetCurrentSnapshot).await.unwrap().unwrap();
         snapshot

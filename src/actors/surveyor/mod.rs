@@ -15,16 +15,16 @@ use std::time::{Duration, Instant};
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient, ResponseActFuture};
 use futures::future::{LocalBoxFuture, join_all};
+use minfs_state::domain::blocks::failure_domains::host_of;
+use minfs_state::domain::state::ServerMode;
+use minfs_state::domain::upkeep::tolerance::{Backup, Disk, Obstacle, Site, Tolerance, Voter};
+use minfs_state::storage::StateReader;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
 use self::survey::{Survey, layout_of, survey};
 use super::data_servers::messages::{DataServerReport, DataServerReports, GetDataServerReports};
 use super::raft_node::messages::{GetStatus, MemberStatus};
-use crate::domain::blocks::failure_domains::host_of;
-use crate::domain::state::ServerMode;
-use crate::domain::upkeep::tolerance::{Backup, Disk, Obstacle, Site, Tolerance, Voter};
-use crate::storage::StateReader;
 
 /// For the monitoring, a survey lasts so many times as long as it took.
 const REST: u32 = 50;

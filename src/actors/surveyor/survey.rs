@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 use actix::Recipient;
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
+use minfs_state::background;
+use minfs_state::domain::history::kept_files::{self, Position, Walk};
+use minfs_state::domain::state::Entry;
+use minfs_state::domain::upkeep::judge::judge_file;
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
+use minfs_state::domain::upkeep::tolerance::Exposure;
+use minfs_state::storage::tables::StateView;
+use minfs_state::storage::{StateReader, StorageError};
 
-use crate::actors::data_servers::messages::{DataServerReports, GetDataServerReports};
-use crate::background;
-use crate::domain::history::kept_files::{self, Position, Walk};
-use crate::domain::state::Entry;
-use crate::domain::upkeep::judge::judge_file;
-use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::domain::upkeep::tolerance::Exposure;
-use crate::storage::tables::StateView;
-use crate::storage::{StateReader, StorageError};
+use crate::data_servers::messages::{DataServerReports, GetDataServerReports};
 
 /// How long a page reads.
 const PAGE: Duration = Duration::from_millis(50);

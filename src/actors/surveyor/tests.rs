@@ -4,16 +4,16 @@ use std::cell::{Cell, RefCell};
 
 use minfs_proto::ids::ServerId;
 use minfs_proto::path::CleanPath;
+use minfs_state::domain::command::{AllocationPlan, ClientOp, Outcome};
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
+use minfs_state::domain::upkeep::tolerance::Exposure;
 
 use super::survey::{Cursor, page};
 use super::*;
-use crate::actors::raft_node::messages::NodeStatus;
-use crate::actors::testing::{
+use crate::raft_node::messages::NodeStatus;
+use crate::testing::{
     Probe, TestState, allocate, delete, finalize, member, node_status, register_data_server, report,
 };
-use crate::domain::command::{AllocationPlan, ClientOp, Outcome};
-use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::domain::upkeep::tolerance::Exposure;
 
 /// Three files with a replica on each DataServer. Only a snapshot has the third.
 fn stored() -> (TestState, DataServerReports) {
@@ -41,7 +41,7 @@ fn stored() -> (TestState, DataServerReports) {
         .apply(
             ClientOp::CreateSnapshot {
                 name: "monday".to_owned(),
-                at: crate::domain::state::Stamp::PRESENT,
+                at: minfs_state::domain::state::Stamp::PRESENT,
             }
             .into(),
         )

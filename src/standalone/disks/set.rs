@@ -191,7 +191,7 @@ impl Label {
         // A power loss can leave zeros of what an editor has not flushed, and a bad disk anything.
         let is_text = |config: &Vec<u8>| {
             !config.windows(4).any(|bytes| bytes == [0; 4])
-                && minfs_proto::text_file::read(&dir.join(CONFIG)).is_ok()
+                && minfs_input::text_file::read(&dir.join(CONFIG)).is_ok()
         };
         Ok(read(dir, CONFIG)?
             .filter(|config| is_text(config) && self.set.digests.get(CONFIG) != Some(&xxh3_64(config))))

@@ -115,7 +115,7 @@ impl ServerArguments {
     /// # Errors
     /// Some are named with --data and others without, or one is there twice.
     pub fn directories(&self) -> Result<Vec<PathBuf>, String> {
-        let inherited = Vec::from_iter(std::env::var_os("MINFS_DATA").map(minfs_proto::home::expand));
+        let inherited = Vec::from_iter(std::env::var_os("MINFS_DATA").map(minfs_input::home::expand));
         let typed = match (&*self.dir, &*self.data) {
             ([], data) => data,
             ([dir, ..], [data, ..]) if self.dir != self.data && self.data != inherited => {
@@ -189,7 +189,7 @@ fn two_directories(one: &Path, other: &Path) -> String {
 fn expanded(path: &Path) -> Vec<PathBuf> {
     let parts = path.as_os_str().as_bytes().split(|byte| b", :\n".contains(byte));
     let parts = parts.filter(|part| !part.is_empty()).map(OsStr::from_bytes);
-    let parts = Vec::from_iter(parts.map(minfs_proto::home::expand));
+    let parts = Vec::from_iter(parts.map(minfs_input::home::expand));
     let numbered = |path: &PathBuf| {
         let (before, rest) = path.to_str()?.split_once('{')?;
         let (range, behind) = rest.split_once('}')?;

@@ -131,7 +131,7 @@ const NO_KEY: &str = "a link needs an S3 key: give --key-file, such as `credenti
                       MINFS_ACCESS_KEY and MINFS_SECRET_KEY";
 
 fn read_key(file: &Path) -> Result<AccessKey, Failure> {
-    let text = minfs_proto::text_file::read(file).map_err(|error| local_failure(file, error))?;
+    let text = minfs_input::text_file::read(file).map_err(|error| local_failure(file, error))?;
     AccessKey::from_text(&text).map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))
 }
 

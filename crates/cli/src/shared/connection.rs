@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use clap::Args;
 use minfs_client::{Client, Options, Source, Token};
 use minfs_daemon::addresses::{self, Typed, find_servers, split_list};
-use minfs_proto::home;
+use minfs_input::home;
 use minfs_security::{Mode, Tls, settings as security};
 
 use super::environment::{Environment, variable};

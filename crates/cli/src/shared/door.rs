@@ -88,7 +88,7 @@ pub struct Proxies {
 /// An empty variable is not set.
 pub(crate) fn named(file: Option<&OsString>) -> Option<PathBuf> {
     file.filter(|file| !file.is_empty())
-        .map(minfs_client::proto::home::expand)
+        .map(minfs_input::home::expand)
 }
 
 /// The option `--sign-on`.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use minfs_proto::home;
+use minfs_input::home;
 use minfs_security::settings as security;
 
 /// The settings from environment variables. The command line has priority.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use config::{Config, File, FileFormat};
 use minfs_daemon::values::parse_id;
-use minfs_proto::{home, text_file};
+use minfs_input::{home, text_file};
 use serde::{Deserialize, Serialize};
 
 use super::environment::Environment;

@@ -9,6 +9,7 @@ pub mod files;
 use std::ops::Deref;
 use std::time::Duration;
 
+pub use minfs_etcd::META_SERVERS as NODES;
 use minfs_proto::admin::{
     CheckFilesRequest, CheckFilesResponse, GetNodeStatusResponse, GetUpkeepResponse, VerifyStateResponse,
 };
@@ -17,7 +18,6 @@ use minfs_proto::dfs::{
     GetBlockLocationsResponse, GetLeaderResponse, GetNodeInfoRequest, GetReplicationInfoResponse,
     HeartbeatRequest, HeartbeatResponse, ListDirectoryRequest, StatInfo,
 };
-pub use minfs_proto::etcd::META_SERVERS as NODES;
 use tonic::Code;
 
 use crate::client::missing_content;

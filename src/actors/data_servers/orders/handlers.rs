@@ -4,14 +4,14 @@ use std::time::Instant;
 
 use actix::{Context, Handler, MessageResult};
 use minfs_proto::ids::ServerId;
+use minfs_state::domain::state::DataServer;
+use minfs_state::storage::StorageError;
 
 use super::{LiveServer, LiveServers, Orders};
-use crate::actors::data_servers::DataServersActor;
-use crate::actors::data_servers::admission::own_part;
-use crate::actors::data_servers::leader_view::LeaderView;
-use crate::actors::data_servers::messages::{DataServerCommand, GetOrders, RemoveGarbage, RepairReplicas};
-use crate::domain::state::DataServer;
-use crate::storage::StorageError;
+use crate::data_servers::DataServersActor;
+use crate::data_servers::admission::own_part;
+use crate::data_servers::leader_view::LeaderView;
+use crate::data_servers::messages::{DataServerCommand, GetOrders, RemoveGarbage, RepairReplicas};
 
 impl DataServersActor {
     /// The DataServers that are alive and have reported.
@@ -46,7 +46,7 @@ impl DataServersActor {
     }
 
     /// What a DataServer must do, for the answer to its heartbeat.
-    pub(in crate::actors::data_servers) fn orders_for(&mut self, server: ServerId) -> Vec<DataServerCommand> {
+    pub(in crate::data_servers) fn orders_for(&mut self, server: ServerId) -> Vec<DataServerCommand> {
         let now = Instant::now();
         let Some(view) = self.view.as_ref().filter(|view| view.orders.any_for(server)) else {
             return Vec::new();

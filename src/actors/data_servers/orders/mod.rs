@@ -29,12 +29,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_state::domain::upkeep::block_set::BlockSet;
 
 use self::pace::Pace;
 use self::removals::Removals;
 pub use self::rewrites::Rewrites;
 use super::messages::{DataServerCommand, OrderCounts, Removal, Repair};
-use crate::domain::upkeep::block_set::BlockSet;
 
 /// The most bytes of copies under way to one DataServer, and from one. New copies go out only with heartbeats, every 5
 /// to 10 s, so one answer has the work for all that time.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use minfs_proto::ids::{BlockId, ServerId};
 
 use super::LiveServer;
-use crate::actors::data_servers::messages::Removal;
+use crate::data_servers::messages::Removal;
 
 /// The most removals in one answer.
 pub const MAX_PER_ANSWER: usize = 1_000;

@@ -11,18 +11,18 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_state::domain::access::rights::Demand;
+use minfs_state::domain::blocks::extents::stored_runs;
+use minfs_state::domain::state::{Entry, Stamp, Storage};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::tree::walk::{LastLink, path_of, place_of};
+use minfs_state::storage::StorageError;
+use minfs_state::storage::tables::StateView;
 
-use crate::actors::data_servers::DataServersActor;
-use crate::actors::data_servers::messages::DataServerCommand;
-use crate::actors::data_servers::reports::Stock;
-use crate::actors::unix_ms;
-use crate::domain::access::rights::Demand;
-use crate::domain::blocks::extents::stored_runs;
-use crate::domain::state::{Entry, Stamp, Storage};
-use crate::domain::tables::ReadTables;
-use crate::domain::tree::walk::{LastLink, path_of, place_of};
-use crate::storage::StorageError;
-use crate::storage::tables::StateView;
+use crate::data_servers::DataServersActor;
+use crate::data_servers::messages::DataServerCommand;
+use crate::data_servers::reports::Stock;
+use crate::unix_ms;
 
 #[cfg(test)]
 mod tests;
@@ -239,7 +239,7 @@ fn is_worth_rewriting(
 
 impl DataServersActor {
     /// The next order of this kind for a DataServer, if there is one.
-    pub(in crate::actors::data_servers) fn next_rewrite(
+    pub(in crate::data_servers) fn next_rewrite(
         &mut self,
         server: ServerId,
         now: Instant,

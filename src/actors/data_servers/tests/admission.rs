@@ -281,7 +281,7 @@ async fn under_the_rule_of_encryption_a_plain_server_gets_no_blocks_and_no_new_o
             encryption,
         })
     };
-    let format = crate::encoding::FORMAT;
+    let format = minfs_state::encoding::FORMAT;
     harness
         .state
         .apply(UpkeepOp::RaiseFormat { format }.into())

@@ -7,6 +7,14 @@ use std::collections::BTreeMap;
 
 use minfs_proto::reports::{BlockChanges, digest_of};
 use minfs_proto::shards::Scheme;
+use minfs_state::domain::blocks::replicas::replicas_of;
+use minfs_state::domain::command::Outcome;
+use minfs_state::domain::state::Erasure;
+use minfs_state::domain::upkeep::balance::Relocations;
+use minfs_state::domain::upkeep::fsck::{FsckPlan, FsckSettings, Ledger, Policy, Replica};
+use minfs_state::domain::upkeep::replica_map::testing::holds;
+use minfs_state::domain::upkeep::replica_map::{ReplicaMap, ReportedServer, number_of};
+use minfs_state::domain::upkeep::slices::read_runs;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -15,15 +23,7 @@ use super::super::health::Space;
 use super::super::leader_view::{Heartbeat, Report};
 use super::super::orders::{LiveServer, LiveServers};
 use super::*;
-use crate::actors::testing::{allocate, finalize, register_data_server};
-use crate::domain::blocks::replicas::replicas_of;
-use crate::domain::command::Outcome;
-use crate::domain::state::Erasure;
-use crate::domain::upkeep::balance::Relocations;
-use crate::domain::upkeep::fsck::{FsckPlan, FsckSettings, Ledger, Policy, Replica};
-use crate::domain::upkeep::replica_map::testing::holds;
-use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer, number_of};
-use crate::domain::upkeep::slices::read_runs;
+use crate::testing::{allocate, finalize, register_data_server};
 
 const SERVERS: u32 = 7;
 const BLOCKS: u64 = 2;
@@ -92,7 +92,7 @@ impl World {
                 .map(|n| (ServerId(n), Simulated::default()))
                 .collect(),
             view: new_view(),
-            ledger: Ledger::default(),
+            ledger: Ledger::with_regions_per_pass(3),
             planned: None,
             is_hurt: false,
             now: Instant::now(),
@@ -361,7 +361,7 @@ impl World {
     }
 
     fn change_leader(&mut self) {
-        (self.view, self.ledger, self.planned) = (new_view(), Ledger::default(), None);
+        (self.view, self.ledger, self.planned) = (new_view(), Ledger::with_regions_per_pass(3), None);
     }
 
     fn step(&mut self, slow: ServerId) -> Result<(), String> {

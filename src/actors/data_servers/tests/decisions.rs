@@ -1,9 +1,10 @@
 //! Zones, and what operators decide.
 
+use minfs_state::domain::formats::WITH_MOUNTS;
+use minfs_state::domain::state::ServerMode;
+
 use super::*;
-use crate::actors::data_servers::messages::SetServerMode;
-use crate::domain::formats::WITH_MOUNTS;
-use crate::domain::state::ServerMode;
+use crate::data_servers::messages::SetServerMode;
 
 impl Harness {
     async fn set_mode(&self, n: u32, mode: ServerMode) {

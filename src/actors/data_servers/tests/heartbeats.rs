@@ -1,7 +1,7 @@
 //! Heartbeats, registrations and reports.
 
 use super::*;
-use crate::actors::unix_ms;
+use crate::unix_ms;
 
 #[actix::test]
 async fn only_the_leader_takes_heartbeats() {

@@ -7,6 +7,8 @@ use std::rc::Rc;
 
 use actix::Addr;
 use minfs_proto::ids::BlockId;
+use minfs_state::domain::command::{AllocationPlan, Op, Refusal, RefusalKind, UpkeepOp};
+use minfs_state::domain::state::{ALL_OWN, BlockRun, ServerStatus};
 use tokio::sync::Semaphore;
 
 use super::super::raft_node::messages::{ProposeError, Role};
@@ -15,8 +17,6 @@ use super::allocation::AllocationPlanner;
 use super::heartbeats::HeartbeatAnswer;
 use super::messages::*;
 use super::*;
-use crate::domain::command::{AllocationPlan, Op, Refusal, RefusalKind, UpkeepOp};
-use crate::domain::state::{ALL_OWN, BlockRun, ServerStatus};
 
 mod admission;
 mod coding;

@@ -1,9 +1,10 @@
 //! Files that DataServers write anew.
 
+use minfs_state::domain::command::{AttributeChange, ClientOp, Condition, Outcome, Part};
+use minfs_state::domain::state::{Checksums, Stamp};
+
 use super::super::super::testing::{allocate, delete, finalize, mkdir, target};
 use super::*;
-use crate::domain::command::{AttributeChange, ClientOp, Condition, Outcome, Part};
-use crate::domain::state::{Checksums, Stamp};
 
 impl Harness {
     /// Makes a file with a short block in the middle.

@@ -6,6 +6,15 @@
 use std::collections::BTreeMap;
 
 use minfs_proto::reports::{BlockChanges, digest_of};
+use minfs_state::domain::blocks::replicas::replicas_of;
+use minfs_state::domain::command::Outcome;
+use minfs_state::domain::upkeep::balance::Relocations;
+use minfs_state::domain::upkeep::fsck::{Fsck, FsckPlan, FsckSettings, Ledger, Policy};
+use minfs_state::domain::upkeep::gc::{Collector, GcPlan, GcSettings, Now};
+use minfs_state::domain::upkeep::regions::{ChangedRecords, REGION_BLOCKS};
+use minfs_state::domain::upkeep::replica_map::testing::holds;
+use minfs_state::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
+use minfs_state::domain::upkeep::slices::{SLICE, read_named, read_runs};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -13,16 +22,7 @@ use super::super::health::Space;
 use super::super::leader_view::{Heartbeat, Report};
 use super::super::orders::{LiveServer, LiveServers};
 use super::*;
-use crate::actors::testing::{allocate, delete, expire_all, finalize, register_data_server};
-use crate::domain::blocks::replicas::replicas_of;
-use crate::domain::command::Outcome;
-use crate::domain::upkeep::balance::Relocations;
-use crate::domain::upkeep::fsck::{Fsck, FsckPlan, FsckSettings, Ledger, Policy};
-use crate::domain::upkeep::gc::{Collector, GcPlan, GcSettings, Now};
-use crate::domain::upkeep::regions::{ChangedRecords, REGION_BLOCKS};
-use crate::domain::upkeep::replica_map::testing::holds;
-use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
-use crate::domain::upkeep::slices::{SLICE, read_named, read_runs};
+use crate::testing::{allocate, delete, expire_all, finalize, register_data_server};
 
 const SERVERS: u32 = 5;
 const PAGE: usize = 8;
@@ -156,7 +156,7 @@ impl World {
                 .map(|n| (ServerId(n), Simulated::default()))
                 .collect(),
             view: new_view(),
-            ledger: Ledger::default(),
+            ledger: Ledger::with_regions_per_pass(3),
             collector: Collector::default(),
             planned: None,
             late: Vec::new(),
@@ -394,7 +394,7 @@ impl World {
         let Some((plan, is_void)) = self.planned.take() else {
             return;
         };
-        let repair = |copy: crate::domain::upkeep::fsck::Copy| Repair {
+        let repair = |copy: minfs_state::domain::upkeep::fsck::Copy| Repair {
             block: copy.block,
             to: copy.to,
             from: copy.from,
@@ -529,7 +529,7 @@ impl World {
     }
 }
 
-fn removals(replicas: &[crate::domain::upkeep::fsck::Replica], are_valid: bool) -> Vec<Removal> {
+fn removals(replicas: &[minfs_state::domain::upkeep::fsck::Replica], are_valid: bool) -> Vec<Removal> {
     let valid = replicas.iter().filter(|_| are_valid);
     valid
         .map(|it| Removal {

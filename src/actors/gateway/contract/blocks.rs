@@ -3,36 +3,34 @@
 //! GetBlockLocations reads and writes, as the contract says: it returns the blocks that a file has, or allocates new
 //! ones when the size is another one.
 
-use std::fmt::Display;
 use std::time::Duration;
 
+use minfs_daemon::connections::Encoded;
 use minfs_proto::dfs::{
-    BlockLocations, FinalizeWriteRequest, GetBlockLocationsRequest, GetBlockLocationsResponse, SimpleResponse,
+    FinalizeWriteRequest, GetBlockLocationsRequest, GetBlockLocationsResponse, SimpleResponse,
 };
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
 use minfs_proto::v1;
 use minfs_security::tickets::Operation;
+use minfs_state::domain::access::rights::Demand;
+use minfs_state::domain::command::{ClientOp, Outcome, Refusal};
+use minfs_state::domain::state::{BlockRun, EntryKind, Stamp};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::tree::walk::{LastLink, find};
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
+use minfs_state::encoding::{digest_by, operation_from_proto};
+use minfs_state::storage::tables::StateView;
 use tokio::time::timeout;
 
 use super::old_clients::{self, old_port};
 use super::overwrites;
-use crate::actors::gateway::allocations::{check_size, list_allocated};
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::locator::{Locator, check_served, expect_blocks};
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::{Failure, success};
-use crate::actors::raft_node::messages::ProposeError;
-use crate::connections::Encoded;
-use crate::domain::access::rights::Demand;
-use crate::domain::command::{ClientOp, Outcome, Refusal};
-use crate::domain::state::{BlockRun, EntryKind, Stamp, WriteState};
-use crate::domain::tables::ReadTables;
-use crate::domain::tree::walk::{LastLink, find};
-use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::encoding::{digest_by, operation_from_proto};
-use crate::storage::tables::StateView;
+use crate::gateway::allocations::{check_size, list_allocated};
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::locator::{Locator, check_served, expect_blocks};
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::{Failure, success};
 
 /// How long a follower waits for the leader to tell which replicas are reported. After that the order of the records
 /// must do.

@@ -8,11 +8,11 @@ use minfs_proto::dfs::{
     MetaServerMsg,
 };
 
-use crate::actors::data_servers::messages::DataServerReport;
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::slow::Wait;
-use crate::actors::gateway::status::Failure;
+use crate::data_servers::messages::DataServerReport;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::slow::Wait;
+use crate::gateway::status::Failure;
 
 /// Bytes in what the contract calls a MB.
 const MB: u64 = 1 << 20;
@@ -105,7 +105,7 @@ mod tests {
             takes_shards: true,
             server: minfs_proto::ids::ServerId(1),
             id: "ds-1".into(),
-            status: crate::domain::state::ServerStatus::Healthy,
+            status: minfs_state::domain::state::ServerStatus::Healthy,
             reported_ms: Some(1),
             corrupt: [].into(),
             is_listing: false,
@@ -116,13 +116,13 @@ mod tests {
             total_capacity: total,
             alive: true,
             has_left: false,
-            own_from: crate::domain::state::ALL_OWN,
+            own_from: minfs_state::domain::state::ALL_OWN,
             foreign_blocks: 0,
             disk_failure: None,
             encryption: None,
             blank: false,
             zone: String::new(),
-            mode: crate::domain::state::ServerMode::Normal,
+            mode: minfs_state::domain::state::ServerMode::Normal,
         };
         let shown = data_server(&report(3 * MB, 10 * MB)).unwrap();
         assert_eq!((shown.file_total, shown.capacity, shown.use_capacity), (3, 10, 7));

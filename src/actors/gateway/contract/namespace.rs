@@ -3,27 +3,27 @@
 //! A change is one proposal. This module refuses what is wrong in every state, so it costs no log entry; applying the
 //! command decides the rest. A read is linearizable: the Raft node permits it, then this node's own state answers.
 
+use minfs_daemon::connections::Encoded;
 use minfs_proto::dfs::{
     CreateNodeRequest, DeleteNodeRequest, FileType, GetNodeInfoRequest, ListDirectoryRequest, ReplicaData,
     SimpleResponse, StatInfo,
 };
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
+use minfs_state::domain::access::rights::Sight;
+use minfs_state::domain::command::{AttributeChange, ClientOp, NewKind, Outcome, Refusal};
+use minfs_state::domain::state::{Entry, EntryKind, Stamp};
+use minfs_state::domain::tree::walk::{LastLink, find, with_totals};
+use minfs_state::storage::tables::StateView;
+use minfs_state::storage::tables::view::{FileSummary, Listed};
 
 use super::old_clients::old_port;
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::locator::Locator;
-use crate::actors::gateway::rights::Look;
-use crate::actors::gateway::scanner::{ScanError, entry_at};
-use crate::actors::gateway::status::{Failure, success};
-use crate::connections::Encoded;
-use crate::domain::access::rights::Sight;
-use crate::domain::command::{AttributeChange, ClientOp, NewKind, Outcome, Refusal};
-use crate::domain::state::{Entry, EntryKind, Stamp};
-use crate::domain::tree::walk::{LastLink, find, with_totals};
-use crate::storage::tables::StateView;
-use crate::storage::tables::view::{FileSummary, Listed};
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::locator::Locator;
+use crate::gateway::rights::Look;
+use crate::gateway::scanner::{ScanError, entry_at};
+use crate::gateway::status::{Failure, success};
 
 /// The numbers of the fields that are encoded here.
 const STAT_INFO: u32 = 1;

@@ -1,6 +1,7 @@
 //! Answers for old clients of a secured cluster: each address in them becomes that of the port for old clients. Old
 //! DataServers have only one port, so their addresses stay.
 
+use minfs_daemon::connections::Encoded;
 use minfs_proto::address::HostPort;
 use minfs_proto::dfs::{
     GetBlockLocationsResponse, GetClusterInfoResponse, GetLeaderResponse, GetReplicationInfoResponse,
@@ -12,11 +13,10 @@ use prost::Message;
 use tonic::metadata::MetadataValue;
 use tonic::{Response, Status};
 
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::heartbeats::old_locations;
-use crate::actors::gateway::status::Failure;
-use crate::connections::Encoded;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::heartbeats::old_locations;
+use crate::gateway::status::Failure;
 
 /// An answer with addresses.
 pub(super) trait Addresses {

@@ -7,22 +7,22 @@
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
+use minfs_state::domain::access::rights::Demand;
+use minfs_state::domain::blocks::pieces::runs_of_file;
+use minfs_state::domain::blocks::replicas::replicas_of;
+use minfs_state::domain::command::{ClientOp, Refusal, Target};
+use minfs_state::domain::content::finalize::run_to_end;
+use minfs_state::domain::formats::WITH_PATCHED_BLOCKS;
+use minfs_state::domain::state::{Entry, EntryKind, Right, Stamp};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::tree::walk::{LastLink, find};
+use minfs_state::storage::StorageError;
+use minfs_state::storage::tables::StateView;
 
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::Failure;
-use crate::domain::access::rights::Demand;
-use crate::domain::blocks::pieces::runs_of_file;
-use crate::domain::blocks::replicas::replicas_of;
-use crate::domain::command::{ClientOp, Refusal, Target};
-use crate::domain::content::finalize::run_to_end;
-use crate::domain::formats::WITH_PATCHED_BLOCKS;
-use crate::domain::state::{Entry, EntryKind, Right, Stamp};
-use crate::domain::tables::ReadTables;
-use crate::domain::tree::walk::{LastLink, find};
-use crate::storage::StorageError;
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::Failure;
 
 /// Checks that `op` does not give other checksums to the content that a file has.
 pub(super) async fn check(backend: &Backend, call: &Call, op: &ClientOp) -> Result<(), Failure> {

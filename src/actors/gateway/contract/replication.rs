@@ -12,29 +12,29 @@
 //! A new file is healthy until its DataServers have reported: the contract has no word for "not known yet", and a replica
 //! is missing only when a report shows it. `actual_replicas` says how many are reported so far.
 
+use minfs_daemon::connections::Encoded;
 use minfs_proto::dfs::{
     BlockReplicationInfo, GetReplicationInfoRequest, GetReplicationInfoResponse, ReplicationStatus,
 };
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
+use minfs_state::domain::access::rights::Demand;
+use minfs_state::domain::blocks::pieces::runs_of;
+use minfs_state::domain::state::{Entry, Right};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::upkeep::judge::{Health, judge_file};
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
+use minfs_state::storage::StorageError;
+use minfs_state::storage::tables::StateView;
 use prost::Message;
 
 use super::old_clients::{self, old_port};
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::locator::{Locator, expect_blocks};
-use crate::actors::gateway::scanner::{ScanError, entry_at};
-use crate::actors::gateway::status::Failure;
-use crate::connections::Encoded;
-use crate::domain::access::rights::Demand;
-use crate::domain::blocks::pieces::runs_of;
-use crate::domain::state::{Entry, Right};
-use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::judge::{Health, judge_file};
-use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::storage::StorageError;
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::locator::{Locator, expect_blocks};
+use crate::gateway::scanner::{ScanError, entry_at};
+use crate::gateway::status::Failure;
 
 /// Bytes that the described files may take. Old clients accept 4 MiB, and the totals need a few of them.
 const FILES_BYTES: usize = (4 << 20) - 64;

@@ -7,14 +7,14 @@
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::history::past::children_at;
+use minfs_state::domain::state::Stamp;
+use minfs_state::domain::tables::{ExpiryKey, ReadTables};
+use minfs_state::storage::StorageError;
+use minfs_state::storage::tables::StateView;
 
-use crate::actors::gateway::scanner::ScanError;
-use crate::domain::command::Refusal;
-use crate::domain::history::past::children_at;
-use crate::domain::state::Stamp;
-use crate::domain::tables::{ExpiryKey, ReadTables};
-use crate::storage::StorageError;
-use crate::storage::tables::StateView;
+use crate::gateway::scanner::ScanError;
 
 /// The most names of the root that are looked at: it takes a few milliseconds.
 const MAX_NAMES: usize = 4096;

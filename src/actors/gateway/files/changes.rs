@@ -4,20 +4,20 @@ use minfs_proto::ids::BlockId;
 use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, MAX_CLOCK_SKEW_MS, MAX_OPERATIONS};
 use minfs_proto::v1;
 use minfs_proto::v1::operation_result::Result as P;
+use minfs_state::domain::command::{Applied, ClientOp, Group, Op, Outcome, Part, Refusal};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::encoding::{conflict_to_proto, digest_by, moment_to_proto, operation_from_proto};
 
-use crate::actors::gateway::allocations::{check_size, locate_allocated};
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::files::reads::block;
-use crate::actors::gateway::files::refused;
-use crate::actors::gateway::locator::allocated_bytes;
-use crate::actors::gateway::lowering;
-use crate::actors::gateway::status::Failure;
-use crate::actors::raft_node::messages::ProposeError;
-use crate::actors::unix_ms;
-use crate::domain::command::{Applied, ClientOp, Group, Op, Outcome, Part, Refusal};
-use crate::domain::tables::ReadTables;
-use crate::encoding::{conflict_to_proto, digest_by, moment_to_proto, operation_from_proto};
+use crate::gateway::allocations::{check_size, locate_allocated};
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::files::reads::block;
+use crate::gateway::files::refused;
+use crate::gateway::locator::allocated_bytes;
+use crate::gateway::lowering;
+use crate::gateway::status::Failure;
+use crate::raft_node::messages::ProposeError;
+use crate::unix_ms;
 
 /// Carries out the operations.
 pub(super) async fn change(
@@ -286,7 +286,7 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size)
             size,
             replaced: replaced.0,
         }),
-        Outcome::Booked { quota, room } => P::Booked(crate::encoding::booked_to_proto(quota, room)),
+        Outcome::Booked { quota, room } => P::Booked(minfs_state::encoding::booked_to_proto(quota, room)),
         Outcome::Leased { .. } => P::Refusal(minfs_proto::refusals::leased()),
         Outcome::LockConflict { session, lock } => P::LockConflict(conflict_to_proto(session, &lock)),
         Outcome::Allocated { inode, blocks } => {

@@ -4,24 +4,24 @@ use std::sync::Arc;
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::v1;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::history::held_space::snapshots_holding_space;
+use minfs_state::domain::history::past::last_that_stood;
+use minfs_state::domain::state::{Change, PastEntry, Stamp};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::tree::walk::{Dentry, LastLink, place_of};
+use minfs_state::encoding::target_from_proto;
+use minfs_state::storage::StorageError;
+use minfs_state::storage::tables::StateView;
 use prost::Message;
 use tonic::codegen::BoxStream;
 
 use super::reads::{directory_at, node};
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::files::pages::{PAGE_BYTES, pages};
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::Failure;
-use crate::domain::command::Refusal;
-use crate::domain::history::held_space::snapshots_holding_space;
-use crate::domain::history::past::last_that_stood;
-use crate::domain::state::{Change, PastEntry, Stamp};
-use crate::domain::tables::ReadTables;
-use crate::domain::tree::walk::{Dentry, LastLink, place_of};
-use crate::encoding::target_from_proto;
-use crate::storage::StorageError;
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::files::pages::{PAGE_BYTES, pages};
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::Failure;
 
 /// All snapshots, and how far back the past is readable.
 pub(super) async fn snapshots(backend: &Backend, call: &Call) -> Result<v1::ListSnapshotsResponse, Failure> {

@@ -4,30 +4,30 @@
 
 use std::time::Instant;
 
+use minfs_daemon::connections::Encoded;
 use minfs_proto::blocks::PAGE_BLOCKS;
 use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::{refusals, v1};
+use minfs_state::domain::access::rights::Demand;
+use minfs_state::domain::blocks::pieces::runs_of;
+use minfs_state::domain::command::{Handle, Refusal, Target};
+use minfs_state::domain::history::read_versions::place_at;
+use minfs_state::domain::names::inodes::resolve;
+use minfs_state::domain::state::{Entry, Stamp, UsedRun};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::tree::walk::{LastLink, entry_at};
+use minfs_state::encoding::{moment_from_proto, target_from_proto};
+use minfs_state::storage::tables::StateView;
 
 use super::readable::{Abilities, Readable};
 use super::reads::{by_name_or_inode, node};
 use super::refused;
-use crate::actors::gateway::about::path_of;
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::locator::expect_blocks;
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::Failure;
-use crate::connections::Encoded;
-use crate::domain::access::rights::Demand;
-use crate::domain::blocks::pieces::runs_of;
-use crate::domain::command::{Handle, Refusal, Target};
-use crate::domain::history::read_versions::place_at;
-use crate::domain::names::inodes::resolve;
-use crate::domain::state::{Entry, Stamp, UsedRun};
-use crate::domain::tables::ReadTables;
-use crate::domain::tree::walk::{LastLink, entry_at};
-use crate::encoding::{moment_from_proto, target_from_proto};
-use crate::storage::tables::StateView;
+use crate::gateway::about::path_of;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::locator::expect_blocks;
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::Failure;
 
 /// The most files of one request.
 const MAX_FILES: usize = 1000;

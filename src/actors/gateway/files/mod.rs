@@ -8,13 +8,13 @@ use std::sync::Arc;
 use minfs_daemon::calls::Operation;
 use minfs_proto::v1::file_system_server::FileSystem;
 use minfs_proto::v1::*;
+use minfs_state::domain::command;
+use minfs_state::encoding::DecodeError;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::backend::Backend;
 use super::status::{Failure, code_of};
-use crate::domain::command;
-use crate::encoding::DecodeError;
 
 mod beginning;
 mod changes;

@@ -2,26 +2,26 @@
 
 use std::sync::Arc;
 
+use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::path_of;
 use minfs_proto::v1;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::history::read_versions::{Version, View};
+use minfs_state::domain::objects::keys::Key;
+use minfs_state::domain::objects::listing::{Found, Position, Question, What, list};
+use minfs_state::domain::state::{Entry, Right, Stamp};
+use minfs_state::domain::tree::buckets::arrival;
+use minfs_state::encoding::{key_from_proto, moment_from_proto, moment_to_proto, target_from_proto};
+use minfs_state::storage::tables::StateView;
+use minfs_state::storage::tables::meter::ReadBudget;
 
 use super::reads::{directory_at, node};
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::files::beginning::check_existed;
-use crate::actors::gateway::rights::{Reader, Rule};
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::Failure;
-use crate::domain::command::Refusal;
-use crate::domain::history::read_versions::{Version, View};
-use crate::domain::objects::keys::Key;
-use crate::domain::objects::listing::{Found, Position, Question, What, list};
-use crate::domain::state::{Entry, Right, Stamp};
-use crate::domain::tree::buckets::arrival;
-use crate::encoding::{key_from_proto, moment_from_proto, moment_to_proto, target_from_proto};
-use crate::storage::tables::StateView;
-use crate::storage::tables::meter::ReadBudget;
-use minfs_proto::ids::InodeId;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::files::beginning::check_existed;
+use crate::gateway::rights::{Reader, Rule};
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::Failure;
 
 /// The most objects of one page.
 const MAX_FOUND: u32 = 1000;

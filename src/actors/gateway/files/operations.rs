@@ -4,7 +4,7 @@ use minfs_proto::v1::operation::Operation as O;
 use minfs_proto::v1::{Allocate, ChangeRequest, Operation, Stage};
 
 /// The kinds of operations, and several in one request.
-pub(in crate::actors::gateway) const OPERATIONS: [&str; 28] = [
+pub(in crate::gateway) const OPERATIONS: [&str; 28] = [
     "create",
     "delete",
     "rename",

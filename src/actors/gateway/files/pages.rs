@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
+use minfs_daemon::connections::{Share, UNCOUNTED};
+use minfs_state::storage::tables::StateView;
 use prost::Message;
 use tonic::codegen::BoxStream;
 
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::{Failure, status_of};
-use crate::connections::{Share, UNCOUNTED};
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::{Failure, status_of};
 
 /// Names in the first page, and in a page whose records are large.
 const FEW: usize = 64;

@@ -9,21 +9,21 @@ use minfs_proto::blocks::MAX_INLINE_BYTES;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1;
 use minfs_security::tickets::{Operation, TicketOffice};
+use minfs_state::domain::blocks::extents::extents_of;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::state::{Storage, UsedRun};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::StorageError;
+use minfs_state::storage::tables::StateView;
 use prost::Message;
 
 use super::reads::block;
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::copies::check_position;
-use crate::actors::gateway::locator::{Locator, NO_DATA_SERVER, check_served};
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::Failure;
-use crate::domain::blocks::extents::extents_of;
-use crate::domain::command::Refusal;
-use crate::domain::state::{Storage, UsedRun};
-use crate::domain::tables::ReadTables;
-use crate::storage::StorageError;
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::copies::check_position;
+use crate::gateway::locator::{Locator, NO_DATA_SERVER, check_served};
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::Failure;
 
 /// The most bytes of contents for one file, beside those of extents that no DataServer has yet.
 const MAX_CONTENTS: usize = 1 << 20;

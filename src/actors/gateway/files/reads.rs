@@ -8,36 +8,36 @@ use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 use minfs_proto::v1;
+use minfs_state::domain::access::rights::{Demand, Sight};
+use minfs_state::domain::command::{Handle, Refusal, Target};
+use minfs_state::domain::content::holes::holes;
+use minfs_state::domain::history::inode_names::link_count;
+use minfs_state::domain::history::past::{Page, children_at};
+use minfs_state::domain::history::read_versions::place_at;
+use minfs_state::domain::names::inodes::{Found, resolve};
+use minfs_state::domain::state::{Entry, EntryKind, Stamp};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::tree::buckets::arrival;
+use minfs_state::domain::tree::object_lock::now;
+use minfs_state::domain::tree::walk::{Dentry, LastLink, entry_before_rename};
+use minfs_state::encoding::{
+    bucket_lock_to_proto, moment_from_proto, moment_to_proto, object_lock_to_proto, special_to_proto,
+    target_from_proto, time_to_proto,
+};
+use minfs_state::storage::StorageError;
+use minfs_state::storage::tables::StateView;
 use prost::Message;
 use tonic::codegen::BoxStream;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::files::beginning::check_existed;
-use crate::actors::gateway::files::pages::{PAGE_BYTES, pages};
-use crate::actors::gateway::rights::Reader;
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::Failure;
-use crate::actors::unix_ms;
-use crate::domain::access::rights::{Demand, Sight};
-use crate::domain::command::{Handle, Refusal, Target};
-use crate::domain::content::holes::holes;
-use crate::domain::history::inode_names::link_count;
-use crate::domain::history::past::{Page, children_at};
-use crate::domain::history::read_versions::place_at;
-use crate::domain::names::inodes::{Found, resolve};
-use crate::domain::state::{Entry, EntryKind, Stamp};
-use crate::domain::tables::ReadTables;
-use crate::domain::tree::buckets::arrival;
-use crate::domain::tree::object_lock::now;
-use crate::domain::tree::walk::{Dentry, LastLink, entry_before_rename};
-use crate::encoding::{
-    bucket_lock_to_proto, moment_from_proto, moment_to_proto, object_lock_to_proto, special_to_proto,
-    target_from_proto, time_to_proto,
-};
-use crate::storage::StorageError;
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::files::beginning::check_existed;
+use crate::gateway::files::pages::{PAGE_BYTES, pages};
+use crate::gateway::rights::Reader;
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::Failure;
+use crate::unix_ms;
 
 /// The attributes of one thing.
 pub(super) async fn stat(
@@ -81,7 +81,7 @@ pub(super) async fn stat(
 }
 
 /// The same block for clients of this service. `size` is in bytes.
-pub(in crate::actors::gateway) fn block(located: BlockLocations, size: u64) -> v1::Block {
+pub(in crate::gateway) fn block(located: BlockLocations, size: u64) -> v1::Block {
     v1::Block {
         id: located.block_id,
         locations: located.locations,

@@ -6,20 +6,20 @@ use minfs_leases::table;
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use minfs_proto::v1::operation_result::Result as P;
+use minfs_state::domain::command::{Op, Outcome};
+use minfs_state::domain::formats::WITH_LEASES;
+use minfs_state::domain::mounts::claims::Leases;
+use minfs_state::domain::mounts::sessions;
+use minfs_state::domain::state::{SessionId, Stamp};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::encoding::session_group_from_proto;
 
 use super::changes::{allocated_size, check_ops, results_of};
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::status::Failure;
-use crate::actors::scheduler::messages::SessionRenewed;
-use crate::actors::unix_ms;
-use crate::domain::command::{Op, Outcome};
-use crate::domain::formats::WITH_LEASES;
-use crate::domain::mounts::claims::Leases;
-use crate::domain::mounts::sessions;
-use crate::domain::state::{SessionId, Stamp};
-use crate::domain::tables::ReadTables;
-use crate::encoding::session_group_from_proto;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::status::Failure;
+use crate::scheduler::messages::SessionRenewed;
+use crate::unix_ms;
 
 /// How long a renewal waits for a recall.
 const POLL: Duration = Duration::from_millis(500);

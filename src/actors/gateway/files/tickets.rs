@@ -5,24 +5,24 @@ use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::v1;
 use minfs_security::tickets::{Operation, TicketOffice};
+use minfs_state::domain::blocks::extents::names_block;
+use minfs_state::domain::blocks::replicas::replicas_of;
+use minfs_state::domain::command::{Handle, Refusal, Target};
+use minfs_state::domain::history::read_versions::place_at;
+use minfs_state::domain::names::inodes::resolve;
+use minfs_state::domain::state::{Entry, OpenWrite, Right, Stamp, WriteState};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::tree::walk::{Dentry, LastLink, place_of};
+use minfs_state::encoding::{moment_from_proto, target_from_proto};
+use minfs_state::storage::tables::StateView;
 
 use super::reads;
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::locator::{Locator, NO_DATA_SERVER};
-use crate::actors::gateway::rights::Reader;
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::Failure;
-use crate::domain::blocks::extents::names_block;
-use crate::domain::blocks::replicas::replicas_of;
-use crate::domain::command::{Handle, Refusal, Target};
-use crate::domain::history::read_versions::place_at;
-use crate::domain::names::inodes::resolve;
-use crate::domain::state::{Entry, OpenWrite, Right, Stamp, WriteState};
-use crate::domain::tables::ReadTables;
-use crate::domain::tree::walk::{Dentry, LastLink, place_of};
-use crate::encoding::{moment_from_proto, target_from_proto};
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::locator::{Locator, NO_DATA_SERVER};
+use crate::gateway::rights::Reader;
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::Failure;
 
 /// The same block with a new ticket, for who has one that was valid not long ago, and still has the right. A transfer goes on
 /// like this, also if the file was replaced meanwhile.
@@ -125,10 +125,11 @@ fn has_had(view: &StateView<'_>, place: &Dentry, block: BlockId) -> Result<bool,
 
 #[cfg(test)]
 mod tests {
+    use minfs_state::domain::command::{AllocationPlan, Outcome};
+    use minfs_state::storage::tables::meter::ReadBudget;
+
     use super::*;
-    use crate::actors::testing::{TestState, allocate, create, delete, finalize, register_data_server};
-    use crate::domain::command::{AllocationPlan, Outcome};
-    use crate::storage::tables::meter::ReadBudget;
+    use crate::testing::{TestState, allocate, create, delete, finalize, register_data_server};
 
     #[test]
     fn a_block_of_the_last_version_is_found_without_reading_the_older_ones() {

@@ -8,9 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use minfs_daemon::connections::{Share, Tenant};
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 use minfs_proto::v1;
+use minfs_state::domain::command::Target;
+use minfs_state::domain::state::{Entry, Stamp};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::encoding::target_from_proto;
+use minfs_state::storage::StorageError;
+use minfs_state::storage::changes::{ChangedNames, RecentChanges};
+use minfs_state::storage::tables::StateView;
 use prost::Message;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -18,19 +26,11 @@ use tonic::codegen::BoxStream;
 
 use super::pages::count_page;
 use super::reads::{directory_at, node};
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::rights::Reader;
-use crate::actors::gateway::scanner::{MEDIUM, ScanError};
-use crate::actors::gateway::status::{Failure, status_of};
-use crate::connections::{Share, Tenant};
-use crate::domain::command::Target;
-use crate::domain::state::{Entry, Stamp};
-use crate::domain::tables::ReadTables;
-use crate::encoding::target_from_proto;
-use crate::storage::StorageError;
-use crate::storage::changes::{ChangedNames, RecentChanges};
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::rights::Reader;
+use crate::gateway::scanner::{MEDIUM, ScanError};
+use crate::gateway::status::{Failure, status_of};
 
 /// The most changed names that one page looks at.
 const PAGE_NAMES: usize = 1000;

@@ -7,18 +7,18 @@ use minfs_proto::admin::{
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 use minfs_security::tickets::Operation;
+use minfs_state::background;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::state::{Storage, WriteState};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::tables::StateView;
 use tokio::time::timeout_at;
 
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::locator::Locator;
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::Failure;
-use crate::background;
-use crate::domain::command::Refusal;
-use crate::domain::state::{Storage, WriteState};
-use crate::domain::tables::ReadTables;
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::locator::Locator;
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::Failure;
 
 /// The most inline content in one answer, in bytes. Clients accept 4 MiB.
 const CONTENT_BYTES: usize = 2 << 20;

@@ -3,15 +3,15 @@
 use minfs_proto::admin::block_size::State;
 use minfs_proto::admin::{BlockSize, GetBlockSizesRequest, GetBlockSizesResponse, MAX_BLOCK_SIZES};
 use minfs_proto::ids::BlockId;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::StorageError;
+use minfs_state::storage::tables::StateView;
 
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::copies::check_position;
-use crate::actors::gateway::status::Failure;
-use crate::domain::command::Refusal;
-use crate::domain::tables::ReadTables;
-use crate::storage::StorageError;
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::copies::check_position;
+use crate::gateway::status::Failure;
 
 /// Blocks that are looked up before everything else on this thread gets its turn.
 const BLOCKS_A_TURN: usize = 256;

@@ -14,21 +14,21 @@ use minfs_proto::admin::{
 };
 use minfs_proto::ids::{InodeId, ServerId};
 use minfs_proto::path::{CleanPath, InvalidPath, MAX_PATH_BYTES};
+use minfs_state::domain::access::rights::{Demand, real_path};
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::history::kept_files::{self, Position, Walk};
+use minfs_state::domain::state::{Entry, EntryKind};
+use minfs_state::domain::upkeep::judge::{Health, Judgement, judge_file};
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
+use minfs_state::storage::StorageError;
+use minfs_state::storage::tables::StateView;
 use prost::Message;
 
-use crate::actors::data_servers::messages::DataServerReports;
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::scanner::{ScanError, entry_at};
-use crate::actors::gateway::status::Failure;
-use crate::domain::access::rights::{Demand, real_path};
-use crate::domain::command::Refusal;
-use crate::domain::history::kept_files::{self, Position, Walk};
-use crate::domain::state::{Entry, EntryKind};
-use crate::domain::upkeep::judge::{Health, Judgement, judge_file};
-use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::storage::StorageError;
-use crate::storage::tables::StateView;
+use crate::data_servers::messages::DataServerReports;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::scanner::{ScanError, entry_at};
+use crate::gateway::status::Failure;
 
 /// Files in a page.
 const PAGE_FILES: u64 = 5_000;
@@ -281,9 +281,10 @@ impl Page {
 
 #[cfg(test)]
 mod tests {
+    use minfs_state::domain::command::{AttributeChange, ClientOp, NewKind, Op};
+
     use super::*;
-    use crate::actors::testing::TestState;
-    use crate::domain::command::{AttributeChange, ClientOp, NewKind, Op};
+    use crate::testing::TestState;
 
     #[actix::test]
     async fn a_page_without_time_still_has_one_file() {

@@ -7,19 +7,19 @@ use std::time::Instant;
 
 use minfs_proto::admin::{CheckStopRequest, CheckStopResponse};
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_state::domain::command::{Refusal, RefusalKind};
+use minfs_state::domain::state::Storage;
+use minfs_state::domain::upkeep::judge::judge;
+use minfs_state::domain::upkeep::replica_map::{ReplicaMap, Views};
+use minfs_state::domain::upkeep::slices::{RunSlice, SliceBounds, read_runs};
+use minfs_state::storage::tables::StateView;
 
-use crate::actors::data_servers::messages::DataServerReports;
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::status::Failure;
-use crate::actors::raft_node::membership::requests::MemberRequest;
-use crate::actors::raft_node::messages::ProposeError;
-use crate::domain::command::{Refusal, RefusalKind};
-use crate::domain::state::Storage;
-use crate::domain::upkeep::judge::judge;
-use crate::domain::upkeep::replica_map::{ReplicaMap, Views};
-use crate::domain::upkeep::slices::{RunSlice, SliceBounds, read_runs};
-use crate::storage::tables::StateView;
+use crate::data_servers::messages::DataServerReports;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::status::Failure;
+use crate::raft_node::membership::requests::MemberRequest;
+use crate::raft_node::messages::ProposeError;
 
 /// What is read at once.
 const SLICE: SliceBounds = SliceBounds {

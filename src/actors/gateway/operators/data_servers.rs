@@ -8,18 +8,18 @@ use minfs_proto::admin::change_data_server_request::Change;
 use minfs_proto::admin::{ChangeDataServerRequest, ChangeDataServerResponse};
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::CODED_BELOW;
+use minfs_state::domain::blocks::failure_domains::DISK_ZONE;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::state::{Erasure, ServerMode, ServerStatus};
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
+use minfs_state::space::mebibytes;
 
-use crate::actors::data_servers::messages::{DataServerReport, DataServerReports, SetServerMode};
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::status::Failure;
-use crate::actors::scheduler::messages::UpkeepStatus;
-use crate::actors::unix_ms;
-use crate::domain::blocks::failure_domains::DISK_ZONE;
-use crate::domain::command::Refusal;
-use crate::domain::state::{Erasure, ServerMode, ServerStatus};
-use crate::domain::upkeep::replica_map::ReplicaMap;
-use crate::space::mebibytes;
+use crate::data_servers::messages::{DataServerReport, DataServerReports, SetServerMode};
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::status::Failure;
+use crate::scheduler::messages::UpkeepStatus;
+use crate::unix_ms;
 
 /// The longest maintenance, in milliseconds: a day. An operator who forgets it has fewer replicas for no longer.
 const MAX_MAINTENANCE_MS: u64 = 24 * 3600 * 1000;

@@ -1,13 +1,13 @@
 //! RequireEncryption. A server that breaks the rule later is drained, or stops.
 
 use minfs_proto::admin::{RequireEncryptionRequest, RequireEncryptionResponse};
+use minfs_state::domain::command::{Refusal, UpkeepOp};
+use minfs_state::domain::tables::ReadTables;
 
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::status::Failure;
-use crate::actors::raft_node::membership::requests::MemberRequest;
-use crate::domain::command::{Refusal, UpkeepOp};
-use crate::domain::tables::ReadTables;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::status::Failure;
+use crate::raft_node::membership::requests::MemberRequest;
 
 pub(super) async fn require(
     backend: &Backend,

@@ -6,16 +6,16 @@ use minfs_proto::admin::{
 };
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::shards::{CODED_BELOW, Scheme};
+use minfs_state::domain::blocks::failure_domains::{DISK_ZONE, FailureDomains, bearable, counts_of};
+use minfs_state::domain::command::{Refusal, UpkeepOp};
+use minfs_state::domain::state::Erasure;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::upkeep::replica_map::ReplicaMap;
 
-use crate::actors::data_servers::messages::{DataServerReport, DataServerReports};
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::status::Failure;
-use crate::domain::blocks::failure_domains::{DISK_ZONE, FailureDomains, bearable, counts_of};
-use crate::domain::command::{Refusal, UpkeepOp};
-use crate::domain::state::Erasure;
-use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::replica_map::ReplicaMap;
+use crate::data_servers::messages::{DataServerReport, DataServerReports};
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::status::Failure;
 
 pub(super) async fn get(
     backend: &Backend,

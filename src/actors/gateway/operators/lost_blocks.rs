@@ -11,19 +11,19 @@ use minfs_proto::admin::{
 use minfs_proto::cluster_id::without_epoch;
 use minfs_proto::ids::{BlockId, PATCHED_FROM, ServerId};
 use minfs_proto::refusals;
+use minfs_state::domain::blocks::placement::{Replicas, plan};
+use minfs_state::domain::command::{Refusal, UpkeepOp};
+use minfs_state::domain::state::{BlockRun, Storage, UsedRun};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::upkeep::judge::judge;
+use minfs_state::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
+use minfs_state::storage::tables::StateView;
 
-use crate::actors::data_servers::messages::DataServerReports;
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::Failure;
-use crate::domain::blocks::placement::{Replicas, plan};
-use crate::domain::command::{Refusal, UpkeepOp};
-use crate::domain::state::{BlockRun, Storage, UsedRun};
-use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::judge::judge;
-use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
-use crate::storage::tables::StateView;
+use crate::data_servers::messages::DataServerReports;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::Failure;
 
 /// The records that one command writes, roughly. So it takes a few milliseconds.
 const RECORDS: u64 = 1024;

@@ -15,6 +15,9 @@ use minfs_proto::admin::{
 };
 use minfs_proto::ids::InodeId;
 use minfs_proto::state_hash::StateHash;
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::state::SessionId;
+use minfs_state::domain::tables::ReadTables;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
@@ -22,12 +25,9 @@ use super::backend::{Backend, check_complete};
 use super::call::Call;
 use super::rights::Rule;
 use super::status::Failure;
-use crate::actors::auditor::messages::Verification;
-use crate::actors::raft_node::membership::requests::MemberRequest;
-use crate::actors::raft_node::messages::{MemberStatus, Role};
-use crate::domain::command::Refusal;
-use crate::domain::state::SessionId;
-use crate::domain::tables::ReadTables;
+use crate::auditor::messages::Verification;
+use crate::raft_node::membership::requests::MemberRequest;
+use crate::raft_node::messages::{MemberStatus, Role};
 
 mod backups;
 mod block_sizes;

@@ -2,14 +2,14 @@
 
 use minfs_leases::table;
 use minfs_proto::admin::{EndMountResponse, ListMountsResponse, Mount};
+use minfs_state::domain::command::{Refusal, UpkeepOp};
+use minfs_state::domain::mounts::claims::Leases;
+use minfs_state::domain::state::{SessionId, Stamp};
+use minfs_state::domain::tables::ReadTables;
 
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::status::Failure;
-use crate::domain::command::{Refusal, UpkeepOp};
-use crate::domain::mounts::claims::Leases;
-use crate::domain::state::{SessionId, Stamp};
-use crate::domain::tables::ReadTables;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::status::Failure;
 
 /// Only the leader knows which are silent.
 pub(super) async fn list(backend: &Backend, call: &Call) -> Result<ListMountsResponse, Failure> {

@@ -8,20 +8,20 @@ use std::time::Instant;
 use minfs_proto::admin::{SetPastReplicasRequest, SetPastReplicasResponse};
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
+use minfs_state::domain::access::rights::real_path;
+use minfs_state::domain::blocks::replication::{check_factor, runs_to_set};
+use minfs_state::domain::command::{Refusal, UpkeepOp};
+use minfs_state::domain::history::kept_files::{Position, Walk};
+use minfs_state::domain::state::{Piece, Right, Stamp};
+use minfs_state::domain::tree::walk::{LastLink, place_of};
+use minfs_state::storage::tables::StateView;
 
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::lowering;
-use crate::actors::gateway::rights::Reader;
-use crate::actors::gateway::scanner::ScanError;
-use crate::actors::gateway::status::Failure;
-use crate::domain::access::rights::real_path;
-use crate::domain::blocks::replication::{check_factor, runs_to_set};
-use crate::domain::command::{Refusal, UpkeepOp};
-use crate::domain::history::kept_files::{Position, Walk};
-use crate::domain::state::{Piece, Right, Stamp};
-use crate::domain::tree::walk::{LastLink, place_of};
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::lowering;
+use crate::gateway::rights::Reader;
+use crate::gateway::scanner::ScanError;
+use crate::gateway::status::Failure;
 
 /// The runs of one command. A page ends with the file that fills one.
 const RUNS: usize = 512;

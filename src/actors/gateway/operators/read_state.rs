@@ -14,21 +14,21 @@ use minfs_proto::admin::read_state_response::Content;
 use minfs_proto::admin::{ReadStateRequest, ReadStateResponse, StateSummary, StoredBlocks};
 use minfs_proto::ids::InodeId;
 use minfs_security::Secrets;
+use minfs_state::background;
+use minfs_state::domain::command::{ClientOp, Outcome, Refusal};
+use minfs_state::domain::state::{Stamp, UsedRun, WriteState};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::tables::{DeliveredContents, StateView, stored_run};
+use minfs_state::storage::{Progress, StorageError};
 use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::codegen::BoxStream;
 
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::status::Failure;
-use crate::actors::raft_node::messages::NodeStatus;
-use crate::actors::unix_ms;
-use crate::background;
-use crate::domain::command::{ClientOp, Outcome, Refusal};
-use crate::domain::state::{Stamp, UsedRun, WriteState};
-use crate::domain::tables::ReadTables;
-use crate::storage::tables::{DeliveredContents, StateView, stored_run};
-use crate::storage::{Progress, StorageError};
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::status::Failure;
+use crate::raft_node::messages::NodeStatus;
+use crate::unix_ms;
 
 /// Bytes of records in one message.
 const PIECE_BYTES: usize = 256 << 10;

@@ -10,19 +10,19 @@ use minfs_proto::admin::{
     AdmitDataServerResponse, AllowMassDeleteResponse, DataServerUpkeep, GetFaultToleranceResponse,
     GetUpkeepResponse,
 };
+use minfs_state::domain::state::{ServerMode, ServerStatus};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::upkeep::balance::ServerUse;
+use minfs_state::domain::upkeep::gc::UnrecordedBlocks;
 
-use crate::actors::data_servers::messages::DataServerReport;
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::neighbours::ask;
-use crate::actors::gateway::status::Failure;
-use crate::actors::scheduler::messages::GcSummary;
-use crate::actors::surveyor::GetTolerance;
-use crate::actors::unix_ms;
-use crate::domain::state::{ServerMode, ServerStatus};
-use crate::domain::tables::ReadTables;
-use crate::domain::upkeep::balance::ServerUse;
-use crate::domain::upkeep::gc::UnrecordedBlocks;
+use crate::data_servers::messages::DataServerReport;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::neighbours::ask;
+use crate::gateway::status::Failure;
+use crate::scheduler::messages::GcSummary;
+use crate::surveyor::GetTolerance;
+use crate::unix_ms;
 
 /// What the upkeep does now and what it found last.
 pub(super) async fn get_upkeep(backend: &Backend, call: &Call) -> Result<GetUpkeepResponse, Failure> {

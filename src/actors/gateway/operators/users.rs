@@ -6,16 +6,16 @@ use minfs_proto::admin::{
     AddKeyRequest, AddKeyResponse, ChangeUserRequest, ChangeUserResponse, GetKeyRequest, GetKeyResponse,
     KeyInfo, ListUsersResponse, User,
 };
+use minfs_state::domain::command::{Refusal, Subject, UserChange, UserOp};
+use minfs_state::domain::state;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::encoding::{grant_to_proto, user_op_from_proto};
+use minfs_state::storage::tables::StateView;
 
-use crate::actors::gateway::backend::Backend;
-use crate::actors::gateway::call::Call;
-use crate::actors::gateway::guard::owner_of;
-use crate::actors::gateway::status::Failure;
-use crate::domain::command::{Refusal, Subject, UserChange, UserOp};
-use crate::domain::state;
-use crate::domain::tables::ReadTables;
-use crate::encoding::{grant_to_proto, user_op_from_proto};
-use crate::storage::tables::StateView;
+use crate::gateway::backend::Backend;
+use crate::gateway::call::Call;
+use crate::gateway::guard::owner_of;
+use crate::gateway::status::Failure;
 
 /// Adds, changes or deletes a user.
 pub(super) async fn change_user(

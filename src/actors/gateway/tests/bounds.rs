@@ -1,10 +1,10 @@
 //! Deadlines, the limit of requests in flight, and actors that do not answer.
 
 use minfs_proto::ids::{BlockId, InodeId};
+use minfs_state::domain::command::Outcome;
+use minfs_state::domain::state::BlockRun;
 
 use super::*;
-use crate::domain::command::Outcome;
-use crate::domain::state::BlockRun;
 
 fn closed() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(0))

@@ -6,10 +6,10 @@ use minfs_proto::admin::{
     BlockProblem, CheckFilesRequest, CheckFilesResponse, CheckStopRequest, FileCounts, FileProblem, FileState,
 };
 use minfs_proto::ids::{BlockId, InodeId};
+use minfs_state::domain::command::AllocationPlan;
 
 use super::*;
-use crate::actors::testing::{allocate, finalize, mkdir};
-use crate::domain::command::AllocationPlan;
+use crate::testing::{allocate, finalize, mkdir};
 
 impl Rig {
     async fn check(&self, path: &str, after: &str, max_problems: u32) -> Result<CheckFilesResponse, Status> {

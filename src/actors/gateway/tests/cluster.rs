@@ -3,10 +3,10 @@
 use minfs_proto::admin::{self, GetNodeStatusRequest};
 use minfs_proto::dfs::command::Action;
 use minfs_proto::ids::BlockId;
+use minfs_state::domain::command::Refusal;
 use tonic::Request;
 
 use super::*;
-use crate::domain::command::Refusal;
 
 fn shown(servers: &[MetaServerMsg]) -> Vec<String> {
     servers
@@ -378,8 +378,9 @@ async fn get_node_status_returns_the_state_of_raft_and_disk() {
 
 #[actix::test]
 async fn verify_state_returns_the_results_of_the_auditor() {
-    use crate::actors::auditor::messages::{Found, Verification, VerifyStatus};
     use minfs_proto::state_hash::StateHash;
+
+    use crate::auditor::messages::{Found, Verification, VerifyStatus};
     let found = Found {
         recorded: StateHash(2),
         computed: StateHash(3),

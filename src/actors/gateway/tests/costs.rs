@@ -107,7 +107,7 @@ async fn entries_with_large_attributes_come_in_pages_that_every_client_accepts()
 
 #[actix::test]
 async fn the_newest_versions_come_in_one_page_and_tell_what_a_deleted_directory_has() {
-    use crate::actors::testing::{create, delete, mkdir};
+    use crate::testing::{create, delete, mkdir};
 
     let rig = Rig::leading().await;
     let mut files = FileSystemClient::new(rig.channel.clone());

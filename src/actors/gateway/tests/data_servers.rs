@@ -2,10 +2,10 @@
 
 use minfs_proto::admin::ChangeDataServerRequest;
 use minfs_proto::admin::change_data_server_request::Change::{self, Drain, Forget, MaintenanceMs};
+use minfs_state::domain::state::ServerMode;
+use minfs_state::domain::upkeep::balance::ServerUse;
 
 use super::*;
-use crate::domain::state::ServerMode;
-use crate::domain::upkeep::balance::ServerUse;
 
 const HOUR_MS: u64 = 3600 * 1000;
 

@@ -6,7 +6,7 @@ use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::{v1, v1alpha};
 
 use super::*;
-use crate::actors::gateway::messages::Stop;
+use crate::gateway::messages::Stop;
 
 const SERVICE: &str = "dfs_project.MetaServerService";
 

@@ -6,12 +6,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
+use minfs_daemon::connections::{Capacity, Threads};
 use minfs_proto::admin::admin_service_client::AdminServiceClient;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::*;
 use minfs_proto::ids::ServerId;
 use minfs_proto::metadata;
 use minfs_proto::raft as pb;
+use minfs_raft::types::Node;
+use minfs_state::domain::blocks::failure_domains::FailureDomains;
+use minfs_state::domain::blocks::placement::{self, Replicas};
+use minfs_state::domain::command::{Applied, ClientOp, Command, Op, Refusal, UpkeepOp};
+use minfs_state::domain::state::ServerStatus;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::encoding::{digest, encode_batch};
+use minfs_state::space::SpaceStatus;
+use minfs_state::storage::{LogRecord, RecordContent, StateReader, Storage, StorageOptions};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tonic::transport::{Channel, Endpoint};
@@ -21,30 +31,20 @@ use super::{
     AuditorClient, GatewayActor, GatewayNeighbours, GatewaySettings, MembershipClient, RaftNodeClient,
     RegistryClient, SchedulerClient, StoreClient, count_calls, start,
 };
-use crate::actors::auditor::messages::{VerifyState, VerifyStatus};
-use crate::actors::data_servers::messages::{
+use crate::auditor::messages::{VerifyState, VerifyStatus};
+use crate::data_servers::messages::{
     AdmitDataServer, DataServerCommand, DataServerLeft, DataServerReport, DataServerReports,
     GetDataServerReports, GetOrders, HeartbeatError, HeartbeatReceived, OrderCounts, SetServerMode,
 };
-use crate::actors::raft_node::messages::{
+use crate::raft_node::messages::{
     AwaitLeader, AwaitRead, GetStatus, Leader, LeadershipChanged, MemberStatus, NodeStatus, Propose,
     ProposeError, RaftStatus, ReadError, Role,
 };
-use crate::actors::scheduler::messages::{
+use crate::scheduler::messages::{
     AllowMassDelete, GetUpkeepStatus, LockWanted, SessionRenewed, UpkeepStatus,
 };
-use crate::actors::store::CopyAtSnapshot;
-use crate::actors::surveyor::GetTolerance;
-use crate::connections::{Capacity, Threads};
-use crate::domain::blocks::failure_domains::FailureDomains;
-use crate::domain::blocks::placement::{self, Replicas};
-use crate::domain::command::{Applied, ClientOp, Command, Op, Refusal, UpkeepOp};
-use crate::domain::state::ServerStatus;
-use crate::domain::tables::ReadTables;
-use crate::encoding::{digest, encode_batch};
-use crate::raft::types::Node;
-use crate::space::SpaceStatus;
-use crate::storage::{LogRecord, RecordContent, StateReader, Storage, StorageOptions};
+use crate::store::CopyAtSnapshot;
+use crate::surveyor::GetTolerance;
 
 mod bounds;
 mod checks;
@@ -733,7 +733,7 @@ fn registrations(numbers: impl Iterator<Item = u32>) -> Vec<Op> {
         Op::Upkeep(UpkeepOp::RegisterDataServer {
             id: format!("ds-{n}"),
             addr: format!("ds-{n}:8000"),
-            own_from: crate::domain::state::ALL_OWN,
+            own_from: minfs_state::domain::state::ALL_OWN,
         })
     };
     numbers.map(registration).collect()
@@ -756,13 +756,13 @@ fn report(server: u32, blocks: &[u64]) -> DataServerReport {
         total_capacity: 3 << 20,
         alive: true,
         has_left: false,
-        own_from: crate::domain::state::ALL_OWN,
+        own_from: minfs_state::domain::state::ALL_OWN,
         foreign_blocks: 0,
         disk_failure: None,
         encryption: None,
         blank: false,
         zone: String::new(),
-        mode: crate::domain::state::ServerMode::Normal,
+        mode: minfs_state::domain::state::ServerMode::Normal,
     }
 }
 

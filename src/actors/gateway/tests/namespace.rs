@@ -1,12 +1,12 @@
 //! Changes and reads: what the other actors get, and what the client gets.
 
 use minfs_proto::ids::{BlockId, InodeId};
+use minfs_state::domain::command::{Outcome, Refusal, RequestId};
+use minfs_state::domain::state::BlockRun;
 use tonic::Request;
 
 use super::*;
-use crate::actors::testing;
-use crate::domain::command::{Outcome, Refusal, RequestId};
-use crate::domain::state::BlockRun;
+use crate::testing;
 
 fn with_id<T>(message: T, id: &'static str) -> Request<T> {
     let mut request = Request::new(message);

@@ -1,7 +1,7 @@
 //! GetReplicationInfo: compares the records with the reports.
 
 use super::*;
-use crate::actors::testing::create;
+use crate::testing::create;
 
 async fn rig() -> Rig {
     let rig = Rig::leading().await;

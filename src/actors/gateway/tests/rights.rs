@@ -15,15 +15,15 @@ use minfs_proto::admin::{
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use minfs_proto::{Rpc, v1};
 use minfs_security::{Secrets, Token, TokenLimit};
+use minfs_state::domain::access::rights::ADMIN;
+use minfs_state::domain::command::{UserChange as DomainChange, UserOp};
+use minfs_state::domain::state::Right;
+use minfs_state::encoding::FORMAT;
 use tonic::Request;
 
 use super::*;
-use crate::actors::gateway::Security;
-use crate::actors::gateway::rights::{Rule, rule_of};
-use crate::domain::access::rights::ADMIN;
-use crate::domain::command::{UserChange as DomainChange, UserOp};
-use crate::domain::state::Right;
-use crate::encoding::FORMAT;
+use crate::gateway::Security;
+use crate::gateway::rights::{Rule, rule_of};
 
 /// A secured gateway with the users `admin`, `anna` (writes `/a`), `bert` (reads `/a/b`) and `carl` (nothing).
 struct Secured {
@@ -64,7 +64,7 @@ impl Secured {
         ops.push(grant("anna", "/a", Right::Write));
         ops.push(grant("bert", "/a/b", Right::Read));
         for path in ["/a", "/a/b", "/a/b/c", "/a/x", "/secret", "/secret/d"] {
-            ops.push(crate::actors::testing::mkdir(path));
+            ops.push(crate::testing::mkdir(path));
         }
         ops.extend(registrations(1..=3));
         rig.with(move |neighbour, _| neighbour.apply_ops(ops)).await;
@@ -471,7 +471,7 @@ async fn a_page_tells_where_the_next_begins_only_to_who_may_see_that_name() {
     let secured = Secured::start().await;
     for number in 0..100 {
         secured
-            .apply(crate::actors::testing::mkdir(&format!("/a/{number:03}")))
+            .apply(crate::testing::mkdir(&format!("/a/{number:03}")))
             .await;
     }
     for (user, next) in [("user anna", "064"), ("user bert", "")] {
@@ -622,7 +622,7 @@ async fn who_loses_a_right_loses_it_on_open_connections() {
     );
     let mut watch = secured.files().watch(asked).await.unwrap().into_inner();
     watch.message().await.unwrap().unwrap();
-    secured.apply(crate::actors::testing::mkdir("/a/b/seen")).await;
+    secured.apply(crate::testing::mkdir("/a/b/seen")).await;
     let page = watch.message().await.unwrap().unwrap();
     assert_eq!(page.changes[0].path, "seen");
 
@@ -630,7 +630,7 @@ async fn who_loses_a_right_loses_it_on_open_connections() {
     secured
         .apply(user_op("bert", DomainChange::Revoke { path }))
         .await;
-    secured.apply(crate::actors::testing::mkdir("/a/b/unseen")).await;
+    secured.apply(crate::testing::mkdir("/a/b/unseen")).await;
     assert_eq!(watch.message().await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(
         secured.code(&bert, Rpc::Stat, "/a/b").await,
@@ -812,7 +812,7 @@ async fn the_record_says_who_did_what() {
 #[test]
 fn the_documented_rights_are_those_of_the_code() {
     let text = std::fs::read_to_string(
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/access-control.md"),
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/access-control.md"),
     )
     .unwrap();
     let mut documented = std::collections::BTreeMap::new();

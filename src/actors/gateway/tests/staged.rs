@@ -1,11 +1,11 @@
 //! Staged writes as a client sees them: the path has the old file until the write is finalized, then the new one.
 
 use minfs_proto::ids::BlockId;
+use minfs_state::domain::command::Refusal;
 use tonic::Request;
 
 use super::*;
-use crate::actors::testing::target;
-use crate::domain::command::Refusal;
+use crate::testing::target;
 
 fn request(path: &str, size: i64) -> GetBlockLocationsRequest {
     GetBlockLocationsRequest {

@@ -3,13 +3,13 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use minfs_proto::admin::{AllowMassDeleteRequest, DataServerUpkeep, GetUpkeepRequest, GetUpkeepResponse};
+use minfs_state::domain::upkeep::balance::ServerUse;
+use minfs_state::domain::upkeep::fsck::FsckCounts;
+use minfs_state::domain::upkeep::gc::{GcCounts, UnrecordedBlocks};
 
 use super::*;
-use crate::actors::scheduler::messages::{FsckSummary, GcSummary};
-use crate::actors::testing::expire_all;
-use crate::domain::upkeep::balance::ServerUse;
-use crate::domain::upkeep::fsck::FsckCounts;
-use crate::domain::upkeep::gc::{GcCounts, UnrecordedBlocks};
+use crate::scheduler::messages::{FsckSummary, GcSummary};
+use crate::testing::expire_all;
 
 impl Rig {
     async fn upkeep(&self) -> Result<GetUpkeepResponse, Status> {

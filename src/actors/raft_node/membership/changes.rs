@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use minfs_raft::types::{Leaving, Node, NodeId, TypeConfig};
+use minfs_state::encoding::FORMAT;
 use openraft::RaftMetrics;
 
 use super::FoundPeer;
-use crate::encoding::FORMAT;
-use crate::raft::types::{Leaving, Node, NodeId, TypeConfig};
 
 /// A removed node that was silent for so long has stopped, and its record can go.
 const GONE_AFTER: Duration = Duration::from_secs(2);

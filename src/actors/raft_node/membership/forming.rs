@@ -11,13 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use minfs_raft::identity::{ClaimOutcome, ClusterId, Identity};
+use minfs_raft::types::TypeConfig;
 use openraft::RaftMetrics;
 use openraft::async_runtime::Instant as _;
 
 use super::{CHECK_INTERVAL, FoundPeer, Membership, node_of};
-use crate::config::Peer;
-use crate::raft::identity::{ClaimOutcome, ClusterId, Identity};
-use crate::raft::types::TypeConfig;
+use crate::raft_node::settings::Peer;
 
 /// A node that waits for longer logs the reason. Nodes that are started together find each other sooner.
 const LOG_AFTER: Duration = Duration::from_secs(3);

@@ -7,18 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use minfs_proto::address::HostPort;
+use minfs_raft::identity::ClusterId;
+use minfs_raft::types::{Leaving, Node, NodeId, TypeConfig};
+use minfs_state::domain::command::Refusal;
+use minfs_state::domain::formats::WITH_ENCRYPTION;
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::oneshot;
 
 use super::changes::{Change, has_majority};
 use super::{FoundPeer, Membership};
-use crate::actors::raft_node::consensus::WriteError;
-use crate::actors::raft_node::messages::ProposeError;
-use crate::config::Peer;
-use crate::domain::command::Refusal;
-use crate::domain::formats::WITH_ENCRYPTION;
-use crate::raft::identity::ClusterId;
-use crate::raft::types::{Leaving, Node, NodeId, TypeConfig};
+use crate::raft_node::consensus::WriteError;
+use crate::raft_node::messages::ProposeError;
+use crate::raft_node::settings::Peer;
 
 /// How long a new node may take to answer.
 const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(2);

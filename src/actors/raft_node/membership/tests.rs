@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use minfs_raft::types::{LeaderId, LogId, Membership as RaftMembership, StoredMembership};
 use tempfile::TempDir;
 
 use super::forming::{Step, lost_voters, next_step};
 use super::requests::{check_addition, check_stop, removal};
 use super::*;
-use crate::raft::types::{LeaderId, LogId, Membership as RaftMembership, StoredMembership};
 
 fn peer(name: &str) -> Peer {
     Peer {

@@ -4,6 +4,10 @@ use std::rc::Rc;
 
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use minfs_raft::types::{Batch, BatchOutcome, Node};
+use minfs_state::domain::command::{Applied, Command, Outcome, UpkeepOp};
+use minfs_state::domain::state::Stamp;
+use minfs_state::encoding::OLDEST_FORMAT;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::super::RaftNodeSettings;
@@ -11,12 +15,8 @@ use super::super::consensus::{Consensus, ReadIndexError, WriteError};
 use super::super::messages::*;
 use super::super::peers::{PeerError, Peers, ProposalResult};
 use super::*;
-use crate::actors::testing::{self, TestState};
-use crate::config::ReadMode;
-use crate::domain::command::{Applied, Command, Outcome, UpkeepOp};
-use crate::domain::state::Stamp;
-use crate::encoding::OLDEST_FORMAT;
-use crate::raft::types::{Batch, BatchOutcome, Node};
+use crate::raft_node::settings::ReadMode;
+use crate::testing::{self, TestState};
 
 const ME: NodeId = 1;
 

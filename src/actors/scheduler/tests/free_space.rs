@@ -1,8 +1,8 @@
 //! Whether the past expires early while DataServers are away.
 
-use super::*;
+use minfs_state::domain::state::ServerMode;
 
-use crate::domain::state::ServerMode;
+use super::*;
 
 /// What has happened to a DataServer.
 type Fate = fn(&mut DataServerReport);

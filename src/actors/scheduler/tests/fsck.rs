@@ -3,7 +3,7 @@
 use super::super::messages::FsckSummary;
 use super::super::passes::{PassError, RunningPass, SliceReader};
 use super::*;
-use crate::actors::data_servers::messages::{Removal, Repair};
+use crate::data_servers::messages::{Removal, Repair};
 
 /// A file of one block, placed on DataServers 1 and 2. DataServer 2 has lost it, and 3 is empty.
 async fn one_replica_lost() -> Harness {

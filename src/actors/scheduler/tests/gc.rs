@@ -1,11 +1,12 @@
 //! Passes of garbage collection: what they delete, release, make garbage and hold back.
 
+use minfs_state::domain::command::Orphan;
+use minfs_state::domain::state::GarbageReason;
+use minfs_state::domain::upkeep::gc::UnrecordedBlocks;
+
 use super::super::messages::{AllowMassDelete, GcSummary};
 use super::*;
-use crate::actors::data_servers::messages::Removal;
-use crate::domain::command::Orphan;
-use crate::domain::state::GarbageReason;
-use crate::domain::upkeep::gc::UnrecordedBlocks;
+use crate::data_servers::messages::Removal;
 
 fn removals(replicas: &[(u32, u64)]) -> RemoveGarbage {
     let removal = |&(server, block): &(u32, u64)| Removal {

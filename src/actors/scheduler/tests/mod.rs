@@ -8,6 +8,10 @@ use std::rc::Rc;
 
 use actix::Addr;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_state::domain::command::{AllocationPlan, ClientOp, Op, Outcome, UpkeepOp};
+use minfs_state::domain::state::{BlockRun, ServerStatus, Stamp};
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::space::SpaceStatus;
 use tokio::sync::{Semaphore, watch};
 
 use super::super::data_servers::messages::{DataServerReport, DataServerReports};
@@ -16,10 +20,6 @@ use super::super::testing::{
     Probe, TestState, allocate, create, delete, expire_all, finalize, mkdir, role, wait_until,
 };
 use super::*;
-use crate::domain::command::{AllocationPlan, ClientOp, Op, Outcome, UpkeepOp};
-use crate::domain::state::{BlockRun, ServerStatus, Stamp};
-use crate::domain::tables::ReadTables;
-use crate::space::SpaceStatus;
 
 mod free_space;
 mod fsck;
@@ -150,14 +150,14 @@ impl Harness {
             let register = Op::Upkeep(UpkeepOp::RegisterDataServer {
                 id: format!("ds-{server}"),
                 addr: format!("host-{server}:8000"),
-                own_from: crate::domain::state::ALL_OWN,
+                own_from: minfs_state::domain::state::ALL_OWN,
             });
             harness.state.apply(register).unwrap();
             harness
                 .reported
                 .borrow_mut()
                 .servers
-                .push(crate::actors::testing::report(server));
+                .push(crate::testing::report(server));
         }
         harness.reported.borrow_mut().complete = true;
         harness

@@ -1,9 +1,10 @@
 //! The upkeep of quotas: whose past goes first, and when the write of an old client counts.
 
+use minfs_state::domain::formats::WITH_LIMITS;
+use minfs_state::domain::state::Quota;
+
 use super::*;
-use crate::actors::testing::{target, wait_until};
-use crate::domain::formats::WITH_LIMITS;
-use crate::domain::state::Quota;
+use crate::testing::{target, wait_until};
 
 /// A leader with the directory `/anna`, which may have 40 bytes.
 async fn with_quota() -> Harness {

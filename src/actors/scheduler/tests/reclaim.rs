@@ -1,10 +1,10 @@
 //! Lets the past expire, and frees the records of deleted directories.
 
-use super::*;
+use minfs_state::domain::history::expiry::is_due;
+use minfs_state::space::Measurement;
 
 use super::super::reclaim::RECLAIM_LIMIT;
-use crate::domain::history::expiry::is_due;
-use crate::space::Measurement;
+use super::*;
 
 /// Lets everything expire that ended until `horizon`.
 fn reclaim(horizon: Stamp) -> Op {
@@ -273,7 +273,7 @@ async fn the_snapshot_of_an_old_backup_is_deleted_and_no_other() {
 async fn the_snapshot_of_a_copy_outlasts_the_past_and_goes_when_nobody_renews_it() {
     let mut harness = Harness::leading(keeping(LONG), 0).await;
     let hold = |ms| minfs_backup::Hold::new(minfs_backup::name_at(ms), "a".to_owned()).to_string();
-    for name in [hold(crate::actors::unix_ms()), hold(1_000)] {
+    for name in [hold(crate::unix_ms()), hold(1_000)] {
         let at = Stamp::PRESENT;
         harness
             .state

@@ -1,10 +1,11 @@
 //! When the leader ends a session.
 
+use minfs_state::domain::command::MountOp;
+use minfs_state::domain::formats::WITH_MOUNTS;
+use minfs_state::domain::state::SessionId;
+
 use super::*;
-use crate::actors::scheduler::messages::{LockWanted, SessionRenewed};
-use crate::domain::command::MountOp;
-use crate::domain::formats::WITH_MOUNTS;
-use crate::domain::state::SessionId;
+use crate::scheduler::messages::{LockWanted, SessionRenewed};
 
 #[actix::test]
 async fn a_session_whose_lock_is_wanted_ends_after_ten_silent_seconds_of_one_leader() {

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use minfs_state::domain::upkeep::slices::{SliceBounds, read_named, read_runs};
 use proptest::prelude::*;
 
 use super::*;
-use crate::domain::upkeep::slices::{SliceBounds, read_named, read_runs};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -42,7 +42,7 @@ fn build(steps: &[Step]) -> TestState {
         let register = Op::Upkeep(UpkeepOp::RegisterDataServer {
             id: format!("{server}"),
             addr: format!("host:{server}"),
-            own_from: crate::domain::state::ALL_OWN,
+            own_from: minfs_state::domain::state::ALL_OWN,
         });
         state.apply(register).unwrap();
     }

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, ValueHint, value_parser};
 use minfs_client::names::escape_typed;
-use minfs_proto::{home, text_file};
+use minfs_input::{home, text_file};
 use regex::Regex;
 
 use crate::shared::failure::{Failure, local_failure};

@@ -260,7 +260,7 @@ impl Content {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn reads_keep_to_the_rate() {
         let begun = Instant::now();
         let throttle = Throttle {
@@ -268,6 +268,6 @@ mod tests {
             paid_at: Cell::new(begun),
         };
         futures::future::join_all([2_000; 5].map(|bytes| throttle.pay(bytes))).await;
-        assert!(begun.elapsed() >= Duration::from_millis(99));
+        assert_eq!(begun.elapsed(), Duration::from_millis(100));
     }
 }

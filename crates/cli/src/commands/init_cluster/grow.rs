@@ -55,7 +55,7 @@ pub(super) struct Former {
 
 /// `None`: there is no such file.
 fn text(path: &Path) -> Result<Option<String>, Failure> {
-    match minfs_proto::text_file::read(path) {
+    match minfs_input::text_file::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         text => text.map(Some).map_err(|error| local_failure(path, error)),
     }

@@ -1,7 +1,7 @@
 //! `-o`: options as `/etc/fstab` has them. `cache_size=1G` means `--cache-size 1G`.
 
 use minfs_daemon::values::parse_bytes;
-use minfs_proto::home;
+use minfs_input::home;
 
 use super::Mount;
 use crate::shared::connection::Connection;

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
-use minfs_proto::refusals;
 use minfs_proto::v1::write_range::Source;
 use minfs_proto::v1::{self, Allocated, Block, Stage, StagedBytes, Time, Write, WriteRange};
 use tokio::time::sleep;
@@ -23,7 +22,7 @@ use crate::client::missing_content;
 use crate::files::blocks::{NotStored, Payload};
 use crate::files::open_writes::OpenWrite;
 use crate::files::{Files, TransferError};
-use crate::{Error, Operation, Outcome, Reason, Session};
+use crate::{Operation, Outcome, Reason, Session};
 
 /// The most bytes that travel in the log.
 const MAX_INLINE: u64 = 16 << 10;

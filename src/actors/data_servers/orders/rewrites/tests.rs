@@ -1,9 +1,10 @@
 //! Which files are ordered, and how often.
 
+use minfs_state::domain::command::{AllocationPlan, AttributeChange, ClientOp, Condition, Op, Outcome, Part};
+use minfs_state::domain::state::Checksums;
+
 use super::*;
-use crate::actors::testing::{TestState, allocate, finalize, register_data_server, target};
-use crate::domain::command::{AllocationPlan, AttributeChange, ClientOp, Condition, Op, Outcome, Part};
-use crate::domain::state::Checksums;
+use crate::testing::{TestState, allocate, finalize, register_data_server, target};
 
 const MIB: u64 = 1 << 20;
 

@@ -1,0 +1,188 @@
+//! What the log has, and where: the result of all its records. The same code applies new records and those that are read at a start.
+//!
+//! A position counts the bytes of all records since the log was made.
+//!
+//! Invariants: the entries have consecutive indexes and end with `state.last`. An entry stays in memory at least until it is written.
+
+use std::collections::VecDeque;
+use std::io;
+use std::ops::Range;
+
+use openraft::LogIdOptionExt;
+
+use super::record::{Checkpoint, Record};
+use crate::types::{Entry, LogId};
+
+/// The log, without the content of older entries.
+#[derive(Default)]
+pub struct Index {
+    pub state: Checkpoint,
+    /// The position of the next record.
+    pub end: u64,
+    /// The positions at which the files begin, oldest first.
+    chunks: Vec<u64>,
+    /// The number of records in the newest file.
+    records: usize,
+    /// The positions of the entries.
+    places: VecDeque<Range<u64>>,
+    /// The newest entries.
+    cache: VecDeque<Entry>,
+}
+
+/// Where an entry is.
+pub enum Place<'a> {
+    Memory(&'a Entry),
+    /// In the file that begins at `chunk`, after `offset` bytes.
+    Disk {
+        chunk: u64,
+        offset: u64,
+    },
+}
+
+impl Index {
+    /// The next record begins a file.
+    pub fn begin_chunk(&mut self) {
+        self.chunks.push(self.end);
+        self.records = 0;
+    }
+
+    /// The position of the newest file, and the number of its records.
+    pub fn newest_chunk(&self) -> (u64, usize) {
+        (self.chunks.last().copied().unwrap_or(0), self.records)
+    }
+
+    /// Applies the next record, which has `length` bytes.
+    ///
+    /// # Errors
+    /// The record breaks a rule of Raft. Nothing has changed.
+    pub fn apply(&mut self, record: Record, length: usize) -> io::Result<()> {
+        self.check(&record)?;
+        let place = self.end..self.end + length as u64;
+        self.end = place.end;
+        self.records += 1;
+        match record {
+            Record::Vote(vote) => self.state.vote = Some(vote),
+            Record::Commit(id) => self.state.committed = Some(id),
+            Record::Checkpoint(state) => self.state = state,
+            Record::Entry(entry) => {
+                self.state.last = Some(entry.log_id);
+                self.places.push_back(place);
+                self.cache.push_back(entry);
+            }
+            Record::Truncate(last) => {
+                let removed = self.count_after(last);
+                self.places.truncate(self.places.len().saturating_sub(removed));
+                self.cache.truncate(self.cache.len().saturating_sub(removed));
+                self.state.last = self.state.last.min(last);
+            }
+            Record::Purge(id) => {
+                // A snapshot of a later term replaces all entries, also those with a higher index.
+                self.state.last = self.state.last.max(Some(id));
+                self.state.purged = self.state.purged.max(Some(id));
+                let kept = self.count_after(Some(id));
+                self.places.drain(..self.places.len().saturating_sub(kept));
+                self.cache.drain(..self.cache.len().saturating_sub(kept));
+            }
+        }
+        Ok(())
+    }
+
+    fn check(&self, record: &Record) -> io::Result<()> {
+        let Checkpoint {
+            vote,
+            last,
+            committed,
+            ..
+        } = self.state;
+        let (is_valid, otherwise) = match record {
+            Record::Vote(new) => (Some(*new) >= vote, "the vote goes back"),
+            Record::Entry(Entry { log_id, .. }) => (
+                last.is_none_or(|last| last < *log_id && last.index + 1 == log_id.index),
+                "an entry does not follow the last one",
+            ),
+            Record::Commit(id) => (
+                (committed..=last).contains(&Some(*id)),
+                "the commit index goes back or beyond the log",
+            ),
+            Record::Truncate(kept) => (
+                *kept >= committed && (*kept < last) == (self.count_after(*kept) > 0),
+                "the log is cut before its commit index, or at an entry of another log",
+            ),
+            Record::Checkpoint(new) => (
+                self.places.is_empty() || new.last == last,
+                "a checkpoint has another last entry",
+            ),
+            Record::Purge(_) => return Ok(()),
+        };
+        match is_valid {
+            true => Ok(()),
+            false => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("{otherwise}: {:?}", self.state),
+            )),
+        }
+    }
+
+    fn count_after(&self, id: Option<LogId>) -> usize {
+        self.state.last.next_index().saturating_sub(id.next_index()) as usize
+    }
+
+    /// The indexes of the entries.
+    pub fn entries(&self) -> Range<u64> {
+        let end = self.state.last.next_index();
+        end - self.places.len() as u64..end
+    }
+
+    /// The bytes of all records behind the entry with this index.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        let next = self
+            .places
+            .get((index + 1).saturating_sub(self.entries().start) as usize);
+        next.map_or(0, |place| self.end - place.start)
+    }
+
+    /// Where the entries with these indexes are, and the bytes of each record. Leaves out those that the log does not have.
+    pub fn find(&self, wanted: Range<u64>) -> impl Iterator<Item = (Place<'_>, usize)> {
+        let all = self.entries();
+        (wanted.start.max(all.start)..wanted.end.min(all.end)).map(move |index| {
+            let nth = (index - all.start) as usize;
+            let Range { start, end } = self.places[nth];
+            let place = match nth.checked_sub(self.first_cached()) {
+                Some(cached) => Place::Memory(&self.cache[cached]),
+                None => {
+                    let chunk = self.chunks[self.chunk_of(start)];
+                    Place::Disk {
+                        chunk,
+                        offset: start - chunk,
+                    }
+                }
+            };
+            (place, (end - start) as usize)
+        })
+    }
+
+    fn first_cached(&self) -> usize {
+        self.places.len() - self.cache.len()
+    }
+
+    fn chunk_of(&self, position: u64) -> usize {
+        self.chunks.partition_point(|chunk| *chunk <= position) - 1
+    }
+
+    /// Frees the memory of the entries before `position`. They must be written.
+    pub fn evict(&mut self, position: u64) {
+        while self
+            .places
+            .get(self.first_cached())
+            .is_some_and(|place| place.end <= position)
+        {
+            self.cache.pop_front();
+        }
+    }
+
+    /// Forgets the files before the one with the first entry, and returns them, oldest first. The newest file always stays.
+    pub fn take_unused_chunks(&mut self) -> Vec<u64> {
+        let first = self.places.front().map_or(self.end, |place| place.start);
+        self.chunks.drain(..self.chunk_of(first)).collect()
+    }
+}

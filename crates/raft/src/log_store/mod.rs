@@ -1,0 +1,462 @@
+//! The Raft log: entries, vote and commit index, in `<dir>/raft/log/`.
+//!
+//! openraft owns one [`LogStore`]. Its replication tasks read from clones. Each change is a `record`. The functions here apply it to
+//! the `index` in memory and give it to the `writer`, a thread. They use the disk only to read older entries. At a start, `chunks`
+//! reads the files, and `tail` decides about their end.
+//!
+//! Invariants: an entry counts as stored only after its bytes are flushed. Entries that are found when the log opens are
+//! flushed before they count. When the writer fails, all waiting and later writes fail. Then openraft stops with a
+//! storage error, and the node stops too.
+
+use std::fmt::Debug;
+use std::fs::File;
+use std::io;
+use std::ops::{Bound, RangeBounds};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use futures::{Stream, StreamExt, TryStreamExt};
+use minfs_daemon::durable;
+use minfs_daemon::metrics::Durations;
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use openraft::{LogIdOptionExt, OptionalSend};
+use tokio::sync::oneshot;
+
+use super::patience::Patience;
+use super::types::{Entry, LogId, TypeConfig, Vote};
+
+pub(super) mod chunks;
+#[cfg(any(test, feature = "testing"))]
+pub(super) mod fuzzing;
+mod index;
+pub(super) mod record;
+mod tail;
+mod writer;
+
+use index::{Index, Place};
+use record::{Checkpoint, FILE_FORMAT, Record};
+use writer::{Callback, Job, Write, Writer};
+
+/// The most bytes that a limited read returns, in more than one entry. This is the size of an append request.
+/// Small requests are better: they are pipelined, and the leader's lease counts from the time of the request.
+const MAX_READ_BYTES: u64 = 1 << 20;
+
+/// An append waits while more bytes are not flushed. Otherwise a leader whose disk hangs would fill its memory, because its followers
+/// commit without it.
+const MAX_UNFLUSHED_BYTES: u64 = 64 << 20;
+
+/// How much of the log is in one file, and how much in memory.
+#[derive(Clone, Debug)]
+pub struct LogLimits {
+    /// A file with so many bytes is full. Only whole files are deleted.
+    pub chunk_bytes: u64,
+    /// A file with so many records is full, too.
+    pub chunk_records: usize,
+    /// The entries in so many bytes at the end of the log stay in memory.
+    pub cache_bytes: u64,
+}
+
+impl LogLimits {
+    /// Limits for a log that keeps about `entries` entries after a snapshot. Only whole files are deleted, so one file has
+    /// about four times as many records.
+    pub fn keeping(entries: u64) -> Self {
+        let default = LogLimits::default();
+        let records = usize::try_from(entries.saturating_mul(4)).unwrap_or(usize::MAX);
+        LogLimits {
+            chunk_records: records.clamp(16, default.chunk_records),
+            ..default
+        }
+    }
+}
+
+impl Default for LogLimits {
+    fn default() -> Self {
+        LogLimits {
+            chunk_bytes: 64 << 20,
+            chunk_records: 100_000,
+            cache_bytes: 8 << 20,
+        }
+    }
+}
+
+/// The log of one node. Clones share it.
+#[derive(Clone)]
+pub struct LogStore {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    dir: Arc<Path>,
+    log: Mutex<Log>,
+    flushes: Durations,
+    patience: Patience,
+    /// It is dropped after the writer has ended.
+    _lock: DirectoryLock,
+}
+
+/// Keeps a second writer away.
+struct DirectoryLock(File);
+
+impl DirectoryLock {
+    fn take(dir: &Path) -> io::Result<Self> {
+        // Earlier releases accept no other name in this directory.
+        let file = File::create(dir.join("LOCK"))?;
+        file.try_lock().map_err(io::Error::other)?;
+        Ok(DirectoryLock(file))
+    }
+}
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // To close the file is not enough while a new child process has a copy of it.
+        let _ = self.0.unlock();
+    }
+}
+
+/// Invariant: the writer gets exactly the records that the index has applied, in the same order.
+struct Log {
+    index: Index,
+    writer: Writer,
+    limits: LogLimits,
+    /// The commit index to write with the next entries.
+    committed: Option<LogId>,
+}
+
+impl Log {
+    fn open(dir: &Arc<Path>, limits: LogLimits, flushes: Durations) -> io::Result<Log> {
+        let mut index = chunks::load(dir)?;
+        if index.end == 0 {
+            index.begin_chunk();
+        }
+        let writer = Writer::start(dir.clone(), index.newest_chunk().0, index.end, &limits, flushes)?;
+        let mut log = Log {
+            index,
+            writer,
+            limits,
+            committed: None,
+        };
+        if log.index.state.format.is_none() {
+            log.checkpoint()?;
+        }
+        Ok(log)
+    }
+
+    /// Adds records to a write, and gives it to the writer. After an error, the records before it are written all the same.
+    fn push(
+        &mut self,
+        mut write: Write,
+        records: impl IntoIterator<Item = Record>,
+        callback: Option<Callback>,
+    ) -> io::Result<()> {
+        let applied = records.into_iter().try_for_each(|record| {
+            let start = write.bytes.len();
+            write.has_entries = matches!(record, Record::Entry(_));
+            record.encode(&mut write.bytes);
+            let applied = self.index.apply(record, write.bytes.len() - start);
+            applied.inspect_err(|_| write.bytes.truncate(start))
+        });
+        write.callbacks.extend(callback.filter(|_| applied.is_ok()));
+        self.writer.push(Job::Write(write));
+        applied
+    }
+
+    fn checkpoint(&mut self) -> io::Result<()> {
+        let state = Checkpoint {
+            format: Some(FILE_FORMAT),
+            ..self.index.state
+        };
+        self.push(Write::new(), [Record::Checkpoint(state)], None)
+    }
+
+    fn end_full_chunk(&mut self) -> io::Result<()> {
+        let (chunk, records) = self.index.newest_chunk();
+        if records < self.limits.chunk_records && self.index.end - chunk < self.limits.chunk_bytes {
+            return Ok(());
+        }
+        self.index.begin_chunk();
+        self.writer.push(Job::NextChunk);
+        self.checkpoint()
+    }
+
+    /// Writes entries. Those that come during a flush share the next one.
+    fn append(&mut self, entries: impl Iterator<Item = Entry>, callback: Callback) -> io::Result<()> {
+        let (write, committed) = match self.writer.take_open_write() {
+            Some(write) => (write, None),
+            // Also an unchanged commit index is written. After a crash it shows where a write began.
+            None => {
+                let state = &self.index.state;
+                let new = self.committed.take().filter(|new| Some(*new) <= state.last);
+                (Write::new(), state.committed.max(new))
+            }
+        };
+        let records = committed
+            .map(Record::Commit)
+            .into_iter()
+            .chain(entries.map(Record::Entry));
+        self.push(write, records, Some(callback))?;
+        self.end_full_chunk()?;
+        let flushed = *self.writer.flushed.borrow();
+        self.index.evict(flushed.saturating_sub(self.limits.cache_bytes));
+        Ok(())
+    }
+
+    /// Writes one record that is no entry. After its flush, the files that are no longer needed are deleted.
+    fn write(&mut self, record: Record, callback: Callback) -> io::Result<()> {
+        self.push(Write::new(), [record], Some(callback))?;
+        self.end_full_chunk()?;
+        for chunk in self.index.take_unused_chunks() {
+            self.writer.push(Job::Delete(chunk));
+        }
+        Ok(())
+    }
+}
+
+impl LogStore {
+    /// Opens the log in `dir`, or makes an empty one. Reads the whole log. Removes an unfinished write at its end.
+    ///
+    /// # Errors
+    /// The directory cannot be used, or another process uses it. [`io::ErrorKind::InvalidData`]: the log is damaged or has
+    /// another format.
+    pub fn open(dir: &Path, limits: LogLimits) -> io::Result<Self> {
+        let with_path = |e: io::Error| in_dir(dir, &e);
+        durable::create_dir_all(dir)?;
+        let _lock = DirectoryLock::take(dir).map_err(with_path)?;
+        let (dir, flushes) = (Arc::from(dir), Durations::default());
+        let log = Mutex::new(Log::open(&dir, limits, flushes.clone()).map_err(with_path)?);
+        Ok(LogStore {
+            inner: Arc::new(Inner {
+                dir,
+                log,
+                flushes,
+                patience: Patience::default(),
+                _lock,
+            }),
+        })
+    }
+
+    fn lock(&self) -> io::Result<MutexGuard<'_, Log>> {
+        // After a panic inside a write the log may be inconsistent.
+        self.inner
+            .log
+            .lock()
+            .map_err(|_| self.error(io::Error::other("an earlier write panicked")))
+    }
+
+    /// How long writes take until they are on the disk.
+    pub fn flushes(&self) -> Durations {
+        self.inner.flushes.clone()
+    }
+
+    /// The bytes of the log behind the entry with this index.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        let log = self.inner.log.lock();
+        log.map_or(u64::MAX, |log| log.index.bytes_after(index))
+    }
+
+    /// Follows the flushes of votes.
+    pub fn patience(&self) -> Patience {
+        self.inner.patience.clone()
+    }
+
+    fn error(&self, e: io::Error) -> io::Error {
+        in_dir(&self.inner.dir, &e)
+    }
+
+    /// Waits until the appends that have begun are flushed or have failed.
+    pub(super) async fn flushed(&self) {
+        self.flushed_except(0).await;
+    }
+
+    /// The same, except for their last `bytes`.
+    async fn flushed_except(&self, bytes: u64) {
+        let Ok((end, mut flushed)) = self.lock().map(|log| (log.index.end, log.writer.flushed.clone()))
+        else {
+            return;
+        };
+        // It fails when a write has failed.
+        let _ = flushed.wait_for(|flushed| *flushed + bytes >= end).await;
+    }
+
+    /// Writes, and waits for the flush.
+    async fn write_flushed(&self, record: Record) -> io::Result<()> {
+        let (sender, flushed) = oneshot::channel();
+        // It fails when the caller has stopped waiting.
+        let callback = Box::new(|result| drop(sender.send(result)));
+        self.lock()?.write(record, callback).map_err(|e| self.error(e))?;
+        flushed
+            .await
+            .map_err(|_| self.error(io::Error::other("its writer has stopped")))?
+    }
+
+    /// Reads the entries `start..end`, up to `limit` bytes, but at least one entry.
+    fn read(&self, start: u64, end: u64, limit: u64) -> io::Result<Vec<Entry>> {
+        let log = self.lock()?;
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut reader = chunks::Reader::default();
+        for (place, length) in log.index.find(start..end) {
+            bytes += length as u64;
+            if bytes > limit && !entries.is_empty() {
+                break;
+            }
+            entries.push(match place {
+                Place::Memory(entry) => entry.clone(),
+                Place::Disk { chunk, offset } => reader.entry(&self.inner.dir, chunk, offset, length)?,
+            });
+        }
+        Ok(entries)
+    }
+}
+
+impl RaftLogReader<TypeConfig> for LogStore {
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<Entry>>
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (start, end) = half_open(&range);
+        self.read(start, end, u64::MAX)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        self.read(start, end, MAX_READ_BYTES)
+    }
+
+    // The state machine reads committed entries through this. A long range must not be in memory at once.
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (start, end) = half_open(&range);
+        let pieces = futures::stream::unfold(Some((self.clone(), start)), move |state| async move {
+            let (log, start) = state?;
+            match log.read(start, end, MAX_READ_BYTES) {
+                Ok(entries) => {
+                    let next = entries.last()?.log_id.index + 1;
+                    Some((Ok(entries), Some((log, next))))
+                }
+                Err(e) => Some((Err(e), None)),
+            }
+        });
+        pieces
+            .map_ok(|entries| futures::stream::iter(entries.into_iter().map(Ok)))
+            .try_flatten()
+            .boxed()
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.lock()?.index.state.vote)
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for LogStore {
+    type LogReader = LogStore;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
+        let state = self.lock()?.index.state;
+        Ok(LogState {
+            last_purged_log_id: state.purged,
+            last_log_id: state.last,
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> LogStore {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let flush = self.write_flushed(Record::Vote(*vote));
+        self.inner.patience.flush(flush).await
+    }
+
+    // The commit index is written with the next entries, because waking the thread that writes costs more than everything
+    // else here. A node that loses it gets it from the leader. It never decreases. It never goes beyond the log: there the
+    // snapshot has the index.
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        let mut log = self.lock()?;
+        log.committed = log.committed.max(committed);
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        Ok(self.lock()?.index.state.committed)
+    }
+
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<TypeConfig>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        self.flushed_except(MAX_UNFLUSHED_BYTES).await;
+        let callback = Box::new(|result| flushed.io_completed(result));
+        self.lock()?
+            .append(entries.into_iter(), callback)
+            .map_err(|e| self.error(e))
+    }
+
+    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
+        if last_log_id >= self.lock()?.index.state.last {
+            return Ok(());
+        }
+        self.write_flushed(Record::Truncate(last_log_id)).await
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        if log_id.index < self.lock()?.index.state.purged.next_index() {
+            return Ok(());
+        }
+        // Raft would stand still during the flush, and send no heartbeats. A purge that is lost is repeated at the start.
+        let written = self.lock()?.write(Record::Purge(log_id), Box::new(drop));
+        written.map_err(|e| self.error(e))
+    }
+}
+
+fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(before) => before.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(last) => last.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    (start, end)
+}
+
+fn in_dir(dir: &Path, e: &io::Error) -> io::Error {
+    io::Error::new(e.kind(), format!("raft log {}: {e}", dir.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::types::{Batch, EntryPayload, LeaderId};
+
+    #[tokio::test]
+    async fn appends_wait_while_too_much_is_not_flushed() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = LogStore::open(dir.path(), LogLimits::default()).unwrap();
+        let (resume, paused) = std::sync::mpsc::channel::<()>();
+        let pause_writer = Box::new(move |_| _ = paused.recv());
+        log.lock()
+            .unwrap()
+            .write(Record::Vote(Vote::new(1, 1)), pause_writer)
+            .unwrap();
+        let payload = EntryPayload::Normal(Batch(vec![1; MAX_UNFLUSHED_BYTES as usize / 8].into()));
+        let entry = |index| {
+            [Entry {
+                log_id: LogId::new(LeaderId { term: 1, node_id: 1 }, index),
+                payload: payload.clone(),
+            }]
+        };
+        for index in 0..8 {
+            log.append(entry(index), IOFlushed::noop()).await.unwrap();
+        }
+        let mut next = log.append(entry(8), IOFlushed::noop()).boxed();
+        assert!((&mut next).now_or_never().is_none());
+        drop(resume);
+        next.await.unwrap();
+    }
+}

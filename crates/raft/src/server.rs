@@ -1,0 +1,436 @@
+//! The gRPC service `RaftService` on `raft_addr`: Raft's calls from other nodes.
+//!
+//! The wiring makes it after it has built openraft, and before openraft runs.
+//!
+//! Invariant: openraft gets only calls for this node (see [`call_metadata`]), with messages that a correct peer can send and
+//! that fit on the disk.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
+use minfs_daemon::durable;
+use minfs_proto::metadata::{HEARTBEATS, LEASE};
+use minfs_proto::raft as pb;
+use minfs_state::space::{Level, SpaceWatch, mebibytes};
+use openraft::alias::InstantOf;
+use openraft::async_runtime::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, VoteRequest,
+};
+use pb::raft_service_server::{RaftService, RaftServiceServer};
+use tokio::time::{Instant, sleep_until, timeout};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::call_metadata;
+use super::channels::MAX_MESSAGE_BYTES;
+use super::convert::{AppendOutcome, DecodeError, FromProto, ToProto, TransferOutcome, snapshot_from_meta};
+use super::identity::Identity;
+use super::patience::Patience;
+use super::ports::{Snapshot, SnapshotData};
+use super::snapshot_transfer::{self, CHUNK_TIMEOUT, Incoming, ReceiveError};
+use super::state_machine::{OpenraftSnapshot, StateMachine};
+use super::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
+
+/// How many terms a vote may be ahead of this node. No cluster holds so many elections.
+const MAX_TERM_JUMP: u64 = 1 << 32;
+
+/// How long the response to a heartbeat waits for the disk.
+const HEARTBEAT_WAIT: Duration = Duration::from_millis(20);
+
+/// openraft with MinFS's types.
+pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// The Raft service of this node.
+#[derive(Clone)]
+pub struct RaftServer {
+    raft: Raft,
+    identity: Identity,
+    snapshots: PathBuf,
+    space: SpaceCheck,
+    votes_from: Instant,
+    patience: Patience,
+}
+
+impl RaftServer {
+    /// Serves `raft`. Refuses entries and snapshots that do not fit into `space`. Received snapshots go into the folder
+    /// `snapshots`. This makes the folder if it is missing, and removes the parts of unfinished transfers from it.
+    ///
+    /// # Errors
+    /// The folder cannot be read or written.
+    pub fn new(raft: Raft, identity: Identity, snapshots: &Path, space: SpaceWatch) -> io::Result<Self> {
+        durable::create_dir_all(snapshots)?;
+        snapshot_transfer::remove_leftovers(snapshots)?;
+        let space = SpaceCheck {
+            raft: raft.clone(),
+            space,
+        };
+        Ok(RaftServer {
+            raft,
+            identity,
+            snapshots: snapshots.to_owned(),
+            space,
+            votes_from: Instant::now(),
+            patience: Patience::default(),
+        })
+    }
+
+    /// Delays the answers to requests for votes until `votes_from` (see [`super::lease`]), and grants no pre-vote while
+    /// `patience` lasts.
+    pub fn voting_from(self, votes_from: Instant, patience: Patience) -> Self {
+        RaftServer {
+            votes_from,
+            patience,
+            ..self
+        }
+    }
+
+    /// The service for the gRPC server on `raft_addr`.
+    pub fn into_service(self) -> RaftServiceServer<Self> {
+        RaftServiceServer::new(self)
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    /// Checks that a call is for this node, and returns its message.
+    fn checked<T>(&self, request: Request<T>) -> Result<T, Status> {
+        call_metadata::check(&self.identity, request.metadata().as_ref())?;
+        Ok(request.into_inner())
+    }
+
+    /// Refuses a vote whose term is far ahead of this node. Each election takes one term, and terms end at 2^63. So such a
+    /// vote is damaged or forged, and if this node accepted it, no terms would be left for further elections.
+    fn check_term(&self, vote: Vote) -> Result<(), Status> {
+        let ours = self.raft.metrics().borrow_watched().current_term;
+        match vote.leader_id.term.saturating_sub(ours) {
+            ..MAX_TERM_JUMP => Ok(()),
+            _ => Err(Status::invalid_argument(format!(
+                "vote {vote} refused: its term is too far ahead of this node's term {ours}"
+            ))),
+        }
+    }
+
+    /// Refuses entries that contradict committed ones. openraft would truncate its log to follow such a leader. A correct
+    /// leader never sends them. Log ids grow with their indexes, so no entry up to the committed index can be of a later
+    /// leader than the committed entry.
+    fn check_append(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+        self.check_term(request.vote)?;
+        let Some(committed) = self.raft.metrics().borrow_watched().local_committed else {
+            return Ok(request);
+        };
+        let entries = request.entries.iter().map(|entry| entry.log_id);
+        let contradicts = |id: &LogId| id.index <= committed.index && *id > committed;
+        match request.prev_log_id.into_iter().chain(entries).find(contradicts) {
+            None => Ok(request),
+            Some(id) => Err(Status::invalid_argument(format!(
+                "append request refused: {id} contradicts {committed}, which is committed here"
+            ))),
+        }
+    }
+
+    /// Refuses a snapshot that contradicts its leader's vote or the committed entries. openraft panics on such a snapshot. A
+    /// correct leader never sends it.
+    fn check_snapshot(&self, vote: Vote, snapshot: &Snapshot) -> Result<(), Status> {
+        let refuse = |why: String| Err(Status::invalid_argument(format!("snapshot refused: {why}")));
+        let Some(last) = snapshot.meta.last_log_id else {
+            return refuse("it covers no log entry".to_owned());
+        };
+        if !vote.committed || last.leader_id > vote.leader_id {
+            return refuse(format!("its last log id {last} is not within vote {vote}"));
+        }
+        if snapshot
+            .meta
+            .last_membership
+            .log_id()
+            .is_some_and(|id: LogId| id > last)
+        {
+            return refuse(format!("its membership is newer than its last log id {last}"));
+        }
+        let committed = self.raft.metrics().borrow_watched().local_committed;
+        match committed {
+            Some(committed) if last > committed && last.index <= committed.index => refuse(format!(
+                "its last log id {last} contradicts {committed}, which is committed here"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Refuses requests that do not fit on the disk.
+#[derive(Clone)]
+struct SpaceCheck {
+    raft: Raft,
+    space: SpaceWatch,
+}
+
+impl SpaceCheck {
+    /// Refuses new commands when the disk is full, because a write that fails stops the node. Always accepts:
+    /// - Raft's own small entries (the first entry of a new leader, and memberships): without them the cluster has no leader
+    ///   to read from;
+    /// - heartbeats, which have no entries;
+    /// - entries that the log has already: by them a new leader finds the end of this log.
+    fn check_entries(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Status> {
+        let space = self.space.borrow();
+        let shortage = match space.shortage() {
+            Some(shortage) if space.level == Level::Full => shortage,
+            _ => return Ok(()),
+        };
+        let last = self.raft.metrics().borrow_watched().last_log_index;
+        let new_write = |entry: &Entry| {
+            matches!(entry.payload, EntryPayload::Normal(_)) && Some(entry.log_id.index) > last
+        };
+        match request.entries.iter().any(new_write) {
+            true => Err(Status::resource_exhausted(format!(
+                "its disk is nearly full: {shortage}"
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses a snapshot that does not fit. It takes its size twice: the received file, and the new state that is made from
+    /// it.
+    fn check_snapshot(&self, data: &SnapshotData) -> Result<(), Status> {
+        let space = self.space.borrow();
+        if space.fits(data.bytes.saturating_mul(2)) {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(format!(
+            "too little space for a snapshot of {}, which takes twice its size: {} free in {}",
+            mebibytes(data.bytes),
+            mebibytes(space.measured.free),
+            space.measured.dir.display()
+        )))
+    }
+}
+
+fn malformed(e: DecodeError) -> Status {
+    Status::invalid_argument(e.to_string())
+}
+
+fn stopped(e: impl std::fmt::Display) -> Status {
+    Status::unavailable(format!("raft has stopped: {e}"))
+}
+
+#[tonic::async_trait]
+impl RaftService for RaftServer {
+    type AppendStreamStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
+
+    async fn append_stream(
+        &self,
+        request: Request<Streaming<pb::AppendRequest>>,
+    ) -> Result<Response<Self::AppendStreamStream>, Status> {
+        let has_only_heartbeats = request.metadata().contains_key(HEARTBEATS);
+        let messages = self.checked(request)?;
+        // openraft's stream of requests has no errors. An error ends the stream, and is sent after the responses.
+        let failure = Failure::default();
+        let (raft, requests) = (
+            self.raft.clone(),
+            requests(self.clone(), messages, failure.clone()),
+        );
+        let results = match has_only_heartbeats {
+            true => requests
+                .then(move |request| heartbeat(raft.clone(), request))
+                .boxed(),
+            false => raft
+                .stream_append(requests)
+                .map(|result| result.map_err(stopped))
+                .boxed(),
+        };
+        let responses = results.map(|result| Ok(AppendOutcome::from(result?).0));
+        let error = futures::stream::iter(std::iter::once_with(move || failure.take()).flatten().map(Err));
+        let mut response = Response::new(responses.chain(error).boxed());
+        let lease_ms = self.raft.config().election_timeout_max;
+        response.metadata_mut().insert(LEASE, lease_ms.into());
+        Ok(response)
+    }
+
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
+        let request: VoteRequest<TypeConfig> =
+            FromProto::from_proto(self.checked(request)?).map_err(malformed)?;
+        self.check_term(request.vote)?;
+        if !request.leadership_transfer {
+            sleep_until(self.votes_from).await;
+        }
+        let response = self.raft.vote(request).await.map_err(stopped)?;
+        Ok(Response::new(response.to_proto()))
+    }
+
+    async fn pre_vote(
+        &self,
+        request: Request<pb::VoteRequest>,
+    ) -> Result<Response<pb::VoteResponse>, Status> {
+        let request: VoteRequest<TypeConfig> =
+            FromProto::from_proto(self.checked(request)?).map_err(malformed)?;
+        self.check_term(request.vote)?;
+        sleep_until(self.votes_from).await;
+        let mut response = self.raft.pre_vote(request).await.map_err(stopped)?;
+        response.vote_granted &= !self.patience.lasts();
+        Ok(Response::new(response.to_proto()))
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<pb::SnapshotChunk>>,
+    ) -> Result<Response<pb::SnapshotResponse>, Status> {
+        let mut chunks = self.checked(request)?;
+        let first = timeout(CHUNK_TIMEOUT, chunks.message()).await;
+        let late = |_| Status::deadline_exceeded("no snapshot header within 30 s");
+        let first = first.map_err(late)??.and_then(|chunk| chunk.content);
+        let Some(pb::snapshot_chunk::Content::Header(header)) = first else {
+            return Err(Status::invalid_argument(
+                "the first message of a snapshot must be its header",
+            ));
+        };
+        let incoming = Incoming::new(&self.snapshots);
+        let (vote, snapshot) = decode_header(header, incoming.path()).map_err(malformed)?;
+        self.check_term(vote)?;
+
+        // A deposed leader gets the newer vote before it has sent the whole snapshot.
+        let ours = self.raft.metrics().borrow_watched().vote;
+        if ours > vote {
+            return Ok(Response::new(pb::SnapshotResponse {
+                vote: Some(ours.to_proto()),
+            }));
+        }
+        self.check_snapshot(vote, &snapshot)?;
+        self.space.check_snapshot(&snapshot.data)?;
+        snapshot_transfer::receive(&snapshot.data, &incoming, chunks)
+            .await
+            .map_err(|e| match e {
+                ReceiveError::Malformed(why) => Status::invalid_argument(format!("snapshot refused: {why}")),
+                ReceiveError::Broken(status) => status,
+                ReceiveError::Io(e) => {
+                    log::error!("cannot receive a snapshot: {e}");
+                    let message = format!("cannot receive a snapshot: {e}");
+                    match e.kind() {
+                        io::ErrorKind::StorageFull => Status::resource_exhausted(message),
+                        _ => Status::unavailable(message),
+                    }
+                }
+            })?;
+        self.check_snapshot(vote, &snapshot)?; // the committed entries may have changed since the first check
+
+        // openraft needs the file until it has installed the snapshot, even if the leader stops waiting.
+        let raft = self.raft.clone();
+        let install = tokio::spawn(async move {
+            let snapshot = OpenraftSnapshot {
+                meta: snapshot.meta,
+                snapshot: snapshot.data,
+            };
+            let response = raft.install_full_snapshot(vote, snapshot).await;
+            drop(incoming); // removes the file if openraft did not use it
+            response
+        });
+        let response = install.await.map_err(stopped)?.map_err(stopped)?;
+        Ok(Response::new(pb::SnapshotResponse {
+            vote: Some(response.vote.to_proto()),
+        }))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<pb::TransferLeaderRequest>,
+    ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
+        let request: TransferLeaderRequest<TypeConfig> =
+            FromProto::from_proto(self.checked(request)?).map_err(malformed)?;
+        self.check_term(*request.from_leader())?;
+        let response = self.raft.handle_transfer_leader(request).await.map_err(stopped)?;
+        Ok(Response::new(TransferOutcome::from(response).0))
+    }
+}
+
+/// Answers a heartbeat. openraft first waits until all entries are flushed, and on a slow disk the leader's lease ends meanwhile.
+/// The leader needs to know only that this node has renewed the lease, with a vote that is on its disk.
+async fn heartbeat(
+    raft: Raft,
+    request: AppendEntriesRequest<TypeConfig>,
+) -> Result<StreamAppendResult<TypeConfig>, Status> {
+    if !request.entries.is_empty() {
+        return Err(Status::invalid_argument("a heartbeat has entries"));
+    }
+    let (vote, before, received) = (request.vote, request.prev_log_id, InstantOf::<TypeConfig>::now());
+    let mut answer = pin!(raft.append_entries(request));
+    let renewed = async {
+        loop {
+            tokio::time::sleep(HEARTBEAT_WAIT).await;
+            let state = raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified()));
+            if let Ok((own, Some(at))) = state.await
+                && own == vote
+                && at >= received
+                && raft.metrics().borrow_watched().vote == vote
+            {
+                return;
+            }
+        }
+    };
+    let answer = tokio::select! {
+        biased;
+        answer = &mut answer => answer.map_err(stopped)?,
+        () = renewed => AppendEntriesResponse::Success,
+    };
+    Ok(match (answer, before) {
+        (AppendEntriesResponse::HigherVote(vote), _) => Err(StreamAppendError::HigherVote(vote)),
+        (AppendEntriesResponse::Conflict, Some(before)) => Err(StreamAppendError::Conflict(before)),
+        (_, before) => Ok(before),
+    })
+}
+
+fn decode_header(header: pb::SnapshotHeader, path: &Path) -> Result<(Vote, Snapshot), DecodeError> {
+    let missing = |field| DecodeError::Missing {
+        message: "SnapshotHeader",
+        field,
+    };
+    let vote = FromProto::from_proto(header.vote.ok_or(missing("vote"))?)?;
+    let meta = header.meta.ok_or(missing("meta"))?;
+    Ok((vote, snapshot_from_meta(meta, path.to_owned())?))
+}
+
+/// The error that ended a stream of requests.
+#[derive(Clone, Default)]
+struct Failure(Arc<Mutex<Option<Status>>>);
+
+impl Failure {
+    fn set(&self, status: Status) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
+    }
+
+    fn take(&self) -> Option<Status> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+/// The requests of a stream, up to the first that is invalid or does not fit on the disk.
+fn requests(
+    server: RaftServer,
+    messages: Streaming<pb::AppendRequest>,
+    failure: Failure,
+) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static {
+    futures::stream::unfold(
+        (server, messages, failure),
+        |(server, mut messages, failure)| async move {
+            let request = match messages.message().await {
+                Ok(message) => AppendEntriesRequest::from_proto(message?)
+                    .map_err(malformed)
+                    .and_then(|request| server.check_append(request))
+                    .and_then(|request| server.space.check_entries(&request).map(|()| request)),
+                Err(status) => Err(status),
+            };
+            match request {
+                Ok(request) => Some((request, (server, messages, failure))),
+                Err(status) => {
+                    failure.set(status);
+                    None
+                }
+            }
+        },
+    )
+}

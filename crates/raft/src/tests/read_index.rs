@@ -1,0 +1,167 @@
+//! The read index of a real leader whose followers the test controls.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use minfs_daemon::connections::Routes;
+use minfs_proto::raft as pb;
+use minfs_proto::raft::raft_service_server::{RaftService, RaftServiceServer};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::cluster::{LONG, TestNode};
+use super::serve_without_admission;
+use crate::convert::{AppendOutcome, FromProto, Span, ToProto};
+use crate::identity::ClusterId;
+use crate::types::{EntryPayload, Node, TypeConfig};
+
+#[derive(Default)]
+struct Progress {
+    /// It has got an entry with commands. It answers nothing after that: another node leads.
+    has_entry: bool,
+    /// The response to this entry arrives at the leader.
+    is_delivered: bool,
+    /// It was told that this entry is committed.
+    has_commit: bool,
+}
+
+/// A follower that grants every vote, and whose last response is delayed.
+#[derive(Clone, Default)]
+struct Follower(Arc<watch::Sender<Progress>>);
+
+impl Follower {
+    async fn start(&self, name: &str) -> Node {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let raft_addr = listener.local_addr().unwrap().to_string();
+        serve_without_admission(
+            listener,
+            Routes::default().with(RaftServiceServer::new(self.clone())),
+        );
+        Node {
+            name: name.to_owned(),
+            raft_addr,
+            ..Node::default()
+        }
+    }
+
+    async fn until(&self, fact: impl Fn(&Progress) -> bool) {
+        self.0.subscribe().wait_for(fact).await.unwrap();
+    }
+
+    fn deliver(&self) {
+        self.0.send_modify(|progress| progress.is_delivered = true);
+    }
+
+    async fn answer(self, request: AppendEntriesRequest<TypeConfig>) -> Option<pb::AppendResponse> {
+        let response = AppendOutcome::from(Ok(Span::of(&request).last)).0;
+        if self.0.borrow().has_entry {
+            let commits = request.leader_commit.is_some_and(|id| id.index > 1);
+            self.0.send_modify(|progress| progress.has_commit |= commits);
+            return None;
+        }
+        let mut payloads = request.entries.iter().map(|entry| &entry.payload);
+        if payloads.any(|payload| matches!(payload, EntryPayload::Normal(_))) {
+            self.0.send_modify(|progress| progress.has_entry = true);
+            self.until(|progress| progress.is_delivered).await;
+        }
+        Some(response)
+    }
+}
+
+#[tonic::async_trait]
+impl RaftService for Follower {
+    type AppendStreamStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
+
+    async fn append_stream(
+        &self,
+        request: Request<Streaming<pb::AppendRequest>>,
+    ) -> Result<Response<Self::AppendStreamStream>, Status> {
+        let (follower, mut requests) = (self.clone(), request.into_inner());
+        let (answers, in_order) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            while let Ok(Some(request)) = requests.message().await {
+                let request = FromProto::from_proto(request).unwrap();
+                answers.send(tokio::spawn(follower.clone().answer(request))).ok();
+            }
+        });
+        let answers = UnboundedReceiverStream::new(in_order).filter_map(async |answer| answer.await.ok()?);
+        Ok(Response::new(answers.map(Ok).boxed()))
+    }
+
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
+        let request: VoteRequest<TypeConfig> = FromProto::from_proto(request.into_inner()).unwrap();
+        let granted = VoteResponse::<TypeConfig>::new(request.vote, None, true);
+        Ok(Response::new(granted.to_proto()))
+    }
+
+    async fn pre_vote(
+        &self,
+        request: Request<pb::VoteRequest>,
+    ) -> Result<Response<pb::VoteResponse>, Status> {
+        self.vote(request).await
+    }
+
+    async fn install_snapshot(
+        &self,
+        _: Request<Streaming<pb::SnapshotChunk>>,
+    ) -> Result<Response<pb::SnapshotResponse>, Status> {
+        Err(Status::unimplemented("install_snapshot"))
+    }
+
+    async fn transfer_leader(
+        &self,
+        _: Request<pb::TransferLeaderRequest>,
+    ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
+        Err(Status::unimplemented("transfer_leader"))
+    }
+}
+
+/// So it is when a paused leader wakes up: responses wait in its sockets, and another node leads.
+#[actix_rt::test]
+async fn responses_to_requests_from_before_a_read_do_not_confirm_it() {
+    let leader = TestNode::start("leader", Some(ClusterId::random())).await;
+    let (first, second) = (Follower::default(), Follower::default());
+    let members = BTreeMap::from([
+        (leader.id(), leader.node.clone()),
+        (1, first.start("first").await),
+        (2, second.start("second").await),
+    ]);
+    leader.raft.initialize(members).await.unwrap();
+    leader.applied(1).await;
+    let read = |lease, timeout| leader.confirmations.read_index(&leader.raft, lease, timeout);
+    assert_eq!(read(false, LONG).await, Ok(1));
+    assert_eq!(read(true, LONG).await, Ok(1));
+
+    let scene = async {
+        first.until(|progress| progress.has_entry).await;
+        second.until(|progress| progress.has_entry).await;
+        let old_responses_arrive = async {
+            // openraft answers in order, so it has the read after this.
+            leader.raft.with_raft_state(|_| ()).await.unwrap();
+            first.deliver();
+            second.until(|progress| progress.has_commit).await;
+            second.deliver();
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            index = read(false, Duration::from_millis(500)) => index,
+            index = old_responses_arrive => index,
+        }
+    };
+    let write = async {
+        leader.write("commands").await;
+        std::future::pending().await
+    };
+    let index = tokio::select! {
+        index = tokio::time::timeout(LONG, scene) => index.unwrap(),
+        index = write => index,
+    };
+    assert!(index.is_err(), "{index:?}");
+}

@@ -1,0 +1,203 @@
+//! Background work: long jobs on low-priority threads, with throttled disk writes.
+//!
+//! `actors::store`, `actors::auditor` and `node` start background jobs with [`run`]. `storage` writes large files with
+//! [`ThrottledWriter`] and slows down long scans with `Throttle`. `raft` writes received snapshots at the same rate.
+//!
+//! Without this, building a snapshot delays log writes in two ways:
+//!
+//! - It needs the processor for most of a second per million files. So these threads have a lower priority.
+//! - It fills the page cache with as many bytes as the state has, and the system then writes them all at once. Every
+//!   flush of the log waits for them: on ext4 each flush writes the journal, and the journal waits for new data of
+//!   other files. So the writer flushes after each mebibyte, and then pauses for as long as the flush took.
+//!
+//! Invariant: this work never runs on a thread that answers requests.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Write};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+
+/// The nice value of background threads (0 is normal, 19 the lowest priority). Against a thread that is always busy
+/// they get about a tenth of the processor, so the work also ends on a busy machine.
+const NICE: i32 = 10;
+
+/// Bytes written between two flushes. A disk writes them in the time of a few log flushes.
+pub const FLUSH_BYTES: usize = 1 << 20;
+
+/// Size of the copy buffer, in bytes.
+const COPY_BYTES: usize = 128 << 10;
+
+/// The longest pause between two steps, also when the disk was stalled during a step.
+const MAX_PAUSE: Duration = Duration::from_millis(100);
+
+/// Runs `work` on a new low-priority thread and returns its result.
+///
+/// # Errors
+/// The system cannot start a thread, or `work` panicked.
+pub async fn run<T: Send + 'static>(
+    name: &'static str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    let (done, result) = oneshot::channel();
+    // Not a thread of the runtime's pool: a thread may not be allowed to raise its priority again.
+    thread::Builder::new().name(name.to_owned()).spawn(move || {
+        lower_priority();
+        // The caller may have stopped waiting.
+        let _ = done.send(work());
+    })?;
+    result
+        .await
+        .map_err(|_| io::Error::other(format!("the thread {name} failed")))
+}
+
+/// The same for asynchronous work. It gets a runtime of its own.
+///
+/// # Errors
+/// Those of [`run`], or the runtime cannot be started.
+pub async fn block_on<T: Send + 'static, F: Future<Output = T>>(
+    name: &'static str,
+    work: impl FnOnce() -> F + Send + 'static,
+) -> io::Result<T> {
+    let work = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        Ok(runtime.block_on(work()))
+    };
+    run(name, work).await.flatten()
+}
+
+/// Lowers the priority of the current thread. Linux keeps a priority per thread; new threads inherit it.
+fn lower_priority() {
+    let lowered = rustix::process::getpriority_process(None)
+        // The whole process may run at an even lower priority.
+        .and_then(|own| rustix::process::setpriority_process(None, own.max(NICE)));
+    if let Err(error) = lowered {
+        log::warn!("cannot lower the priority of background work: {error}");
+    }
+}
+
+/// Pauses between the steps of a long job, so that the job uses at most half of the time.
+pub(crate) struct Throttle {
+    step_began: Instant,
+}
+
+impl Throttle {
+    /// Starts the first step.
+    pub(crate) fn new() -> Self {
+        Throttle {
+            step_began: Instant::now(),
+        }
+    }
+
+    /// Ends a step, pauses, and starts the next step.
+    pub(crate) fn pause(&mut self) {
+        thread::sleep(pause_after(self.step_began.elapsed()));
+        self.step_began = Instant::now();
+    }
+}
+
+/// How long to pause after a step of this length.
+pub fn pause_after(step: Duration) -> Duration {
+    step.min(MAX_PAUSE)
+}
+
+/// Writes a file, flushes it after every [`FLUSH_BYTES`], and pauses after each flush.
+pub struct ThrottledWriter {
+    file: File,
+    unflushed: usize,
+    throttle: Throttle,
+}
+
+impl ThrottledWriter {
+    /// Writes to an empty file.
+    pub fn new(file: File) -> Self {
+        ThrottledWriter {
+            file,
+            unflushed: 0,
+            throttle: Throttle::new(),
+        }
+    }
+
+    /// Writes everything that `source` returns.
+    ///
+    /// # Errors
+    /// Any error of reading or writing.
+    pub fn copy_from(&mut self, source: &mut impl Read) -> io::Result<()> {
+        io::copy(&mut BufReader::with_capacity(COPY_BYTES, source), self).map(drop)
+    }
+
+    /// Flushes the rest of the file. The file's name is durable only after its directory was flushed, too.
+    ///
+    /// # Errors
+    /// Any error of the system.
+    pub fn finish(self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+}
+
+impl Write for ThrottledWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let room = FLUSH_BYTES - self.unflushed;
+        let written = self.file.write(&bytes[..bytes.len().min(room)])?;
+        self.unflushed += written;
+        if self.unflushed == FLUSH_BYTES {
+            self.flush()?;
+        }
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.sync_data()?;
+        self.unflushed = 0;
+        self.throttle.pause();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn throttled_writer_writes_every_byte_in_order() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let bytes: Vec<u8> = (0..FLUSH_BYTES * 2 + 12_345).map(|n| (n / 7) as u8).collect();
+        let mut writer = ThrottledWriter::new(File::create(&path).unwrap());
+        for piece in bytes.chunks(300_007) {
+            writer.write_all(piece).unwrap();
+            assert!(writer.unflushed < FLUSH_BYTES);
+        }
+        writer.copy_from(&mut &bytes[..]).unwrap();
+        writer.finish().unwrap();
+        assert_eq!(std::fs::read(&path).unwrap(), bytes.repeat(2));
+    }
+
+    #[tokio::test]
+    async fn background_work_has_a_lower_priority_than_its_caller() {
+        let own = || rustix::process::getpriority_process(None).unwrap();
+        let before = own();
+        let there = run("test", own).await.unwrap();
+        assert_eq!(there, before.max(NICE));
+        assert_eq!(own(), before);
+    }
+
+    #[tokio::test]
+    async fn a_panic_in_background_work_is_an_error() {
+        let failed = run("test", || panic!("expected by the test")).await;
+        assert!(failed.unwrap_err().to_string().contains("the thread test failed"));
+    }
+
+    #[test]
+    fn a_pause_is_as_long_as_the_step_up_to_the_maximum() {
+        let mut throttle = Throttle::new();
+        throttle.step_began -= Duration::from_secs(5);
+        let begun = Instant::now();
+        throttle.pause();
+        assert!(begun.elapsed() >= MAX_PAUSE);
+        assert!(begun.elapsed() < Duration::from_secs(5));
+    }
+}

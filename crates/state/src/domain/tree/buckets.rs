@@ -1,0 +1,160 @@
+//! Buckets with versioning, as the rules see them: a directory with the extended attribute [`VERSIONING`].
+//!
+//! It binds every client, not only the S3 gateway: whatever ends below such a directory stays as a noncurrent version.
+
+use minfs_proto::ids::InodeId;
+use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT, LIFECYCLE, UPLOADS, VERSIONING, expires_versions};
+use serde::Deserialize;
+
+use crate::domain::formats::WITH_VERSIONS;
+use crate::domain::state::{BucketLock, Directory, Entry, Stamp};
+use crate::domain::tables::ReadTables;
+
+/// The versioning of a bucket that has had it enabled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Versioning {
+    /// Each new object is a version with an id.
+    Enabled,
+    /// A new object is the version `null`, and takes the place of the one that was.
+    Suspended,
+}
+
+impl Versioning {
+    /// What a directory says about itself.
+    pub(crate) fn of(directory: &Entry) -> Option<Versioning> {
+        match directory.attributes.extended.get(VERSIONING)?.as_slice() {
+            b"Enabled" if directory.is_directory() => Some(Versioning::Enabled),
+            b"Suspended" if directory.is_directory() => Some(Versioning::Suspended),
+            _ => None,
+        }
+    }
+}
+
+/// Whether a change of a directory's extended attribute decides which versions stay. That needs the right to administer.
+pub(crate) fn changes_setting(attribute: &str, old: Option<&[u8]>, new: Option<&[u8]>) -> bool {
+    old != new
+        && match attribute {
+            VERSIONING => true,
+            LIFECYCLE => old.into_iter().chain(new).any(expires_versions),
+            _ => false,
+        }
+}
+
+/// The bucket with versioning that a name is in.
+pub(crate) struct Bucket {
+    pub(crate) inode: InodeId,
+    pub(crate) versioning: Versioning,
+    pub(crate) object_lock: Option<BucketLock>,
+    /// The names from the bucket to that name.
+    pub(crate) names: Vec<String>,
+}
+
+/// The nearest bucket with versioning above `name` in `directory`. One with object lock goes before nearer ones without. The
+/// parts of uploads are in none.
+pub(crate) fn bucket_of<T: ReadTables>(
+    tables: &T,
+    mut directory: InodeId,
+    name: &str,
+) -> Result<Option<Bucket>, T::Error> {
+    let counters = tables.counters()?;
+    if counters.format < WITH_VERSIONS || !counters.keeps_versions {
+        return Ok(None);
+    }
+    let (mut names, mut nearest) = (vec![name.to_owned()], None);
+    while names.last().is_some_and(|name| name != UPLOADS)
+        && let Some(record) = tables.directory(directory)?
+    {
+        let entry = tables.entry(record.parent, &record.name)?;
+        let entry = entry.filter(|entry| entry.inode == directory);
+        if let Some(versioning) = entry.as_ref().and_then(Versioning::of) {
+            let bucket = Bucket {
+                inode: directory,
+                versioning,
+                object_lock: record.object_lock,
+                names: names.iter().rev().cloned().collect(),
+            };
+            if bucket.object_lock.is_some() || counters.lock_clock.is_none() {
+                return Ok(Some(bucket));
+            }
+            nearest.get_or_insert(bucket);
+        }
+        names.push(record.name);
+        directory = record.parent;
+    }
+    Ok(nearest)
+}
+
+/// The versioning that applies to `name` in `directory`.
+pub(crate) fn versioning_at<T: ReadTables>(
+    tables: &T,
+    directory: InodeId,
+    name: &str,
+) -> Result<Option<Versioning>, T::Error> {
+    Ok(bucket_of(tables, directory, name)?.map(|bucket| bucket.versioning))
+}
+
+/// Whether it is a directory that is an object itself, with a slash at the end of its key.
+pub(crate) fn is_folder(entry: &Entry) -> bool {
+    entry.is_directory() && !entry.attributes.extended.contains_key(IMPLICIT)
+}
+
+/// Whether a directory is an object, or has an object or a version below it.
+pub(crate) fn has_objects<T: ReadTables>(
+    tables: &T,
+    entry: &Entry,
+    record: &Directory,
+) -> Result<bool, T::Error> {
+    Ok(is_folder(entry) || has_objects_below(tables, entry.inode, record)?)
+}
+
+/// Whether a directory has an object or a version below it. A large one counts as such.
+pub(crate) fn has_objects_below<T: ReadTables>(
+    tables: &T,
+    directory: InodeId,
+    record: &Directory,
+) -> Result<bool, T::Error> {
+    /// The most links and empty directories that are looked at.
+    const MAX_SEARCHED: u64 = 256;
+    if record.versions.files > 0 || record.totals.bytes > 0 || record.totals.files > MAX_SEARCHED {
+        return Ok(true);
+    }
+    let mut directories = vec![directory];
+    while let Some(directory) = directories.pop() {
+        for (_, child) in tables.children(directory, "", MAX_SEARCHED as usize)? {
+            if child.is_file() || is_folder(&child) {
+                return Ok(true);
+            }
+            directories.extend(child.is_directory().then_some(child.inode));
+        }
+    }
+    Ok(false)
+}
+
+/// The version id that a gateway of the release 0.3.0 has stored with an object.
+pub(crate) fn id_of_gateway(entry: &Entry) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Stored {
+        version: Option<String>,
+    }
+    let stored = entry.attributes.extended.get(ATTRIBUTES)?;
+    serde_json::from_slice::<Stored>(stored).ok()?.version
+}
+
+/// Whether an object is the version `null`.
+pub(crate) fn is_null(entry: &Entry) -> bool {
+    !entry.origin.has_id && id_of_gateway(entry).is_none()
+}
+
+/// When the keys in `directory` came to their places: the last rename or restore of it, or of a directory above it. Those in the
+/// root are buckets, and do not count.
+pub fn arrival<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<Stamp, T::Error> {
+    let mut latest = Stamp::default();
+    while directory != InodeId::ROOT
+        && let Some(record) = tables
+            .directory(directory)?
+            .filter(|it| it.parent != InodeId::ROOT)
+    {
+        (latest, directory) = (latest.max(record.arrived), record.parent);
+    }
+    Ok(latest)
+}

@@ -1,0 +1,267 @@
+//! Object lock: the checks that keep a version with a retention or a legal hold. Each rule that can remove a version asks here.
+//!
+//! A locked version is in a bucket with versioning, so an ordinary delete or overwrite keeps it, and it never expires.
+//!
+//! Invariants:
+//! - While a version is locked, it stays at its key, with its content and its metadata. So no directory above it is
+//!   moved, and its bucket is not deleted. A folder that is deleted keeps its versions.
+//! - [`Directory::locked_until`] is not earlier than the end of any lock below it.
+//! - A retention ends only when its date has passed, and the [`LockClock`] has run for its whole length.
+
+use std::collections::BTreeMap;
+
+use chrono::{DateTime, Months};
+use minfs_proto::ids::InodeId;
+use minfs_proto::object_keys::{ATTRIBUTES, CHANGING_FIELDS};
+use minfs_proto::refusals;
+use serde_json::value::RawValue;
+
+use super::buckets::bucket_of;
+use crate::domain::command::{Refusal, Target};
+use crate::domain::formats::WITH_DELETES_IN_LOCKED_BUCKETS;
+use crate::domain::state::{
+    Attributes, BucketLock, Counters, Directory, Entry, LockClock, LockTime, ObjectLock, Period, Stamp,
+    Tenure,
+};
+use crate::domain::tables::{ReadTables, Tables};
+
+/// The children that a search reads at once.
+const PAGE: usize = 64;
+
+/// Moves the clock on, if there is one.
+pub(crate) fn tick<T: Tables>(tables: &mut T, tenure: Option<Tenure>) -> Result<(), T::Error> {
+    let counters = tables.counters()?;
+    match counters.lock_clock.zip(tenure) {
+        Some((clock, tenure)) if clock.read != tenure => tables.put_counters(Counters {
+            lock_clock: Some(clock.at(tenure)),
+            ..counters
+        }),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Starts the clock, unless it runs.
+pub(crate) fn start_clock<T: Tables>(tables: &mut T, tenure: Option<Tenure>) -> Result<(), T::Error> {
+    let mut counters = tables.counters()?;
+    let read = tenure.unwrap_or_default();
+    counters.lock_clock.get_or_insert(LockClock { ms: 0, read });
+    tables.put_counters(counters)
+}
+
+/// The present. `date_ms`: the leader's clock, Unix milliseconds.
+pub fn now<T: ReadTables>(tables: &T, date_ms: i64) -> Result<LockTime, T::Error> {
+    Ok(LockTime {
+        date_ms: date_ms.max(0),
+        clock_ms: tables.counters()?.lock_clock.map_or(0, |clock| clock.ms),
+    })
+}
+
+/// The end of a retention that begins `now`.
+pub(crate) fn end_at(now: LockTime, date_ms: i64) -> LockTime {
+    let length = u64::try_from(date_ms.saturating_sub(now.date_ms)).unwrap_or(0);
+    LockTime {
+        date_ms,
+        clock_ms: now.clock_ms.saturating_add(length),
+    }
+}
+
+/// The date at which a period ends that begins at `date_ms`.
+pub(crate) fn date_after(date_ms: i64, period: Period) -> i64 {
+    match period {
+        Period::Days(days) => date_ms.saturating_add(i64::from(days) * 86_400_000),
+        Period::Years(years) => DateTime::from_timestamp_millis(date_ms)
+            .and_then(|date| date.checked_add_months(Months::new(years.saturating_mul(12))))
+            .map_or(i64::MAX, |date| date.timestamp_millis()),
+    }
+}
+
+/// The lock that a new version gets.
+pub(crate) fn default_lock(bucket: BucketLock, now: LockTime) -> ObjectLock {
+    let retention = |(mode, period)| (mode, end_at(now, date_after(now.date_ms, period)));
+    ObjectLock {
+        retention: bucket.default.map(retention),
+        ..ObjectLock::default()
+    }
+}
+
+/// Tells the directories above a version about its lock.
+pub(crate) fn note_lock<T: Tables>(
+    tables: &mut T,
+    mut directory: InodeId,
+    entry: &Entry,
+) -> Result<(), T::Error> {
+    let end = entry.origin.lock.end();
+    // Up to the root: a directory that was moved here may know a later time than those above it.
+    while end != LockTime::default()
+        && let Some(record) = tables.directory(directory)?
+    {
+        let (locked_until, parent) = (record.locked_until.or_later(end), record.parent);
+        if locked_until != record.locked_until {
+            tables.put_directory(
+                directory,
+                &Directory {
+                    locked_until,
+                    ..record
+                },
+            )?;
+        }
+        directory = parent;
+    }
+    Ok(())
+}
+
+/// Whether a lock protects this version when the leader's clock shows `date_ms`.
+pub(crate) fn is_locked<T: ReadTables>(tables: &T, date_ms: i64, entry: &Entry) -> Result<bool, T::Error> {
+    Ok(entry.origin.lock.holds(now(tables, date_ms)?))
+}
+
+/// Checks that `entry` may be deleted or moved, if it is a directory.
+pub(crate) fn check_none_below<T: ReadTables>(
+    tables: &T,
+    date_ms: i64,
+    entry: &Entry,
+    target: &Target,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let may_have = entry.is_directory() && tables.counters()?.lock_clock.is_some();
+    Ok(
+        match may_have && has_locked(tables, now(tables, date_ms)?, entry.inode)? {
+            true => Err(refusals::locked_below(target).into()),
+            false => Ok(()),
+        },
+    )
+}
+
+/// Checks that `entry` may be deleted, if it is a directory. In a bucket with object lock its versions stay, so only a further
+/// such bucket in it is in the way.
+pub(crate) fn check_may_delete<T: ReadTables>(
+    tables: &T,
+    date_ms: i64,
+    (directory, name): (InodeId, &str),
+    entry: &Entry,
+    target: &Target,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let counters = tables.counters()?;
+    let may_be_kept = entry.is_directory()
+        && counters.lock_clock.is_some()
+        && counters.format >= WITH_DELETES_IN_LOCKED_BUCKETS;
+    if !may_be_kept || bucket_of(tables, directory, name)?.is_none_or(|bucket| bucket.object_lock.is_none()) {
+        return check_none_below(tables, date_ms, entry, target);
+    }
+    let (now, mut waiting) = (now(tables, date_ms)?, vec![(entry.inode, String::new())]);
+    while let Some((directory, from)) = waiting.pop() {
+        let Some(record) = tables
+            .directory(directory)?
+            .filter(|it| it.locked_until.is_after(now))
+        else {
+            continue;
+        };
+        if record.object_lock.is_some() && has_locked(tables, now, directory)? {
+            return Ok(Err(refusals::locked_below(target).into()));
+        }
+        if record.object_lock.is_none() && record.subdirectories != Some(0) {
+            let mut children = tables.children(directory, &from, PAGE + 1)?;
+            if children.len() > PAGE {
+                waiting.extend(children.pop().map(|(next, _)| (directory, next)));
+            }
+            let below = children.into_iter().filter(|(_, child)| child.is_directory());
+            waiting.extend(below.map(|(_, child)| (child.inode, String::new())));
+        }
+    }
+    Ok(Ok(()))
+}
+
+/// Checks that all that a name stands for, and has stood for, may be removed.
+pub(crate) fn check_may_forget<T: ReadTables>(
+    tables: &T,
+    date_ms: i64,
+    (directory, name): (InodeId, &str),
+    target: &Target,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let now = now(tables, date_ms)?;
+    if tables.counters()?.lock_clock.is_none() || !may_have_locked(tables, now, directory)? {
+        return Ok(Ok(()));
+    }
+    let is_locked = |entry: &Entry| entry.origin.lock.holds(now);
+    if tables.entry(directory, name)?.as_ref().is_some_and(is_locked) {
+        return Ok(Err(refusals::locked(target).into()));
+    }
+    let mut until = Stamp::PRESENT;
+    while let Some(past) = tables.past_before(directory, name, until)? {
+        if past.is_version() && is_locked(&past.entry) {
+            return Ok(Err(refusals::locked(target).into()));
+        }
+        if past.entry.is_directory()
+            && was_deleted_at(tables, past.entry.inode, past.until)?
+            && has_locked(tables, now, past.entry.inode)?
+        {
+            return Ok(Err(refusals::locked_below(target).into()));
+        }
+        until = past.until.before();
+    }
+    Ok(Ok(()))
+}
+
+fn may_have_locked<T: ReadTables>(tables: &T, now: LockTime, directory: InodeId) -> Result<bool, T::Error> {
+    let record = tables.directory(directory)?;
+    Ok(record.is_some_and(|record| record.locked_until.is_after(now)))
+}
+
+fn was_deleted_at<T: ReadTables>(tables: &T, directory: InodeId, until: Stamp) -> Result<bool, T::Error> {
+    let record = tables.directory(directory)?;
+    Ok(record.is_some_and(|record| record.deleted == Some(until)))
+}
+
+/// Whether a version below a directory is locked. A search that needs too much work refuses the change, too.
+fn has_locked<T: ReadTables>(tables: &T, now: LockTime, top: InodeId) -> Result<bool, T::Error> {
+    let is_locked = |entry: &Entry| entry.origin.lock.holds(now);
+    let mut waiting = vec![top];
+    while let Some(directory) = waiting.pop() {
+        if !may_have_locked(tables, now, directory)? {
+            continue;
+        }
+        let mut from = Some(String::new());
+        while let Some(name) = from.take() {
+            let mut children = tables.children(directory, &name, PAGE + 1)?;
+            if children.len() > PAGE {
+                from = children.pop().map(|(next, _)| next);
+            }
+            for (_, child) in children {
+                if is_locked(&child) {
+                    return Ok(true);
+                }
+                waiting.extend(child.is_directory().then_some(child.inode));
+            }
+        }
+        let mut next = tables.next_past(directory, "", Stamp::default())?;
+        while let Some((name, past)) = next {
+            if past.is_version() && is_locked(&past.entry) {
+                return Ok(true);
+            }
+            if past.entry.is_directory() && was_deleted_at(tables, past.entry.inode, past.until)? {
+                waiting.push(past.entry.inode);
+            }
+            next = tables.next_past(directory, &name, past.until)?;
+        }
+    }
+    Ok(false)
+}
+
+/// The fields of a value of [`ATTRIBUTES`], each with its bytes. `None`: it is no JSON object.
+pub(crate) fn fields_of(json: Option<&Vec<u8>>) -> Option<BTreeMap<String, Box<RawValue>>> {
+    json.map_or(Some(BTreeMap::new()), |json| serde_json::from_slice(json).ok())
+}
+
+/// Whether S3 shows the same metadata for both. Clients keep the keys of encrypted content there.
+pub(crate) fn has_same_metadata(old: &Attributes, new: &Attributes) -> bool {
+    let stable = |attributes: &Attributes| {
+        let fields = fields_of(attributes.extended.get(ATTRIBUTES))?.into_iter();
+        let fields = fields.filter(|(name, _)| !CHANGING_FIELDS.contains(&name.as_str()));
+        Some(Vec::from_iter(
+            fields.map(|(name, value)| (name, value.get().to_owned())),
+        ))
+    };
+    let is_same = |name: &str| old.extended.get(name) == new.extended.get(name);
+    let mut names = old.extended.keys().chain(new.extended.keys());
+    names.all(|name| !name.starts_with("s3.") || is_same(name))
+        && (is_same(ATTRIBUTES) || stable(old).is_some_and(|old| Some(old) == stable(new)))
+}

@@ -1,0 +1,592 @@
+//! Commands and their answers to and from the messages of `raft.proto`.
+
+use minfs_leases::table::Revocation;
+use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::path::MAX_NAME_BYTES;
+use minfs_proto::raft as pb;
+use minfs_proto::v1;
+use minfs_proto::v1::operation::Operation;
+use prost::Message;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::leases::need_from_proto;
+use super::mounts::{
+    conflict_from_proto, conflict_to_proto, session_group_from_proto, session_group_to_proto,
+};
+use super::users::{subject_from_proto, subject_to_proto};
+use super::{
+    DecodeError, erasure_from_proto, erasure_to_proto, invalid, mode_from_proto, mode_to_proto,
+    operation_from_proto, operation_to_proto, own_from_from_proto, own_from_to_proto, run_from_proto,
+    run_to_proto, status_from_proto, status_to_proto, user_op_from_proto, user_op_to_proto,
+};
+use crate::domain::access::rights::ADMIN;
+use crate::domain::command::{
+    Applied, Caller, Command, Credential, Group, Op, Orphan, Outcome, Refusal, RefusalKind, RequestId,
+    Subject, UpkeepOp, UserChange,
+};
+use crate::domain::state::{Piece, SessionId, Stamp, Tenure};
+use crate::domain::tables::ExpiryKey;
+
+/// Encodes a command.
+pub fn command_to_proto(command: &Command) -> pb::Command {
+    let request_id = command
+        .request_id
+        .as_ref()
+        .map_or_else(Vec::new, |id| id.as_bytes().to_vec());
+    pb::Command {
+        time_ms: command.time_ms,
+        request_id,
+        digest: command.digest,
+        caller: command.caller.name.clone(),
+        subject: subject_to_proto(&command.caller.subject),
+        max_file_size: command.max_file_size.unwrap_or(0),
+        tenure: command.tenure.map(|Tenure { term, ms }| pb::Tenure { term, ms }),
+        op: Some(op_to_proto(&command.op)),
+    }
+}
+
+fn op_to_proto(op: &Op) -> pb::command::Op {
+    match op {
+        Op::Client(op) => pb::command::Op::Client(operation_to_proto(op)),
+        Op::Group(Group { ops, atomic }) => pb::command::Op::Group(pb::Group {
+            operations: ops.iter().map(operation_to_proto).collect(),
+            atomic: *atomic,
+        }),
+        Op::Session(group) => pb::command::Op::Session(session_group_to_proto(group)),
+        Op::Upkeep(op) => upkeep_op_to_proto(op),
+        Op::User(op) => pb::command::Op::ChangeUser(user_op_to_proto(op)),
+    }
+}
+
+/// A digest of what a client asks for. Repeats of a request have the same digest. Two different requests have the same
+/// one with a probability of 1 in 2^64. Never 0, except for upkeep, which clients do not repeat, and for the
+/// requests of sessions, which have numbers.
+///
+/// It is the XXH3-64 of the encoded operations. The leader's plans and encrypted secrets are left out, because they differ
+/// at every attempt, and the CRC-32C, `before` and the purpose of a copy, because old members do not see them. The replicated state stores the digest, so
+/// it must not change.
+pub fn digest(op: &Op) -> u64 {
+    let mut bytes = match op {
+        Op::Upkeep(_) | Op::Session(_) => return 0,
+        Op::Group(group) => vec![1 + u8::from(group.atomic)],
+        Op::Client(_) => vec![0],
+        Op::User(op) => {
+            let mut op = op.clone();
+            if let UserChange::AddKey { sealed, .. } = &mut op.change {
+                sealed.clear();
+            }
+            return xxh3_64(&[&[3], user_op_to_proto(&op).encode_to_vec().as_slice()].concat()).max(1);
+        }
+    };
+    for op in op.client_ops() {
+        let mut operation = operation_to_proto(op);
+        match &mut operation.operation {
+            Some(Operation::Allocate(allocate)) => (allocate.plan, allocate.before) = (None, 0),
+            Some(Operation::Put(put)) => {
+                put.plan = None;
+                // Its hash is as good, and the content is not copied.
+                put.content = xxh3_64(&put.content).to_be_bytes().to_vec().into();
+            }
+            Some(Operation::Lease(v1::Lease {
+                action: Some(v1::lease::Action::Reserve(reserve)),
+            })) => reserve.lacks_space = false,
+            Some(Operation::Copy(copy)) => (copy.restores, copy.undeletes) = (false, false),
+            Some(Operation::Stage(stage)) => stage.plan = None,
+            Some(Operation::Write(write)) => write.plan = None,
+            Some(Operation::Finalize(finalize)) => finalize.crc32c = None,
+            Some(Operation::Compose(compose)) => compose.crc32c = None,
+            _ => (),
+        }
+        bytes.extend(operation.encode_length_delimited_to_vec());
+    }
+    xxh3_64(&bytes).max(1)
+}
+
+/// The digest of a request by `subject`. So nobody gets the answer to another user's request.
+pub fn digest_by(subject: &Subject, op: &Op) -> u64 {
+    match subject {
+        Subject::User(Credential { user, .. }) if user != ADMIN => {
+            xxh3_64(&[&digest(op).to_be_bytes(), user.as_bytes()].concat()).max(1)
+        }
+        Subject::Anyone | Subject::DataServer | Subject::User(_) => digest(op),
+    }
+}
+
+fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
+    use pb::command::Op as P;
+    let first_blocks = |runs: &[BlockId]| runs.iter().map(|block| block.0).collect();
+    match op {
+        UpkeepOp::AbandonWrites { runs } => P::AbandonWrites(pb::AbandonWrites {
+            blocks: first_blocks(runs),
+        }),
+        UpkeepOp::ReviewWrites { runs } => P::ReviewWrites(pb::AbandonWrites {
+            blocks: first_blocks(runs),
+        }),
+        UpkeepOp::ExpireEarly { entries } => P::ExpireEarly(pb::ExpireEarly {
+            entries: entries.iter().map(expiry_key_to_proto).collect(),
+        }),
+        UpkeepOp::RecordDelivery { delivered, dropped } => P::RecordDelivery(pb::RecordDelivery {
+            delivered: first_blocks(delivered),
+            dropped: first_blocks(dropped),
+        }),
+        UpkeepOp::MoveReplica { block, from, to } => P::MoveReplica(pb::MoveReplica {
+            block: block.0,
+            from: from.0,
+            to: to.0,
+        }),
+        UpkeepOp::SetReplication { runs, replicas } => P::SetReplication(pb::SetReplication {
+            runs: runs
+                .iter()
+                .map(|run| pb::BlockRange {
+                    first: run.first.0,
+                    count: run.count,
+                })
+                .collect(),
+            replicas: *replicas,
+        }),
+        UpkeepOp::SetErasure(erasure) => P::SetErasure(erasure_to_proto(*erasure)),
+        UpkeepOp::SetStorage { runs } => P::SetStorage(pb::PlaceBlocks {
+            runs: runs.iter().map(run_to_proto).collect(),
+        }),
+        UpkeepOp::PlaceBlocks { runs } => P::PlaceBlocks(pb::PlaceBlocks {
+            runs: runs.iter().map(run_to_proto).collect(),
+        }),
+        UpkeepOp::AddReplica { block, to } => P::AddReplica(pb::AddReplica {
+            block: block.0,
+            to: to.0,
+        }),
+        UpkeepOp::RegisterDataServer { id, addr, own_from } => {
+            P::RegisterDataServer(pb::RegisterDataServer {
+                id: id.clone(),
+                addr: addr.clone(),
+                own_from: own_from_to_proto(*own_from),
+            })
+        }
+        UpkeepOp::AdmitDataServer {
+            server,
+            own_from,
+            next_block,
+        } => P::AdmitDataServer(pb::AdmitDataServer {
+            server: server.0,
+            own_from: own_from.0,
+            next_block: next_block.0,
+        }),
+        UpkeepOp::SetDataServerStatus { server, status } => P::SetDataServerStatus(pb::SetDataServerStatus {
+            server: server.0,
+            status: status_to_proto(*status).into(),
+        }),
+        UpkeepOp::SetDataServerAssembles {
+            server,
+            assembles,
+            wide,
+        } => P::SetDataServerAssembles(pb::SetDataServerAssembles {
+            server: server.0,
+            assembles: *assembles,
+            wide: *wide,
+        }),
+        UpkeepOp::SetDataServerZone { server, zone } => P::SetDataServerZone(pb::SetDataServerZone {
+            server: server.0,
+            zone: zone.clone(),
+        }),
+        UpkeepOp::RequireEncryption(is_required) => P::RequireEncryption(*is_required),
+        UpkeepOp::SetDataServerEncryption { server, encryption } => {
+            P::SetDataServerEncryption(pb::SetDataServerEncryption {
+                server: server.0,
+                encryption: encryption.clone(),
+            })
+        }
+        UpkeepOp::SetDataServerMode { server, mode } => {
+            let (mode, until_ms) = mode_to_proto(*mode);
+            P::SetDataServerMode(pb::SetDataServerMode {
+                server: server.0,
+                mode: mode.into(),
+                until_ms,
+            })
+        }
+        UpkeepOp::ReleaseGarbage { runs } => P::ReleaseGarbage(pb::ReleaseGarbage {
+            blocks: first_blocks(runs),
+        }),
+        UpkeepOp::DiscardOrphans { orphans } => P::DiscardOrphans(pb::DiscardOrphans {
+            orphans: orphans.iter().map(orphan_to_proto).collect(),
+        }),
+        UpkeepOp::Reclaim { limit, horizon } => P::Reclaim(pb::Reclaim {
+            limit: *limit,
+            horizon: horizon.0,
+        }),
+        UpkeepOp::ResealKey { user, id, sealed } => P::ResealKey(pb::ResealKey {
+            user: user.clone(),
+            id: id.clone(),
+            sealed: sealed.clone(),
+        }),
+        UpkeepOp::TidySessions { ended, through } => P::TidySessions(pb::TidySessions {
+            ended: ended.iter().map(|session| session.0).collect(),
+            through: through.0,
+        }),
+        UpkeepOp::RecallLeases { directories, need } => P::RecallLeases(pb::RecallLeases {
+            directories: directories.iter().map(|it| it.0).collect(),
+            need: *need as u32,
+        }),
+        &UpkeepOp::RevokeLeases(Revocation {
+            session,
+            recall,
+            ends,
+        }) => P::RevokeLeases(pb::RevokeLeases {
+            session,
+            recall,
+            ends,
+        }),
+        UpkeepOp::AddServedTime { ms } => P::AddServedTime(*ms),
+        UpkeepOp::BeginEpoch { skip } => P::BeginEpoch(*skip),
+        UpkeepOp::RaiseFormat { format } => P::RaiseFormat(*format),
+    }
+}
+
+/// Decodes a command.
+///
+/// # Errors
+/// When a part is missing or impossible.
+pub fn command_from_proto(command: pb::Command) -> Result<Command, DecodeError> {
+    let op = command
+        .op
+        .ok_or_else(|| invalid("command without an operation"))?;
+    let request_id = match command.request_id.as_slice() {
+        [] => None,
+        bytes => Some(RequestId::new(bytes).map_err(|refusal| invalid(refusal.message))?),
+    };
+    Ok(Command {
+        time_ms: command.time_ms,
+        request_id,
+        digest: command.digest,
+        caller: Caller {
+            name: command.caller,
+            subject: subject_from_proto(command.subject)?,
+        },
+        max_file_size: (command.max_file_size != 0).then_some(command.max_file_size),
+        tenure: command.tenure.map(|pb::Tenure { term, ms }| Tenure { term, ms }),
+        op: op_from_proto(op)?,
+    })
+}
+
+fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
+    use pb::command::Op as P;
+    let first_blocks = |blocks: Vec<u64>| blocks.into_iter().map(BlockId).collect();
+    Ok(match op {
+        P::Client(operation) => Op::Client(operation_from_proto(operation)?),
+        P::Group(pb::Group { operations, atomic }) => Op::Group(Group {
+            ops: operations
+                .into_iter()
+                .map(operation_from_proto)
+                .collect::<Result<_, _>>()?,
+            atomic,
+        }),
+        P::AbandonWrites(c) => Op::Upkeep(UpkeepOp::AbandonWrites {
+            runs: first_blocks(c.blocks),
+        }),
+        P::ReviewWrites(c) => Op::Upkeep(UpkeepOp::ReviewWrites {
+            runs: first_blocks(c.blocks),
+        }),
+        P::ExpireEarly(c) => Op::Upkeep(UpkeepOp::ExpireEarly {
+            entries: c
+                .entries
+                .into_iter()
+                .map(expiry_key_from_proto)
+                .collect::<Result<_, _>>()?,
+        }),
+        P::RecordDelivery(c) => Op::Upkeep(UpkeepOp::RecordDelivery {
+            delivered: first_blocks(c.delivered),
+            dropped: first_blocks(c.dropped),
+        }),
+        P::MoveReplica(c) => Op::Upkeep(UpkeepOp::MoveReplica {
+            block: BlockId(c.block),
+            from: ServerId(c.from),
+            to: ServerId(c.to),
+        }),
+        P::SetReplication(c) => {
+            let piece = |pb::BlockRange { first, count }| Piece {
+                first: BlockId(first),
+                count: count.min(u64::MAX - first),
+            };
+            Op::Upkeep(UpkeepOp::SetReplication {
+                runs: c.runs.into_iter().map(piece).collect(),
+                replicas: c.replicas,
+            })
+        }
+        P::SetErasure(c) => Op::Upkeep(UpkeepOp::SetErasure(erasure_from_proto(c)?)),
+        P::SetStorage(c) => Op::Upkeep(UpkeepOp::SetStorage {
+            runs: c.runs.into_iter().map(run_from_proto).collect::<Result<_, _>>()?,
+        }),
+        P::PlaceBlocks(c) => Op::Upkeep(UpkeepOp::PlaceBlocks {
+            runs: c.runs.into_iter().map(run_from_proto).collect::<Result<_, _>>()?,
+        }),
+        P::AddReplica(c) => Op::Upkeep(UpkeepOp::AddReplica {
+            block: BlockId(c.block),
+            to: ServerId(c.to),
+        }),
+        P::RegisterDataServer(c) => Op::Upkeep(UpkeepOp::RegisterDataServer {
+            id: c.id,
+            addr: c.addr,
+            own_from: own_from_from_proto(c.own_from),
+        }),
+        P::AdmitDataServer(c) => Op::Upkeep(UpkeepOp::AdmitDataServer {
+            server: ServerId(c.server),
+            own_from: BlockId(c.own_from),
+            next_block: BlockId(c.next_block),
+        }),
+        P::SetDataServerStatus(c) => Op::Upkeep(UpkeepOp::SetDataServerStatus {
+            server: ServerId(c.server),
+            status: status_from_proto(c.status)?,
+        }),
+        P::SetDataServerAssembles(c) => Op::Upkeep(UpkeepOp::SetDataServerAssembles {
+            server: ServerId(c.server),
+            assembles: c.assembles,
+            wide: c.wide,
+        }),
+        P::SetDataServerZone(c) => Op::Upkeep(UpkeepOp::SetDataServerZone {
+            server: ServerId(c.server),
+            zone: c.zone,
+        }),
+        P::RequireEncryption(is_required) => Op::Upkeep(UpkeepOp::RequireEncryption(is_required)),
+        P::SetDataServerEncryption(c) => Op::Upkeep(UpkeepOp::SetDataServerEncryption {
+            server: ServerId(c.server),
+            encryption: c.encryption,
+        }),
+        P::SetDataServerMode(c) => Op::Upkeep(UpkeepOp::SetDataServerMode {
+            server: ServerId(c.server),
+            mode: mode_from_proto(c.mode, c.until_ms)?,
+        }),
+        P::ReleaseGarbage(c) => Op::Upkeep(UpkeepOp::ReleaseGarbage {
+            runs: first_blocks(c.blocks),
+        }),
+        P::DiscardOrphans(c) => Op::Upkeep(UpkeepOp::DiscardOrphans {
+            orphans: c.orphans.into_iter().map(orphan_from_proto).collect(),
+        }),
+        P::Reclaim(c) => Op::Upkeep(UpkeepOp::Reclaim {
+            limit: c.limit,
+            horizon: Stamp(c.horizon),
+        }),
+        P::ResealKey(pb::ResealKey { user, id, sealed }) => {
+            Op::Upkeep(UpkeepOp::ResealKey { user, id, sealed })
+        }
+        P::Session(request) => Op::Session(session_group_from_proto(request)?),
+        P::TidySessions(c) => Op::Upkeep(UpkeepOp::TidySessions {
+            ended: c.ended.into_iter().map(SessionId).collect(),
+            through: Stamp(c.through),
+        }),
+        P::RecallLeases(c) => Op::Upkeep(UpkeepOp::RecallLeases {
+            directories: c.directories.into_iter().map(InodeId).collect(),
+            need: need_from_proto(c.need)?,
+        }),
+        P::RevokeLeases(pb::RevokeLeases {
+            session,
+            recall,
+            ends,
+        }) => Op::Upkeep(UpkeepOp::RevokeLeases(Revocation {
+            session,
+            recall,
+            ends,
+        })),
+        P::AddServedTime(ms) => Op::Upkeep(UpkeepOp::AddServedTime { ms }),
+        P::BeginEpoch(skip) => Op::Upkeep(UpkeepOp::BeginEpoch { skip }),
+        P::RaiseFormat(format) => Op::Upkeep(UpkeepOp::RaiseFormat { format }),
+        P::ChangeUser(change) => Op::User(user_op_from_proto(change)?),
+    })
+}
+
+/// Encodes the answer to a command.
+pub fn applied_to_proto(applied: &Applied) -> pb::Outcome {
+    use pb::outcome::Result as P;
+    let done = pb::Done {};
+    let result = match applied {
+        Err(refusal) => P::Refusal(refusal_to_proto(refusal)),
+        Ok(Outcome::Created { inode }) => P::Created(inode.0),
+        Ok(Outcome::Deleted) => P::Deleted(done),
+        Ok(Outcome::Allocated { inode, blocks }) => P::Allocated(pb::Allocated {
+            inode: inode.0,
+            blocks: Some(run_to_proto(blocks)),
+        }),
+        Ok(Outcome::Finalized { since }) => P::Finalized(since.0),
+        Ok(Outcome::Written {
+            since,
+            size,
+            replaced,
+        }) => P::Written(v1::Written {
+            version: since.0,
+            size: *size,
+            replaced: replaced.0,
+        }),
+        Ok(Outcome::LockConflict { session, lock }) => P::LockConflict(conflict_to_proto(*session, lock)),
+        Ok(Outcome::Booked { quota, room }) => P::Booked(super::booked_to_proto(*quota, *room)),
+        Ok(Outcome::Changed) => P::Changed(done),
+        Ok(Outcome::Postponed) => P::Postponed(done),
+        Ok(Outcome::Leased { directory, need }) => P::Leased(pb::Leased {
+            directory: directory.0,
+            need: *need as u32,
+        }),
+        Ok(Outcome::Unfinished) => P::Unfinished(done),
+        Ok(Outcome::Restored { at, complete }) => P::Restored(v1::Restored {
+            at: at.0,
+            complete: *complete,
+        }),
+        Ok(Outcome::SnapshotCreated { at }) => P::SnapshotCreated(at.0),
+        Ok(Outcome::SnapshotDeleted) => P::SnapshotDeleted(done),
+        Ok(Outcome::ServedTimeAdded) => P::ServedTimeAdded(done),
+        Ok(Outcome::Group(answers)) => P::Group(pb::Outcomes {
+            outcomes: answers.iter().map(applied_to_proto).collect(),
+        }),
+        Ok(Outcome::WritesAbandoned { writes }) => P::WritesAbandoned(*writes),
+        Ok(Outcome::OrphansDiscarded { blocks }) => P::OrphansDiscarded(*blocks),
+        Ok(Outcome::ReplicaMoved) => P::ReplicaMoved(done),
+        Ok(Outcome::DataServerRegistered { server }) => P::DataServerRegistered(server.0),
+        Ok(Outcome::StatusSet) => P::StatusSet(done),
+        Ok(Outcome::GarbageReleased) => P::GarbageReleased(done),
+        Ok(Outcome::Reclaimed { records, more }) => P::Reclaimed(pb::Reclaimed {
+            records: *records,
+            more: *more,
+        }),
+    };
+    pb::Outcome { result: Some(result) }
+}
+
+/// Decodes the answer to a command.
+///
+/// # Errors
+/// When a part is missing or impossible.
+pub fn applied_from_proto(outcome: pb::Outcome) -> Result<Applied, DecodeError> {
+    use pb::outcome::Result as P;
+    Ok(
+        match outcome
+            .result
+            .ok_or_else(|| invalid("outcome without a result"))?
+        {
+            P::Refusal(refusal) => Err(refusal_from_proto(refusal)?),
+            P::Created(inode) => Ok(Outcome::Created {
+                inode: InodeId(inode),
+            }),
+            P::Deleted(_) => Ok(Outcome::Deleted),
+            P::Allocated(o) => {
+                let blocks = o.blocks.ok_or_else(|| invalid("allocation without blocks"))?;
+                Ok(Outcome::Allocated {
+                    inode: InodeId(o.inode),
+                    blocks: run_from_proto(blocks)?,
+                })
+            }
+            P::Finalized(since) => Ok(Outcome::Finalized { since: Stamp(since) }),
+            P::Written(o) => Ok(Outcome::Written {
+                since: Stamp(o.version),
+                size: o.size,
+                replaced: Stamp(o.replaced),
+            }),
+            P::LockConflict(o) => Ok(Outcome::LockConflict {
+                session: SessionId(o.session),
+                lock: conflict_from_proto(o),
+            }),
+            P::Booked(v1::Booked { quota, bytes, files }) => Ok(Outcome::Booked {
+                quota: InodeId(quota),
+                room: minfs_leases::records::Room { bytes, files },
+            }),
+            P::Changed(_) => Ok(Outcome::Changed),
+            P::Postponed(_) => Ok(Outcome::Postponed),
+            P::Leased(o) => Ok(Outcome::Leased {
+                directory: InodeId(o.directory),
+                need: need_from_proto(o.need)?,
+            }),
+            P::Unfinished(_) => Ok(Outcome::Unfinished),
+            P::Restored(o) => Ok(Outcome::Restored {
+                at: Stamp(o.at),
+                complete: o.complete,
+            }),
+            P::SnapshotCreated(at) => Ok(Outcome::SnapshotCreated { at: Stamp(at) }),
+            P::SnapshotDeleted(_) => Ok(Outcome::SnapshotDeleted),
+            P::ServedTimeAdded(_) => Ok(Outcome::ServedTimeAdded),
+            P::Group(pb::Outcomes { outcomes }) => Ok(Outcome::Group(
+                outcomes
+                    .into_iter()
+                    .map(applied_from_proto)
+                    .collect::<Result<_, _>>()?,
+            )),
+            P::WritesAbandoned(writes) => Ok(Outcome::WritesAbandoned { writes }),
+            P::OrphansDiscarded(blocks) => Ok(Outcome::OrphansDiscarded { blocks }),
+            P::ReplicaMoved(_) => Ok(Outcome::ReplicaMoved),
+            P::DataServerRegistered(server) => Ok(Outcome::DataServerRegistered {
+                server: ServerId(server),
+            }),
+            P::StatusSet(_) => Ok(Outcome::StatusSet),
+            P::GarbageReleased(_) => Ok(Outcome::GarbageReleased),
+            P::Reclaimed(o) => Ok(Outcome::Reclaimed {
+                records: o.records,
+                more: o.more,
+            }),
+        },
+    )
+}
+
+/// Encodes a refusal.
+pub fn refusal_to_proto(refusal: &Refusal) -> pb::Refusal {
+    let kind = match refusal.kind {
+        RefusalKind::InvalidArgument => 1,
+        RefusalKind::NotFound => 2,
+        RefusalKind::AlreadyExists => 3,
+        RefusalKind::FailedPrecondition => 4,
+        RefusalKind::PermissionDenied => 5,
+    };
+    pb::Refusal {
+        kind,
+        message: refusal.message.clone(),
+    }
+}
+
+/// Decodes a refusal.
+///
+/// # Errors
+/// When its kind is unknown.
+pub fn refusal_from_proto(refusal: pb::Refusal) -> Result<Refusal, DecodeError> {
+    let kind = match refusal.kind {
+        1 => RefusalKind::InvalidArgument,
+        2 => RefusalKind::NotFound,
+        3 => RefusalKind::AlreadyExists,
+        4 => RefusalKind::FailedPrecondition,
+        5 => RefusalKind::PermissionDenied,
+        other => return Err(invalid(format!("unknown kind of refusal: {other}"))),
+    };
+    Ok(Refusal {
+        kind,
+        message: refusal.message,
+    })
+}
+
+fn expiry_key_to_proto(key: &ExpiryKey) -> pb::expire_early::Entry {
+    pb::expire_early::Entry {
+        until: key.until.0,
+        directory: key.directory.0,
+        name: key.name.clone(),
+    }
+}
+
+fn expiry_key_from_proto(entry: pb::expire_early::Entry) -> Result<ExpiryKey, DecodeError> {
+    match entry.name.len() <= MAX_NAME_BYTES {
+        true => Ok(ExpiryKey {
+            until: Stamp(entry.until),
+            directory: InodeId(entry.directory),
+            name: entry.name,
+        }),
+        false => Err(invalid("the name of a past entry is too long")),
+    }
+}
+
+fn orphan_to_proto(orphan: &Orphan) -> pb::discard_orphans::Orphan {
+    pb::discard_orphans::Orphan {
+        block: orphan.block.0,
+        holders: numbers(&orphan.holders),
+    }
+}
+
+fn orphan_from_proto(orphan: pb::discard_orphans::Orphan) -> Orphan {
+    Orphan {
+        block: BlockId(orphan.block),
+        holders: orphan.holders.into_iter().map(ServerId).collect(),
+    }
+}
+
+fn numbers(servers: &[ServerId]) -> Vec<u32> {
+    servers.iter().map(|server| server.0).collect()
+}

@@ -1,0 +1,254 @@
+//! Fuzz targets of the storage, see `minfs::fuzzing`.
+
+use std::fs;
+use std::path::Path;
+use std::sync::OnceLock;
+
+use minfs_proto::ids::{InodeId, ServerId};
+use minfs_proto::path::CleanPath;
+use minfs_proto::raft as pb;
+use prost::Message;
+use tempfile::TempDir;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::snapshot::{SnapshotFile, decode_meta, encode_meta};
+use super::{LogRecord, RecordContent, Storage, StorageOptions};
+use crate::domain::command::{
+    AllocationPlan, AttributeChange, ClientOp, Command, Condition, NewKind, Op, Replace, Target, UpkeepOp,
+};
+use crate::domain::state::{ALL_OWN, Checksums, ServerStatus, Stamp};
+use crate::encoding::{decode_batch, encode_batch};
+
+/// Decodes a batch of the log. Checks that encoding and decoding it again gives the same commands, and that the storage
+/// applies it twice without an error.
+pub fn command(data: &[u8]) {
+    let Ok(commands) = decode_batch(data) else { return };
+    let again = decode_batch(&encode_batch(&commands));
+    assert_eq!(again.as_ref(), Ok(&commands));
+    let (_dir, mut storage) = sample_state();
+    for index in 2..4 {
+        let answers = storage.apply(&[record(index, RecordContent::Batch(data.to_vec().into()))]);
+        let answers =
+            answers.unwrap_or_else(|error| panic!("a committed entry must not stop the node: {error}"));
+        assert_eq!(answers[0].len(), commands.len());
+    }
+}
+
+/// Installs a received snapshot. The first byte, modulo 5, selects the case: a sound snapshot (0), the rest of the
+/// input as its metadata (1), or data that are cut (2), lengthened (3) or changed (4). Checks that the storage
+/// installs a sound snapshot, refuses every other one, and leaves no files of a refused one.
+pub fn snapshot(data: &[u8]) {
+    let Some((how, rest)) = data.split_first() else {
+        return;
+    };
+    meta_file(rest);
+    if how % 5 == 1 && pb::SnapshotMeta::decode(rest).is_err() {
+        return;
+    }
+    let (built, mut content) = good_snapshot().clone();
+    let mut meta = built.clone();
+    let (dir, mut storage) = empty();
+    let path = dir.path().join("raft/snapshots/incoming-1.tmp");
+    let at = rest
+        .iter()
+        .take(8)
+        .fold(0, |at, byte| at * 256 + usize::from(*byte))
+        % content.len();
+    match how % 5 {
+        0 => {}
+        1 => meta = pb::SnapshotMeta::decode(rest).expect("decoded before"),
+        2 => content.truncate(at),
+        3 => content.extend_from_slice(&rest[..rest.len().min(1)]),
+        _ => content[at] ^= rest.last().copied().unwrap_or_default(),
+    }
+    let matches_meta = (content.len() as u64, xxh3_64(&content)) == (meta.bytes, meta.checksum);
+    fs::write(&path, &content).expect("cannot write the snapshot");
+    let received = SnapshotFile { meta, path };
+    let before = names(&dir.path().join("raft/snapshots"));
+    match storage.prepare_install(received.clone()).run() {
+        Ok(prepared) => {
+            assert!(matches_meta);
+            storage
+                .install(prepared)
+                .expect("cannot install a verified snapshot");
+            assert!(!received.path.exists(), "the snapshot must have its final name");
+        }
+        Err(_) => {
+            assert!(
+                received.meta != built || !matches_meta,
+                "a sound snapshot is refused"
+            );
+            assert_eq!(names(&dir.path().join("raft/snapshots")), before);
+        }
+    }
+    // In every case the storage still applies entries.
+    let answers = storage.apply(&[record(2, RecordContent::Batch(encode_batch(&sample_commands())))]);
+    assert!(answers.is_ok(), "{answers:?}");
+}
+
+/// The metadata and the data of a sound snapshot.
+fn good_snapshot() -> &'static (pb::SnapshotMeta, Vec<u8>) {
+    static GOOD: OnceLock<(pb::SnapshotMeta, Vec<u8>)> = OnceLock::new();
+    GOOD.get_or_init(|| {
+        let (_dir, storage) = sample_state();
+        let built = storage.build_snapshot().run().expect("cannot build a snapshot");
+        let content = fs::read(built.path).expect("cannot read the snapshot");
+        (built.meta, content)
+    })
+}
+
+/// Decodes the `.meta` file of a snapshot. Checks that encoding and decoding give the same metadata, and that a changed
+/// byte is an error.
+fn meta_file(bytes: &[u8]) {
+    let path = Path::new("snapshot.meta");
+    let _ = decode_meta(path, bytes);
+    if let Ok(meta) = pb::SnapshotMeta::decode(bytes) {
+        let mut file = encode_meta(&meta);
+        assert!(decode_meta(path, &file).is_ok_and(|again| again == meta));
+        let middle = file.len() / 2;
+        file[middle] ^= 1;
+        assert!(decode_meta(path, &file).is_err());
+    }
+}
+
+fn names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).expect("cannot read the directory");
+    let mut names: Vec<_> = entries
+        .map(|entry| {
+            entry
+                .expect("cannot read the directory")
+                .file_name()
+                .to_string_lossy()
+                .into_owned()
+        })
+        .collect();
+    names.sort();
+    names
+}
+
+fn record(index: u64, content: RecordContent) -> LogRecord {
+    LogRecord {
+        log_id: pb::LogId {
+            leader: Some(pb::LeaderId { term: 1, node: 1 }),
+            index,
+        },
+        content,
+    }
+}
+
+/// A new state, in memory if the system has `/dev/shm`.
+fn empty() -> (TempDir, Storage) {
+    let memory = Path::new("/dev/shm");
+    let dir = match memory.is_dir() {
+        true => TempDir::new_in(memory),
+        false => TempDir::new(),
+    };
+    let dir = dir.expect("cannot create a directory");
+    let options = StorageOptions {
+        dir: dir.path().to_owned(),
+        map_size: 16 << 20,
+        verify: true,
+    };
+    let storage = Storage::open(&options).expect("cannot open an empty directory");
+    (dir, storage)
+}
+
+/// A state after [`sample_commands`].
+fn sample_state() -> (TempDir, Storage) {
+    let (dir, mut storage) = empty();
+    let applied = storage.apply(&[record(1, RecordContent::Batch(encode_batch(&sample_commands())))]);
+    applied.expect("cannot apply valid commands");
+    (dir, storage)
+}
+
+/// Commands that create at least one record in most tables.
+pub fn sample_commands() -> Vec<Command> {
+    let mut ops = vec![register(1), register(2), register(3)];
+    ops.push(Op::Upkeep(UpkeepOp::SetDataServerStatus {
+        server: ServerId(3),
+        status: ServerStatus::Unhealthy,
+    }));
+    ops.extend([
+        create("/d", NewKind::Directory),
+        create("/d/e", NewKind::Directory),
+        create("/d/f", NewKind::File),
+        create("/link", NewKind::Symlink("d/../d/f".to_owned())),
+        allocate("/d/f", 10, false),
+        Op::Client(ClientOp::Finalize {
+            target: target("/link"),
+            inode: InodeId(4),
+            size: 9,
+            checksums: Checksums {
+                md5: "5".repeat(32),
+                crc32c: Some(3),
+            },
+            staged: None,
+            attributes: AttributeChange::default(),
+            condition: Condition::Any,
+        }),
+        Op::Client(ClientOp::CreateSnapshot {
+            name: "before".to_owned(),
+            at: Stamp::PRESENT,
+        }),
+        Op::Client(ClientOp::Rename {
+            from: target("/d/f"),
+            to: target("/d/e/g"),
+            replace: Replace::Yes,
+        }),
+        allocate("/d/f", 20, true),
+        allocate("/open", 5, false),
+        create("/gone", NewKind::Directory),
+        create("/gone/x", NewKind::File),
+        Op::Client(ClientOp::Delete {
+            target: target("/gone"),
+            recursive: true,
+        }),
+        Op::Upkeep(UpkeepOp::AddServedTime { ms: 600_000 }),
+    ]);
+    ops.into_iter()
+        .map(|op| Command {
+            max_file_size: None,
+            tenure: None,
+            time_ms: 1_700_000_000_000,
+            request_id: None,
+            digest: 0,
+            caller: "anna".into(),
+            op,
+        })
+        .collect()
+}
+
+/// The target of a valid path.
+pub fn target(raw: &str) -> Target {
+    CleanPath::parse(raw).expect("invalid path").into()
+}
+
+fn create(raw: &str, kind: NewKind) -> Op {
+    Op::Client(ClientOp::Create {
+        target: target(raw),
+        kind,
+        attributes: AttributeChange::default(),
+    })
+}
+
+fn register(n: u32) -> Op {
+    Op::Upkeep(UpkeepOp::RegisterDataServer {
+        id: format!("ds-{n}"),
+        addr: format!("ds-{n}:8000"),
+        own_from: ALL_OWN,
+    })
+}
+
+fn allocate(raw: &str, size: u64, staged: bool) -> Op {
+    Op::Client(ClientOp::Allocate {
+        before: 0,
+        target: target(raw),
+        size,
+        plan: Some(AllocationPlan {
+            block_size: 4,
+            replication: 2,
+            servers: [1, 2, 3].map(ServerId).to_vec(),
+        }),
+        staged,
+    })
+}

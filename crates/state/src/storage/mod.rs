@@ -1,0 +1,459 @@
+//! The replicated state on disk. No other module uses LMDB, except `convert` for the files of format 3.
+//!
+//! - [`Storage`] is the only writer. The store actor owns it.
+//! - [`StateReader`] reads. It opens an LMDB read transaction on the calling thread. The caller needs a read permit
+//!   first, see `actors::raft_node`.
+//! - [`tables`] defines the tables and keys, `codec` the records.
+//! - `generation` is one LMDB database; `state_dir` decides which one is current and whether it can be trusted.
+//! - [`snapshot`] writes the files from which a new or lagging node gets its state.
+//! - [`scratch`] is a temporary state, to look into a backup.
+//!
+//! LMDB does not flush its writes. The database is a cache of the newest snapshot and the Raft log, and those are
+//! flushed. After a crash of the process the kernel still has all pages; after a crash of the machine the database is
+//! removed and rebuilt (see `state_dir`). So the log must never be purged beyond a flushed snapshot.
+//!
+//! Invariant: a node never serves a state that was found damaged, and never builds a snapshot of it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use minfs_proto::raft as pb;
+use tokio::sync::watch;
+
+use crate::domain::apply::apply;
+use crate::domain::command::Applied;
+use crate::domain::state::SessionId;
+use crate::domain::tables::ReadTables;
+use crate::domain::upkeep::regions::{ChangedRecords, RecordChanges};
+use crate::encoding;
+
+pub mod changes;
+mod codec;
+pub mod costs;
+mod error;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod fuzzing;
+mod generation;
+pub mod scratch;
+pub mod snapshot;
+mod state_dir;
+pub mod tables;
+#[cfg(test)]
+mod tests;
+
+use changes::{Recalls, RecentChanges};
+pub use error::{REFILL_HINT, StorageError};
+use generation::Generation;
+use state_dir::{Opened, StateDir, VerifyWhen};
+use tables::view::{ScanResult, StateView};
+
+/// One committed log entry, as the storage needs it.
+#[derive(Clone, Debug)]
+pub struct LogRecord {
+    /// The entry's position in the log.
+    pub log_id: pb::LogId,
+    /// The entry's content.
+    pub content: RecordContent,
+}
+
+/// The content of a [`LogRecord`].
+#[derive(Clone, Debug)]
+pub enum RecordContent {
+    /// Nothing: the first entry of a new leader.
+    Blank,
+    /// An encoded `CommandBatch`.
+    Batch(bytes::Bytes),
+    /// A new membership.
+    Membership(pb::Membership),
+}
+
+/// Up to which log entry the state is applied.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Progress {
+    /// The last applied entry.
+    pub applied: Option<pb::LogId>,
+    /// The last membership among the applied entries.
+    pub membership: Option<pb::StoredMembership>,
+    /// The format of the state.
+    pub format: u32,
+}
+
+/// The writer of the state.
+pub struct Storage {
+    dir: StateDir,
+    current: Arc<ArcSwap<Generation>>,
+    changes: watch::Sender<RecentChanges>,
+    changed_blocks: watch::Sender<RecordChanges>,
+    recalls: Arc<Recalls>,
+    costs: costs::ApplyCosts,
+    snapshots: snapshot::SnapshotStore,
+}
+
+/// The size of the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StateSize {
+    /// Bytes of its records. The file may be larger; a snapshot is not.
+    pub bytes: u64,
+    /// The most bytes that the records may take.
+    pub limit: u64,
+}
+
+/// Where the state is, and how large it may grow.
+#[derive(Clone, Debug)]
+pub struct StorageOptions {
+    /// The data directory. The state is in `lmdb/`, snapshots are in `raft/snapshots/`.
+    pub dir: PathBuf,
+    /// The maximum size of the state in bytes. LMDB's map is larger, so a caller that respects this limit never reaches
+    /// the end of the map. The map is address space; it uses neither memory nor disk.
+    pub map_size: u64,
+    /// Whether to verify the state and the newest snapshot.
+    pub verify: bool,
+}
+
+impl Storage {
+    /// Opens the state. Creates a new one, with only the root directory, if there is none or if it is damaged; openraft
+    /// then fills it from the newest snapshot and the log.
+    ///
+    /// # Errors
+    /// The directory cannot be used, its format is another one, or its snapshot is damaged.
+    pub fn open(options: &StorageOptions) -> Result<Self, StorageError> {
+        let (storage, _) = Self::open_with(options, VerifyWhen::BeforeUse)?;
+        Ok(storage)
+    }
+
+    /// The same, but does not verify a state of more than `small` bytes that was closed cleanly. In that case the
+    /// caller must call [`UnverifiedState::verify`] while the state is in use, and stop the node if it fails.
+    ///
+    /// # Errors
+    /// Those of [`Storage::open`].
+    pub fn open_verify_later(
+        options: &StorageOptions,
+        small: u64,
+    ) -> Result<(Self, Option<UnverifiedState>), StorageError> {
+        Self::open_with(options, VerifyWhen::LaterIfLarger(small))
+    }
+
+    fn open_with(
+        options: &StorageOptions,
+        verify: VerifyWhen,
+    ) -> Result<(Self, Option<UnverifiedState>), StorageError> {
+        let snapshots = snapshot::SnapshotStore::open(&options.dir.join("raft").join("snapshots"))?;
+        let verify = if options.verify { verify } else { VerifyWhen::Never };
+        let verify_snapshot = || match options.verify {
+            true => snapshots.verify_current(),
+            false => Ok(()),
+        };
+        let Opened {
+            dir,
+            generation,
+            unverified,
+        } = StateDir::open(
+            &options.dir.join("lmdb"),
+            options.map_size,
+            verify,
+            &verify_snapshot,
+        )?;
+        let generation = Arc::new(generation);
+        let unverified = unverified.then(|| UnverifiedState {
+            generation: generation.clone(),
+            snapshots: snapshots.clone(),
+        });
+        let last_stamp = generation.view()?.counters()?.last_stamp;
+        let storage = Storage {
+            dir,
+            current: Arc::new(ArcSwap::new(generation)),
+            changes: watch::Sender::new(RecentChanges::since(last_stamp)),
+            changed_blocks: watch::Sender::default(),
+            recalls: Arc::default(),
+            costs: costs::ApplyCosts::default(),
+            snapshots,
+        };
+        Ok((storage, unverified))
+    }
+
+    /// Whose commands took long to apply.
+    pub fn costs(&self) -> costs::ApplyCosts {
+        self.costs.clone()
+    }
+
+    /// A handle for readers.
+    pub fn reader(&self) -> StateReader {
+        StateReader {
+            current: self.current.clone(),
+            changes: self.changes.subscribe(),
+            changed_blocks: self.changed_blocks.subscribe(),
+            recalls: self.recalls.clone(),
+        }
+    }
+
+    /// Up to which log entry the state is applied.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn progress(&self) -> Result<Progress, StorageError> {
+        self.reader().read(|view| view.progress())
+    }
+
+    /// Applies committed entries in one transaction. Their effects, the counters, the applied index, the membership and
+    /// the state hash after each entry become visible together or not at all. Returns the outcomes of each entry's
+    /// commands.
+    ///
+    /// # Errors
+    /// Nothing was applied, and the node must stop.
+    pub fn apply(&mut self, records: &[LogRecord]) -> Result<Vec<Vec<Applied>>, StorageError> {
+        let generation = self.current.load();
+        let mut txn = generation.write()?;
+        let mut outcomes = Vec::with_capacity(records.len());
+        for record in records {
+            outcomes.push(match &record.content {
+                RecordContent::Blank => Vec::new(),
+                RecordContent::Batch(bytes) => {
+                    let commands = encoding::decode_batch(bytes).map_err(|source| StorageError::Decode {
+                        what: format!("log entry {}", record.log_id.index),
+                        source,
+                    })?;
+                    let mut spent = 0;
+                    self.costs
+                        .measure(&commands, |command| apply(&mut txn, command, &mut spent))?
+                }
+                RecordContent::Membership(membership) => {
+                    txn.put_membership(&pb::StoredMembership {
+                        log_id: Some(record.log_id),
+                        membership: Some(membership.clone()),
+                    })?;
+                    Vec::new()
+                }
+            });
+            txn.end_entry(&record.log_id)?;
+        }
+        let changes = txn.take_changes();
+        let (format, recalled) = (txn.format(), std::mem::take(&mut txn.recalled));
+        let blocks = std::mem::take(&mut txn.changed_blocks);
+        txn.commit()?;
+        if !blocks.is_empty() {
+            self.changed_blocks.send_modify(|changed| changed.add(&blocks));
+        }
+        recalled
+            .into_iter()
+            .for_each(|session| self.recalls.of(session).notify_waiters());
+        self.dir.set_format_soon(format);
+        if !changes.is_empty() {
+            self.changes
+                .send_modify(|recent| changes.into_iter().for_each(|changed| recent.add(changed)));
+        }
+        Ok(outcomes)
+    }
+
+    /// The format of the state: all members can read it.
+    pub fn format(&self) -> u32 {
+        self.dir.format()
+    }
+
+    /// The state as it is now, for a backup. It stays as it is while others write.
+    ///
+    /// # Errors
+    /// LMDB cannot open a transaction.
+    pub fn owned_view(&self) -> Result<StateView<'static>, StorageError> {
+        self.current.load().owned_view()
+    }
+
+    /// Writes records of a backup into a new state: each is a table, a key and a value. Nobody may use the state before it
+    /// has all of them.
+    ///
+    /// # Errors
+    /// The disk is full, or a table does not exist.
+    pub fn put_records<'r>(
+        &mut self,
+        records: impl Iterator<Item = (u8, &'r [u8], &'r [u8])>,
+    ) -> Result<(), StorageError> {
+        self.current.load().put_records(records)?;
+        // A release that cannot read the backup must not start with this state either.
+        self.dir.set_format(self.progress()?.format)
+    }
+
+    /// Lets `write` fill a new state, as if the log entries up to `applied` had done it.
+    ///
+    /// # Errors
+    /// Those of `write`, or the disk is full. The state stays empty.
+    pub fn fill(
+        &mut self,
+        applied: &pb::LogId,
+        write: impl FnOnce(&mut tables::StateTxn<'_>) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let generation = self.current.load();
+        let mut txn = generation.write()?;
+        write(&mut txn)?;
+        txn.end_entry(applied)?;
+        txn.commit()
+    }
+
+    /// A job that builds a snapshot of the current state. Run it on a background thread, see
+    /// [`snapshot::BuildSnapshot::run`].
+    pub fn build_snapshot(&self) -> snapshot::BuildSnapshot {
+        self.snapshots.build(self.current.load_full())
+    }
+
+    /// A job that verifies a received snapshot, keeps it as the newest one, and creates a database from it. Run it on a
+    /// background thread, see [`snapshot::PrepareSnapshot::run`]. [`Storage::install`] then replaces the state.
+    pub fn prepare_install(&self, received: snapshot::SnapshotFile) -> snapshot::PrepareSnapshot {
+        self.snapshots.prepare(received, self.dir.next())
+    }
+
+    /// Replaces the state with a prepared one. Reads that have started continue on the old state.
+    ///
+    /// # Errors
+    /// The switch cannot be recorded; the old state stays.
+    pub fn install(&mut self, prepared: snapshot::PreparedSnapshot) -> Result<(), StorageError> {
+        let view = prepared.generation.view()?;
+        self.dir.switch_to(prepared.number, view.progress()?.format)?;
+        let last_stamp = view.counters()?.last_stamp;
+        drop(view);
+        let old = self.current.swap(Arc::new(prepared.generation));
+        old.remove_when_unused();
+        // Nobody told this node which names changed between the two states.
+        self.changes.send_replace(RecentChanges::since(last_stamp));
+        self.changed_blocks.send_modify(RecordChanges::forget);
+        Ok(())
+    }
+
+    /// The newest snapshot on disk.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn current_snapshot(&self) -> Result<Option<snapshot::SnapshotFile>, StorageError> {
+        self.snapshots.current()
+    }
+
+    /// Flushes the state and records that it is complete. The next start then trusts it, also after a restart of the
+    /// machine.
+    ///
+    /// # Errors
+    /// The state cannot be flushed. The next start then compares the boot ids, which is safe.
+    pub fn close(self) -> Result<(), StorageError> {
+        self.dir.close_cleanly(&self.current.load())
+    }
+}
+
+/// A state that is in use, and the newest snapshot, before both are verified.
+pub struct UnverifiedState {
+    generation: Arc<Generation>,
+    snapshots: snapshot::SnapshotStore,
+}
+
+impl UnverifiedState {
+    /// Verifies both. Run it on a background thread. Marks a damaged state, so that the next start rebuilds it.
+    ///
+    /// # Errors
+    /// `Damaged` when one of them is damaged; the node must stop. Any error of LMDB and of the system.
+    pub fn verify(&self) -> Result<(), StorageError> {
+        let state = self
+            .generation
+            .verify()
+            .and_then(|_| self.generation.walk_pages());
+        match state {
+            Err(error) if error.is_damage() => {
+                self.generation.mark_damaged()?;
+                Err(StorageError::Damaged {
+                    path: self.generation.data_file(),
+                    what: format!(
+                        "{}; the next start makes it anew from the newest snapshot and the log",
+                        error.damage()
+                    ),
+                })
+            }
+            Err(error) => Err(error),
+            Ok(()) => self.snapshots.verify_current(),
+        }
+    }
+}
+
+/// A reader of the state. Cheap to clone.
+#[derive(Clone)]
+pub struct StateReader {
+    current: Arc<ArcSwap<Generation>>,
+    changes: watch::Receiver<RecentChanges>,
+    changed_blocks: watch::Receiver<RecordChanges>,
+    recalls: Arc<Recalls>,
+}
+
+impl StateReader {
+    /// Reads from one immutable view of the state: the newest that was committed before this call. `read` must not
+    /// block.
+    ///
+    /// # Errors
+    /// Those of `read`, or LMDB cannot open a transaction.
+    pub fn read<R>(
+        &self,
+        read: impl FnOnce(&StateView<'_>) -> Result<R, StorageError>,
+    ) -> Result<R, StorageError> {
+        let generation = self.current.load_full();
+        let view = generation.view()?;
+        read(&view)
+    }
+
+    /// The names that changed lately, always up to date.
+    pub fn changes(&self) -> watch::Receiver<RecentChanges> {
+        self.changes.clone()
+    }
+
+    /// See [`RecordChanges::since`].
+    pub fn changed_blocks(&self, since: Option<u64>) -> ChangedRecords {
+        self.changed_blocks.borrow().since(since)
+    }
+
+    /// Completes when a lease of `session` is recalled after this call, and sometimes without that.
+    pub fn next_recall(&self, session: SessionId) -> impl Future<Output = ()> {
+        self.recalls.of(session).notified()
+    }
+
+    /// The size of the state and its maximum.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn size(&self) -> Result<StateSize, StorageError> {
+        self.current.load_full().size()
+    }
+
+    /// Size of the state's file, in bytes.
+    pub fn bytes_on_disk(&self) -> u64 {
+        self.current.load().bytes_on_disk()
+    }
+
+    /// Reads every record and computes the state hash again, see [`StateView::scan`]. Run it on a background thread.
+    /// Also returns up to which log entry the scanned state was applied.
+    ///
+    /// # Errors
+    /// The state is damaged and cannot be scanned.
+    pub fn scan(&self, progress: impl FnMut(u64)) -> Result<(Progress, ScanResult), StorageError> {
+        self.read(|view| Ok((view.progress()?, view.scan(progress)?)))
+    }
+
+    /// Reads the state into the page cache, before a scan of all of it. Run it on a background thread.
+    pub fn preload(&self) {
+        self.current.load_full().preload();
+    }
+
+    /// The file that holds the state.
+    pub fn file(&self) -> PathBuf {
+        self.current.load().data_file()
+    }
+
+    /// Marks the state as damaged: the next start removes it and rebuilds it.
+    ///
+    /// # Errors
+    /// The mark cannot be written.
+    pub fn mark_damaged(&self) -> Result<(), StorageError> {
+        self.current.load().mark_damaged()
+    }
+
+    /// Marks the state as different from that of the peers. Every later start fails with the message `why`, because
+    /// this node's snapshot and log may be wrong, too.
+    ///
+    /// # Errors
+    /// The mark cannot be written.
+    pub fn mark_diverged(&self, why: &str) -> Result<(), StorageError> {
+        self.current.load().mark_diverged(why)
+    }
+}

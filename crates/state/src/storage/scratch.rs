@@ -1,0 +1,47 @@
+//! A state that is filled with the records of a backup, and is gone when it is dropped or its process dies.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use minfs_proto::state_hash::Record;
+
+use super::StorageError;
+use super::generation::Generation;
+use super::tables::StateView;
+
+/// A temporary state.
+pub struct ScratchState(Generation);
+
+impl ScratchState {
+    /// Creates one on the disk of the directory `below`. Its files have no names.
+    ///
+    /// # Errors
+    /// The directory cannot be written.
+    pub fn create(below: &Path) -> Result<Self, StorageError> {
+        let dir = below.join(format!("minfs-state-{:016x}", rand::random::<u64>()));
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&dir)
+            .map_err(StorageError::io(below))?;
+        let opened = Generation::open(&dir, 0);
+        fs::remove_dir_all(&dir).map_err(StorageError::io(&dir))?;
+        opened.map(ScratchState)
+    }
+
+    /// Adds records.
+    ///
+    /// # Errors
+    /// The disk is full, or a table does not exist.
+    pub fn put_records<'r>(&self, records: impl Iterator<Item = Record<'r>>) -> Result<(), StorageError> {
+        self.0.put_records(records)
+    }
+
+    /// Reads it.
+    ///
+    /// # Errors
+    /// LMDB cannot open a transaction.
+    pub fn view(&self) -> Result<StateView<'_>, StorageError> {
+        self.0.view()
+    }
+}

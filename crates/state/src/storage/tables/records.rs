@@ -1,0 +1,151 @@
+//! The state as plain records, for backups: how they are read, and how a new state is filled with them.
+//!
+//! A backup has the records of every table that the state hash covers. So their hash shows whether the backup is whole,
+//! and it does not depend on the format of LMDB's files.
+
+use std::collections::BTreeMap;
+
+use heed::{Env, WithoutTls};
+use minfs_proto::ids::BlockId;
+use minfs_proto::state_hash::Record;
+use minfs_proto::state_hash::{StateHash, record_hash};
+
+use super::hashed_txn::HashedTxn;
+use super::{Layout, StateView};
+use crate::domain::state::{Storage, UsedRun};
+use crate::domain::tables::ReadTables;
+use crate::storage::{StorageError, codec};
+
+/// The numbers of two tables: their positions in [`COVERED`](super::COVERED), from 1.
+const RUNS: u8 = 5;
+const CONTENTS: u8 = 17;
+
+impl StateView<'static> {
+    /// A view that keeps its database open. While it exists, the database cannot use freed pages again, and grows.
+    pub(in crate::storage) fn open_owned(
+        env: &Env<WithoutTls>,
+        layout: Layout,
+    ) -> Result<Self, StorageError> {
+        let txn = env.clone().static_read_txn()?;
+        Ok(StateView {
+            layout,
+            txn,
+            meter: Default::default(),
+            met: Default::default(),
+        })
+    }
+}
+
+impl StateView<'_> {
+    /// Calls `visit` with each record until it returns `false`.
+    ///
+    /// # Errors
+    /// Those of LMDB.
+    pub fn for_each_record(
+        &self,
+        mut visit: impl FnMut(Record<'_>) -> Result<bool, StorageError>,
+    ) -> Result<(), StorageError> {
+        for table in self.layout.covered() {
+            for item in table.iter(&self.txn)? {
+                let (key, value) = item?;
+                if !visit((table.number, key, value))? {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the inline content that DataServers have, too.
+    ///
+    /// # Errors
+    /// Those of LMDB.
+    pub fn delivered_contents(&self) -> Result<DeliveredContents, StorageError> {
+        let (mut found, mut scratch) = (DeliveredContents::default(), Vec::new());
+        if self.layout.contents.is_none() {
+            return Ok(found);
+        }
+        for item in self.contents_from(BlockId(0))? {
+            let (block, content) = item?;
+            if self
+                .run(block)?
+                .is_some_and(|used| used.storage() != Storage::Inline)
+            {
+                let hash = record_hash(CONTENTS, &block.0.to_be_bytes(), content, &mut scratch);
+                found.hash = found.hash.wrapping_add(hash);
+                found.checksums.insert(block, crc32c::crc32c(content));
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// The inline content that DataServers have, too. A state is whole without it.
+#[derive(Default)]
+pub struct DeliveredContents {
+    checksums: BTreeMap<BlockId, u32>,
+    /// Its part of the state hash.
+    hash: u128,
+}
+
+impl DeliveredContents {
+    /// Whether this record is one of them.
+    pub fn contains(&self, (table, key, _): Record<'_>) -> bool {
+        table == CONTENTS
+            && codec::be_u64("content", key).is_ok_and(|block| self.crc32c(BlockId(block)).is_some())
+    }
+
+    /// The CRC-32C of a block, if it is one of them.
+    pub fn crc32c(&self, block: BlockId) -> Option<u32> {
+        self.checksums.get(&block).copied()
+    }
+
+    /// The hash of the state without them.
+    pub fn removed_from(&self, whole: StateHash) -> StateHash {
+        StateHash(whole.0.wrapping_sub(self.hash))
+    }
+}
+
+/// The run in this record, if it is one of written blocks with replicas.
+///
+/// # Errors
+/// The record cannot be decoded.
+pub fn stored_run((table, key, value): Record<'_>) -> Result<Option<UsedRun>, StorageError> {
+    let used = (table == RUNS)
+        .then(|| codec::decode_run(key, value))
+        .transpose()?;
+    Ok(used.filter(|used| used.storage().is_stored()))
+}
+
+/// If this record is a run, its value with the replication that `replication` makes of the present one.
+///
+/// # Errors
+/// The record cannot be decoded.
+pub fn with_replication(
+    (table, key, value): Record<'_>,
+    replication: impl Fn(u32) -> u32,
+) -> Result<Option<Vec<u8>>, StorageError> {
+    let used = (table == RUNS)
+        .then(|| codec::decode_run(key, value))
+        .transpose()?;
+    Ok(used.map(|mut used| {
+        used.run.replication = replication(used.run.replication);
+        codec::encode_run(&used)
+    }))
+}
+
+/// Writes records into a new state, in one transaction. Each is a table, a key and a value.
+pub(in crate::storage) fn put_records<'r>(
+    env: &Env<WithoutTls>,
+    layout: Layout,
+    records: impl Iterator<Item = (u8, &'r [u8], &'r [u8])>,
+) -> Result<(), StorageError> {
+    let tables: Vec<_> = layout.covered().collect();
+    let mut txn = HashedTxn::open(env, layout.hashes, layout.meta, &[])?;
+    for (number, key, value) in records {
+        let table = tables.iter().find(|table| table.number == number);
+        let unknown = || StorageError::Corrupt(format!("there is no table {number}"));
+        txn.put(*table.ok_or_else(unknown)?, key, value)?;
+    }
+    txn.commit()
+}

@@ -1,0 +1,342 @@
+//! An immutable view of the state: walks over all files, and the scan that computes the state hash.
+
+use std::ops::Bound;
+
+use heed::types::Bytes;
+use heed::{Env, RoRange, RoTxn, WithoutTls};
+use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::path::CleanPath;
+use minfs_proto::state_hash::record_hash;
+
+pub use super::codec::{FileSummary, Listed};
+use super::hashed_txn::HASHES_KEPT;
+use super::meter::Meter;
+use super::{Layout, codec, entry_key, entry_name, progress};
+use crate::domain::apply::state_hash::{Hashes, StateHash};
+use crate::domain::state::{Entry, EntryKind, UsedRun};
+use crate::domain::tables::ReadTables;
+use crate::storage::{Progress, StorageError};
+
+/// One immutable view of the state.
+pub struct StateView<'e> {
+    pub(super) layout: Layout,
+    pub(super) txn: RoTxn<'e, WithoutTls>,
+    pub(super) meter: Meter,
+    pub(super) met: super::leases::Met,
+}
+
+impl<'e> StateView<'e> {
+    pub(in crate::storage) fn open(env: &'e Env<WithoutTls>, layout: Layout) -> Result<Self, StorageError> {
+        Ok(StateView {
+            layout,
+            txn: env.read_txn()?,
+            meter: Meter::default(),
+            met: Default::default(),
+        })
+    }
+
+    /// Bytes of all pages that hold records.
+    pub(in crate::storage) fn bytes(&self) -> Result<u64, StorageError> {
+        let mut bytes = 0;
+        let hashes = self.layout.hashes.stat(&self.txn);
+        let covered = self.layout.covered();
+        for stat in covered.map(|table| table.stat(&self.txn)).chain([hashes]) {
+            bytes += bytes_of(&stat?);
+        }
+        Ok(bytes)
+    }
+
+    /// Bytes of all pages that hold past entries, without the share of those that are kept as versions of objects.
+    ///
+    /// # Errors
+    /// Those of LMDB.
+    pub fn past_bytes(&self) -> Result<u64, StorageError> {
+        let past = self.layout.past.stat(&self.txn)?;
+        let bytes = bytes_of(&past) + bytes_of(&self.layout.expiry.stat(&self.txn)?);
+        let kept = self
+            .directory(InodeId::ROOT)?
+            .map_or(0, |root| root.versions.files);
+        let all = (past.entries as u64).max(1);
+        Ok(bytes - bytes / all * kept.min(all))
+    }
+
+    /// Bytes of all pages that hold contents of files.
+    ///
+    /// # Errors
+    /// Those of LMDB.
+    pub fn content_bytes(&self) -> Result<u64, StorageError> {
+        Ok(bytes_of(&self.layout.contents()?.stat(&self.txn)?))
+    }
+
+    /// The blocks from `from` on whose content the MetaServers have, in order, with their content.
+    ///
+    /// # Errors
+    /// Those of LMDB.
+    pub fn contents_from(
+        &self,
+        from: BlockId,
+    ) -> Result<impl Iterator<Item = Result<(BlockId, &[u8]), StorageError>>, StorageError> {
+        let start = from.0.to_be_bytes();
+        let range = (Bound::Included(&start[..]), Bound::Unbounded);
+        let contents = self.layout.contents()?.range(&self.txn, &range)?;
+        Ok(contents.map(|item| {
+            let (key, content) = item?;
+            Ok((BlockId(codec::be_u64("content", key)?), content))
+        }))
+    }
+
+    /// The children of a directory, in byte order of their names. They are read one at a time.
+    ///
+    /// # Errors
+    /// Those of LMDB, and when a record does not decode.
+    pub fn short_list(
+        &self,
+        directory: InodeId,
+    ) -> Result<impl Iterator<Item = Result<(&str, Listed), StorageError>>, StorageError> {
+        self.note_read(directory, None)?;
+        let (start, end) = (directory.0.to_be_bytes(), (directory.0 + 1).to_be_bytes());
+        let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
+        Ok(self.layout.entries.range(&self.txn, &range)?.map(|item| {
+            let (key, value) = item?;
+            self.count_record(Some(value))?;
+            Ok((entry_name(key)?, codec::decode_listed(value)?))
+        }))
+    }
+
+    /// Up to which log entry the state is applied.
+    ///
+    /// # Errors
+    /// When a record does not decode.
+    pub fn progress(&self) -> Result<Progress, StorageError> {
+        progress(self.layout.meta, &self.txn)
+    }
+
+    /// Calls `visit` for every file below `directory`, whose path is `path`, until `visit` returns `false`. Returns
+    /// whether all files were visited.
+    ///
+    /// The order compares paths part by part, each part in byte order: `/a`, `/a/b`, `/a-b`.
+    ///
+    /// # Errors
+    /// When a record does not decode, and those of `visit`.
+    pub fn for_each_file(
+        &self,
+        directory: InodeId,
+        path: &CleanPath,
+        visit: &mut dyn FnMut(&CleanPath, &Entry) -> Result<bool, StorageError>,
+    ) -> Result<bool, StorageError> {
+        self.for_each_file_after(directory, path, &[], visit)
+    }
+
+    /// The same, but starts behind the file at `after`, given as the parts of its path below `directory`. So a later
+    /// call can continue a walk that stopped. The file at `after` may not exist any more.
+    ///
+    /// # Errors
+    /// Those of [`StateView::for_each_file`].
+    pub fn for_each_file_after(
+        &self,
+        directory: InodeId,
+        path: &CleanPath,
+        after: &[&str],
+        visit: &mut dyn FnMut(&CleanPath, &Entry) -> Result<bool, StorageError>,
+    ) -> Result<bool, StorageError> {
+        // Not recursive, and with one path for all levels: a stored tree can have any depth.
+        let mut inside = String::new();
+        let mut open = vec![(0, after, self.entries_from(directory, after.first())?)];
+        while let Some((length, after, entries)) = open.last_mut() {
+            let Some(item) = entries.next() else {
+                open.pop();
+                continue;
+            };
+            let (key, value) = item?;
+            self.count_record(Some(value))?;
+            let (name, entry) = (entry_name(key)?, codec::decode_entry(value)?);
+            // `below`: this entry is on the path to `after`. All other entries come behind it.
+            let below = after.split_first().filter(|(first, _)| **first == name);
+            inside.truncate(*length);
+            inside.push_str(name);
+            match (&entry.kind, below) {
+                (EntryKind::Directory, below) => {
+                    let after = below.map_or(&[][..], |(_, below)| below);
+                    let entries = self.entries_from(entry.inode, after.first())?;
+                    inside.push('/');
+                    open.push((inside.len(), after, entries));
+                }
+                // The file at `after` itself, or a file that has replaced a directory on that path.
+                (EntryKind::File { .. }, Some(_)) | (EntryKind::Symlink { .. }, _) => {}
+                (EntryKind::File { .. }, None) => {
+                    if !visit(&path.child(&inside), &entry)? {
+                        return Ok(false);
+                    }
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// The entries of a directory, from the name `from` on.
+    fn entries_from(
+        &self,
+        directory: InodeId,
+        from: Option<&&str>,
+    ) -> Result<RoRange<'_, Bytes, Bytes>, StorageError> {
+        self.note_read(directory, None)?;
+        let start = entry_key(directory, from.map_or("", |name| name));
+        let end = (directory.0 + 1).to_be_bytes(); // cannot overflow: inode numbers are below 2^63
+        let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
+        Ok(self.layout.entries.range(&self.txn, &range)?)
+    }
+
+    /// Up to `limit` open writes whose first block is `from` or later, in order.
+    ///
+    /// # Errors
+    /// Those of LMDB, or a record cannot be decoded.
+    pub fn open_writes_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, StorageError> {
+        let start = from.0.to_be_bytes();
+        let range = (Bound::Included(&start[..]), Bound::Unbounded);
+        let found = self.layout.writes.range(&self.txn, &range)?.take(limit);
+        found
+            .map(|item| {
+                item.map_err(StorageError::from)
+                    .and_then(|(key, run)| codec::decode_run(key, run))
+            })
+            .collect()
+    }
+
+    /// The number of garbage records.
+    ///
+    /// # Errors
+    /// Those of LMDB.
+    pub fn garbage_len(&self) -> Result<u64, StorageError> {
+        Ok(self.layout.garbage.len(&self.txn)?)
+    }
+
+    /// The recorded state hash; `None` in a damaged state.
+    ///
+    /// # Errors
+    /// Those of LMDB.
+    pub fn state_hash(&self) -> Result<Option<StateHash>, StorageError> {
+        self.layout.hashes.newest(&self.txn)
+    }
+
+    /// The state hashes after the log entries `from .. from + limit`. Omits entries that are not applied yet, and those
+    /// whose hash is not kept any more.
+    ///
+    /// # Errors
+    /// When a record does not decode.
+    pub fn hashes(&self, from: u64, limit: u64) -> Result<Hashes, StorageError> {
+        let limit = limit.min(HASHES_KEPT);
+        let mut found = Hashes::new();
+        for index in from..from.saturating_add(limit) {
+            if let Some(hash) = self.layout.hashes.at(&self.txn, index)? {
+                found.insert(index, hash);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Reads every record and computes the state hash. Calls `progress` with the number of records read so far, once
+    /// per 4,096 records.
+    ///
+    /// # Errors
+    /// Those of LMDB. A damaged database can also crash the process.
+    pub fn scan(&self, progress: impl FnMut(u64)) -> Result<ScanResult, StorageError> {
+        self.scan_part(0, 1, progress)
+    }
+
+    /// Scans part `n` of `parts`. [`ScanResult::merge`] combines the results.
+    pub(in crate::storage) fn scan_part(
+        &self,
+        n: u64,
+        parts: u64,
+        mut progress: impl FnMut(u64),
+    ) -> Result<ScanResult, StorageError> {
+        let (mut sum, mut records, mut scratch) = (0_u128, 0, Vec::new());
+        for table in self.layout.covered() {
+            let first = table.first(&self.txn)?.map_or(0, |(key, _)| key_prefix(key));
+            let last = table.last(&self.txn)?.map_or(0, |(key, _)| key_prefix(key));
+            let step = last.saturating_sub(first) / parts + 1;
+            let bound = |n: u64| first.saturating_add(step.saturating_mul(n)).to_be_bytes();
+            let (from, to) = (bound(n), bound(n + 1));
+            let start = if n == 0 {
+                Bound::Unbounded
+            } else {
+                Bound::Included(&from[..])
+            };
+            let end = if n + 1 == parts {
+                Bound::Unbounded
+            } else {
+                Bound::Excluded(&to[..])
+            };
+            for item in table.range(&self.txn, &(start, end))? {
+                let (key, value) = item?;
+                sum = sum.wrapping_add(record_hash(table.number, key, value, &mut scratch));
+                records += 1;
+                if records % 4096 == 0 {
+                    progress(records);
+                }
+            }
+        }
+        Ok(ScanResult {
+            recorded: self.state_hash()?,
+            computed: StateHash(sum),
+            records,
+        })
+    }
+}
+
+fn bytes_of(table: &heed::DatabaseStat) -> u64 {
+    let pages = table.branch_pages + table.leaf_pages + table.overflow_pages;
+    pages as u64 * u64::from(table.page_size)
+}
+
+/// The first eight bytes of a key as a number. Keys are sorted by it.
+fn key_prefix(key: &[u8]) -> u64 {
+    let mut bytes = [0; 8];
+    for (byte, source) in bytes.iter_mut().zip(key) {
+        *byte = *source;
+    }
+    u64::from_be_bytes(bytes)
+}
+
+/// The result of scanning a state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScanResult {
+    /// The recorded state hash; `None` in a damaged state.
+    pub recorded: Option<StateHash>,
+    /// The hash of the records that were read.
+    pub computed: StateHash,
+    /// The number of records.
+    pub records: u64,
+}
+
+impl ScanResult {
+    /// Combines the results of two parts of the same state.
+    pub(in crate::storage) fn merge(self, other: ScanResult) -> ScanResult {
+        ScanResult {
+            recorded: self.recorded,
+            computed: StateHash(self.computed.0.wrapping_add(other.computed.0)),
+            records: self.records + other.records,
+        }
+    }
+}
+
+/// The records of one table: its name, its keys and their values, in LMDB's order.
+#[cfg(any(test, feature = "testing"))]
+pub type TableDump = (&'static str, Vec<(Vec<u8>, Vec<u8>)>);
+
+#[cfg(any(test, feature = "testing"))]
+impl StateView<'_> {
+    /// All records that the state hash covers.
+    pub fn dump(&self) -> Result<Vec<TableDump>, StorageError> {
+        let tables = super::COVERED.into_iter().zip(self.layout.covered());
+        tables
+            .map(|(name, table)| {
+                let records = table
+                    .iter(&self.txn)?
+                    .map(|item| item.map(|(key, value)| (key.to_vec(), value.to_vec())))
+                    .collect::<Result<_, _>>()?;
+                Ok((name, records))
+            })
+            .collect()
+    }
+}
