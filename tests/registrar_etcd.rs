@@ -18,7 +18,7 @@ use minfs::actors::registrar::discovery_json::NodeRecord;
 use minfs::actors::registrar::messages::Unregister;
 use minfs::actors::registrar::{LEASE_TTL, Registrar, RegistrarSettings};
 use minfs::raft::types::Node;
-use minfs_proto::etcd::META_SERVERS;
+use minfs_etcd::META_SERVERS;
 
 use support::etcd::Etcd;
 use support::wait::until;

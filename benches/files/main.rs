@@ -124,6 +124,8 @@ async fn measure() {
 async fn balance(mib: usize) {
     let setup = Setup {
         scheduler: "{ fsck_interval: 10s }",
+        // As by default.
+        rebalances: true,
         ..Setup::default()
     };
     let cluster = Cluster::formed(setup).await;

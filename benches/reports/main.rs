@@ -190,6 +190,8 @@ async fn measure() {
     let setup = Setup {
         // The simulated disks take any number of copies at once.
         scheduler: "{ max_concurrent_repairs: 10000 }",
+        // As by default.
+        rebalances: true,
         ..Setup::default()
     };
     let mut cluster = Cluster::formed(setup).await;

@@ -42,7 +42,7 @@ impl Site {
         let mut cluster = Cluster::new(Setup {
             nodes: 1,
             cluster: "{ default_replication: 2 }",
-            scheduler: "{ block_size: 300000, gc_interval: 1h, balance_rate: 0 }",
+            scheduler: "{ block_size: 300000, gc_interval: 1h }",
             ..Setup::default()
         });
         let servers = ["ds-0", "ds-1", "ds-2"].map(|id| (Role::DataServer, id));

@@ -18,6 +18,7 @@ use crate::support::wait::until;
 fn balancing() -> Setup {
     Setup {
         scheduler: "{ fsck_interval: 1s, gc_interval: 1s }",
+        rebalances: true,
         ..impatient()
     }
 }

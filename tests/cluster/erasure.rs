@@ -33,7 +33,7 @@ async fn every_reader_bears_each_loss_of_two_shards() {
     let _turn = shared_turn();
     let mut cluster = Cluster::new(Setup {
         nodes: 1,
-        scheduler: "{ block_size: 1500000, balance_rate: 0, erasure_delay: 0s, fsck_interval: 1s }",
+        scheduler: "{ block_size: 1500000, erasure_delay: 0s, fsck_interval: 1s }",
         history: "{ keep: 0 }",
         ..Setup::default()
     });

@@ -11,10 +11,15 @@ use crate::support::wait::{until, until_newest_format};
 
 const HOSTS: [&str; 3] = ["127.0.0.41", "127.0.0.42", "127.0.0.43"];
 
-async fn on_three_hosts(cluster: &'static str, scheduler: &'static str) -> (Cluster, DataServers, Client) {
+async fn on_three_hosts(
+    cluster: &'static str,
+    scheduler: &'static str,
+    rebalances: bool,
+) -> (Cluster, DataServers, Client) {
     let mut cluster = Cluster::new(Setup {
         cluster,
         scheduler,
+        rebalances,
         ..Setup::default()
     });
     HOSTS
@@ -62,7 +67,7 @@ async fn says(client: &Client, line: &str) {
 async fn a_grown_cluster_with_its_snapshots_and_history_survives_its_first_host() {
     let _turn = shared_turn();
     let one = "{ default_replication: 1, min_write_replicas: 1 }";
-    let (mut cluster, mut data, client) = on_three_hosts(one, impatient().scheduler).await;
+    let (mut cluster, mut data, client) = on_three_hosts(one, impatient().scheduler, false).await;
     let servers = cluster.servers();
     start(&mut data, 0, HOSTS[0], &[]);
     data.alive(&client, 1).await;
@@ -131,7 +136,7 @@ async fn a_grown_cluster_with_its_snapshots_and_history_survives_its_first_host(
 async fn replicas_that_a_full_host_crowds_on_another_are_reported_and_spread_again() {
     let _turn = shared_turn();
     let (mut cluster, mut data, client) =
-        on_three_hosts("{ default_replication: 2 }", "{ fsck_interval: 1s }").await;
+        on_three_hosts("{ default_replication: 2 }", "{ fsck_interval: 1s }", true).await;
     let full = ["--reserved-space", "1000TiB"];
     (0..2).for_each(|n| start(&mut data, n, HOSTS[0], &[]));
     start(&mut data, 2, HOSTS[1], &full);
@@ -167,7 +172,7 @@ async fn replicas_that_a_full_host_crowds_on_another_are_reported_and_spread_aga
 #[tokio::test]
 async fn a_damaged_or_stopped_replica_is_neither_counted_nor_kept() {
     let _turn = shared_turn();
-    let (cluster, mut data, client) = on_three_hosts("{ default_replication: 2 }", "{}").await;
+    let (cluster, mut data, client) = on_three_hosts("{ default_replication: 2 }", "{}", false).await;
     let servers = cluster.servers();
     (0..2).for_each(|n| start(&mut data, n, HOSTS[n], &[]));
     data.alive(&client, 2).await;
@@ -206,7 +211,7 @@ async fn a_damaged_or_stopped_replica_is_neither_counted_nor_kept() {
 #[tokio::test]
 async fn a_factor_is_not_lowered_while_a_replica_is_bad_unnoticed() {
     let _turn = shared_turn();
-    let (cluster, mut data, client) = on_three_hosts("{ default_replication: 2 }", "{}").await;
+    let (cluster, mut data, client) = on_three_hosts("{ default_replication: 2 }", "{}", false).await;
     let servers = cluster.servers();
     let no_checks = ["--rescan-interval", "1h", "--scrub-rate", "0"];
     (0..2).for_each(|n| start(&mut data, n, HOSTS[n], &no_checks));

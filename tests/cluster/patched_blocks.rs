@@ -23,7 +23,7 @@ fn one_node() -> Cluster {
     Cluster::new(Setup {
         nodes: 1,
         cluster: "{ default_replication: 2, heartbeat_timeout: 3s, permanent_down_threshold: 6s }",
-        scheduler: "{ block_size: 100000, fsck_interval: 1s, gc_interval: 1s, balance_rate: 0 }",
+        scheduler: "{ block_size: 100000, fsck_interval: 1s, gc_interval: 1s }",
         ..impatient()
     })
 }

@@ -85,7 +85,7 @@ impl Site {
         let mut cluster = Cluster::new(Setup {
             nodes: 1,
             cluster: "{ default_replication: 1 }",
-            scheduler: "{ block_size: 1048576, fsck_interval: 1s, balance_rate: 0 }",
+            scheduler: "{ block_size: 1048576, fsck_interval: 1s }",
             ..Setup::default()
         });
         if tls == Mode::Required {

@@ -22,10 +22,7 @@ use crate::support::s3_gateway::{self, Gateway};
 
 /// Replicas do not move: how many would do so is a matter of chance.
 fn setup() -> Setup {
-    Setup {
-        scheduler: "{ balance_rate: 0 }",
-        ..Setup::default()
-    }
+    Setup { ..Setup::default() }
 }
 
 fn count() -> usize {

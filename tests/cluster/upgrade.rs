@@ -177,6 +177,7 @@ async fn each_server_changes_its_release_and_no_request_fails() {
     let mut cluster = Cluster::new(Setup {
         // The new release balances the DataServers. At the end, no replica is on its way.
         scheduler: "{ fsck_interval: 1s, gc_interval: 1s }",
+        rebalances: true,
         bootstrap_wait: None,
         ..Setup::default()
     });

@@ -207,7 +207,7 @@ impl Site {
         let setup = Setup {
             nodes: 1,
             cluster: "{ heartbeat_timeout: 20s, permanent_down_threshold: 1h }",
-            scheduler: "{ fsck_interval: 1s, gc_interval: 1s, balance_rate: 0, erasure_delay: 0s }",
+            scheduler: "{ fsck_interval: 1s, gc_interval: 1s, erasure_delay: 0s }",
             ..impatient()
         };
         let cluster = Cluster::formed(setup).await;

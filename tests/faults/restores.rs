@@ -100,7 +100,7 @@ impl World {
         let mut cluster = Cluster::new(Setup {
             nodes: 1,
             cluster: "{ heartbeat_timeout: 2s }",
-            scheduler: "{ balance_rate: 0, block_size: 65536 }",
+            scheduler: "{ block_size: 65536 }",
             ..Setup::default()
         });
         let preload = [

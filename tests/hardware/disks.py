@@ -336,7 +336,7 @@ def one_deep_check_finds_all_lost_blocks_of_a_file():
 
 
 def a_drain_keeps_the_shards_spread():
-    meta_server("127.0.0.1", 3, "scheduler: {erasure_delay: 0s, fsck_interval: 1s}\n")
+    meta_server("127.0.0.1", 3, scheduler="erasure_delay: 0s, fsck_interval: 1s")
     for number in range(1, 4):
         data_server(number, f"127.0.0.1{number}")
     run("minfs mkdir /files")

@@ -66,7 +66,7 @@ def latencies(goes_on: Callable[[], bool]) -> str:
 
 
 def cluster() -> None:
-    meta_server("127.0.0.1", 3, "scheduler: {erasure_delay: 0s}\nhistory: {keep: 0}\n")
+    meta_server("127.0.0.1", 3, "history: {keep: 0}\n", scheduler="erasure_delay: 0s")
     servers = [data_server(number, "127.0.0.1") for number in range(1, 7)]
     start("s3", "minfs s3 --listen 127.0.0.1:9000 --bucket bench")
     until("S3 serves", lambda: fetch("127.0.0.1:12000", "/ready")[0] == 200)

@@ -99,9 +99,10 @@ def server(name, more="", before="", s3="127.0.0.1:9000"):
     return process
 
 
-def meta_server(host, replication, more=""):
+def meta_server(host, replication, more="", scheduler=""):
     peer = f'{{id: m, raft_addr: "{host}:10090", grpc_addr: "{host}:9090"}}'
     cluster = f"{{default_replication: {replication}, min_write_replicas: 1}}"
+    more = f"scheduler: {{balance_rate: 0, {scheduler}}}\n{more}"
     Path("config.yaml").write_text(f"etcd: {{endpoints: []}}\ncluster: {cluster}\nraft: {{peers: [{peer}]}}\n{more}")
     os.environ["MINFS_SERVER"] = f"{host}:9090"
     start("m", "metaserver --config config.yaml --node-id m --data-dir m --bootstrap")

@@ -20,11 +20,11 @@ use super::process::{processor_time, program};
 use super::wait::{until, until_newest_format};
 
 /// A configuration with short timeouts: a DataServer is declared lost after seconds, not minutes. Without a past, so that the
-/// blocks of deleted files are deleted soon. Replicas do not move to balance the DataServers.
+/// blocks of deleted files are deleted soon.
 pub fn impatient() -> Setup {
     Setup {
         cluster: "{ heartbeat_timeout: 3s, permanent_down_threshold: 6s }",
-        scheduler: "{ fsck_interval: 1s, gc_interval: 1s, balance_rate: 0 }",
+        scheduler: "{ fsck_interval: 1s, gc_interval: 1s }",
         history: "{ keep: 0 }",
         ..Setup::default()
     }

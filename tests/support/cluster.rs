@@ -87,6 +87,9 @@ pub struct Setup {
     pub cluster: &'static str,
     /// `scheduler`, in YAML's flow style.
     pub scheduler: &'static str,
+    /// Whether replicas move between DataServers to fill them evenly. A test that does not ask for it finds each replica where
+    /// it was written.
+    pub rebalances: bool,
     /// `history`, in YAML's flow style.
     pub history: &'static str,
     /// `backup`, in YAML's flow style.
@@ -124,6 +127,7 @@ impl Default for Setup {
             server: "{}",
             cluster: "{}",
             scheduler: "{}",
+            rebalances: false,
             // Otherwise the past expires at once where the disk of this machine is nearly full.
             history: "{ min_free: 0 }",
             backup: "{}".to_owned(),
@@ -237,11 +241,16 @@ impl Cluster {
             server,
             cluster,
             scheduler,
+            rebalances,
             history,
             backup,
             security,
             ..
         } = &self.setup;
+        let scheduler = match rebalances {
+            true => (*scheduler).to_owned(),
+            false => scheduler.replacen('{', "{ balance_rate: 0, ", 1),
+        };
         // A former release does not know these keys (tests/cluster/upgrade.rs).
         let newer = [("backup", backup), ("security", security)];
         let newer = newer.into_iter().filter(|(_, values)| *values != "{}");

@@ -132,6 +132,7 @@ class Cluster(Servers):
             settings = {
                 "etcd": {"endpoints": []},
                 "raft": {"peers": peers},
+                "scheduler": {"balance_rate": 0},
                 "security": {"tls": "required", "dir": str(security)},
                 "logging": {"record": str(self.dir / f"{peer['id']}.audit")},
                 "backup": {"to": str(self.dir / "backups"), "with_content": True},

@@ -31,7 +31,7 @@ fn setup() -> Setup {
     Setup {
         nodes: 1,
         cluster: "{ default_replication: 2 }",
-        scheduler: "{ block_size: 1500000, gc_interval: 1s, balance_rate: 0 }",
+        scheduler: "{ block_size: 1500000, gc_interval: 1s }",
         history: "{ keep: 0 }",
         ..Setup::default()
     }
