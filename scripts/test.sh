@@ -1,81 +1,128 @@
 #!/usr/bin/env bash
-# Runs the unit tests, the tests with clusters of real processes, a part of the console's, and the examples in the documentation.
+# Runs the checks and the tests, the cheap ones first. It goes on after a failure, and lists all failures at the end.
 #
-#   scripts/test.sh [ARGUMENT...]                 passes the arguments to cargo test
+#   scripts/test.sh --quick                       formatting, lints, the checks of the manual, and all unit tests
+#   scripts/test.sh                               those, the tests with real servers, and a part of the console's
+#   scripts/test.sh ARGUMENT...                   passes the arguments to cargo test
 #   scripts/test.sh --test cluster disk_full      runs the tests in tests/cluster/disk_full.rs
 #   scripts/test.sh --long [--full] [PART...]     runs all other tests, on the release build (scripts/checks/long.py)
 #   scripts/test.sh --long --list                 lists their parts
 #
-# Some tests need root, or a program such as etcd. If it cannot be installed, they are skipped; with CI=true they fail. The last
+# Some steps need root, or a program such as etcd. If it cannot be installed, they are skipped; with CI=true they fail. The last
 # lines count and name all that did not run.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+case "$#:${1:-}" in
+*:-h | *:--help) exec sed -n '2,/^set/s/^# \{0,1\}//p' scripts/test.sh ;;
+1:--quick) ;;
+*:--quick) echo "test.sh: --quick takes no other argument" >&2 && exit 2 ;;
+esac
 scripts/setup.sh build python
 # Without its bytecode, each start of boto3 or moto takes more than twice as long.
 export PYTHONDONTWRITEBYTECODE='' PYTHONPYCACHEPREFIX="$HOME/.cache/minfs/pycache"
 [[ "${1:-}" != --long ]] || exec scripts/checks/long.py "${@:2}"
 [[ -n "${MINFS_SKIPS:-}" ]] || exec scripts/checks/tally.py scripts/test.sh "$@"
-
-test_console() {
-    if scripts/setup.sh browser || [[ "${CI:-}" == true ]]; then
-        scripts/test-console.sh quick
-    else
-        printf 'tests/console\tChromium is missing (scripts/setup.sh browser)\n' >>"$MINFS_SKIPS"
-    fi
-}
-
-# Builds the test programs that the arguments choose. Prints the directory of its package and the path of each.
-test_programs() {
-    cargo test --locked --workspace "$@" --no-run --message-format json-render-diagnostics |
-        sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"executable":"\([^"]*/deps/[^"]*\)".*|\1\t\2|p' | sort
-}
-
-# Runs the programs that test_programs has listed in a file.
-run_each() {
-    local package program
-    while IFS=$'\t' read -r -u 3 package program; do
-        echo "+ $program"
-        (cd "$package" && "$program")
-    done 3<"$1"
-}
-
-# The programs are run without cargo, which would wait for any other build. The cluster tests leave the processors idle for a part of
-# their time. The other tests are built meanwhile, with low priority.
-run_all() {
-    # What a second build would need is not worth its cost for one run.
-    export CARGO_INCREMENTAL=0
-    local cluster status=0
-    cluster="$(test_programs --test cluster | cut -f 2)"
-    work="$(mktemp -d)"
-    trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$work"' EXIT
-    (renice -n 19 "$BASHPID" >/dev/null && test_programs --lib --tests >"$work/programs") &
-    (set -x && "$cluster")
-    wait $!
-    # Both the MetaServer's unit tests and those of the other crates must be among them.
-    grep -q '/deps/minfs-' "$work/programs"
-    grep -q '/deps/minfs_client-' "$work/programs"
-    cut -f 2 "$work/programs" | xargs -d '\n' scripts/checks/long.py --check
-    # Many of these wait for disks and timers, so they run in two queues.
-    local second='/deps/(minfs_[a-z0-9_]+|registrar_etcd)-'
-    (
-        MINFS_BIN_DIR="${MINFS_BIN_DIR:-${CARGO_TARGET_DIR:-$PWD/target}/debug}" test_console
-        run_each <(grep -E "$second" "$work/programs")
-    ) >"$work/second" 2>&1 &
-    local queue=$!
-    run_each <(grep -vE "$second|/deps/cluster-" "$work/programs")
-    (set -x && cargo test --locked --workspace --doc)
-    wait "$queue" || status=$?
-    cat "$work/second"
-    return "$status"
-}
+source scripts/checks/steps.sh
+programs="${CARGO_TARGET_DIR:-$PWD/target}/debug"
 
 # The tests that need what is missing say so themselves.
-for tool in network prometheus rsync s3 fuse etcd; do
-    scripts/setup.sh "$tool" || true
-done
+install_tools() {
+    local tool
+    for tool in "$@"; do
+        scripts/setup.sh "$tool" || true
+    done
+}
 
-if (($# > 0)); then
-    (set -x && cargo test --locked "$@")
+# Builds the servers and all test programs. Writes the directory of its package and the path of each test program into the file
+# `built`. A program that does not compile is missing there, and the others are built all the same. All builds name the whole
+# workspace: with fewer packages, cargo would choose other features and compile the dependencies again.
+build_tests() {
+    cargo build --locked --workspace --keep-going --tests --message-format json-render-diagnostics |
+        sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"executable":"\([^"]*/deps/[^"]*\)".*|\1\t\2|p' | sort >"$steps_dir/built"
+}
+
+# run_tests NAME: runs the test program of this name, without cargo, which would wait for any other build.
+run_tests() {
+    local package program
+    IFS=$'\t' read -r package program < <(grep "/deps/$1-[0-9a-f]*$" "$steps_dir/built")
+    [[ -n "$program" ]] || { echo "$1 was not built" && return 1; }
+    (cd "$package" && "$program")
+}
+
+# Takes one name after the other from the file `queue` and runs its tests. Several of these can share the queue.
+work_off_queue() {
+    local name
+    while read -r -u 3 name; do
+        if mkdir "$steps_dir/taken-$name" 2>/dev/null; then
+            step run_tests "$name"
+        fi
+    done 3<"$steps_dir/queue"
+}
+
+# The names of the unit test programs: one for each crate.
+crates() {
+    sed -n 's/^name = "\(minfs[a-z0-9-]*\)"$/\1/p' Cargo.lock | tr - _
+}
+
+check_sources() {
+    step_if 'cargo fmt --version' cargo fmt --all --check
+    step_if 'scripts/setup.sh lint' scripts/checks/lint.sh
+}
+
+# With the planted bugs, no code is left out.
+check_with_clippy() {
+    step_if 'cargo clippy --version' \
+        cargo clippy --locked --workspace --all-targets --keep-going --features minfs/planted-bugs -- -D warnings
+    work_off_queue
+}
+
+quick() {
+    check_sources
+    step build_tests
+    crates >"$steps_dir/queue"
+    # Many unit tests wait for disks and timers, so two programs run at a time.
+    beside check_with_clippy
+    work_off_queue
+    step_if 'scripts/setup.sh docs && unshare --map-root-user --net true' scripts/docs.py check --bin "$programs"
+    await_beside
+}
+
+check_ignored_tests() {
+    cut -f 2 "$steps_dir/built" | xargs -d '\n' scripts/checks/long.py --check
+}
+
+# The tests with clusters leave the processors idle for a part of their time. These steps use it, with low priority.
+check_rust_docs() {
+    renice -n 19 "$BASHPID" >/dev/null
+    step cargo test --locked --workspace --doc --no-fail-fast
+    step env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --keep-going
+}
+
+check_console() {
+    step_if 'scripts/setup.sh browser' env MINFS_BIN_DIR="${MINFS_BIN_DIR:-$programs}" scripts/test-console.sh quick
+    work_off_queue
+}
+
+with_servers() {
+    step check_ignored_tests
+    install_tools network prometheus rsync s3 fuse etcd
+    # One program for each tests/NAME.rs and each tests/NAME/main.rs.
+    printf '%s\n' tests/*.rs tests/*/main.rs | sed -E 's|tests/([^/.]*).*|\1|' | grep -vx cluster >"$steps_dir/queue"
+    beside check_console
+    work_off_queue
+    await_beside
+    beside check_rust_docs
+    step run_tests cluster
+}
+
+if (($# == 0)); then
+    quick
+    with_servers
+elif [[ "$1" == --quick ]]; then
+    quick
 else
-    run_all
+    install_tools network prometheus rsync s3 fuse etcd
+    [[ " $* " =~ \ (-p|--package|--workspace) ]] || set -- --workspace "$@"
+    step cargo test --locked --no-fail-fast "$@"
 fi
+all_passed

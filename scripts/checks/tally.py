@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Runs a command, and ends with the number and the names of the tests that did not run.
+"""Runs a command, and ends with the names of the steps and tests that have failed, and of those that did not run.
 
   scripts/checks/tally.py COMMAND [ARGUMENT...]
 
 Whatever leaves something out appends a line `NAME<tab>REASON` to the file that MINFS_SKIPS names (tests/support/skip.rs).
-Rust's test harness prints "ok" for such a test, so its output is corrected here. Ignored tests are counted from that output.
+Rust's test harness prints "ok" for such a test, so its output is corrected here. Ignored and failed tests are
+found in that output. A step that fails appends its name to the file that MINFS_FAILURES names (steps.sh).
 """
 
 import os
@@ -42,6 +43,8 @@ class Tally:
     def __init__(self) -> None:
         self.began = time.monotonic()
         self.file = tempfile.NamedTemporaryFile("a", buffering=1, prefix="minfs-skips-")
+        self.failed_steps = tempfile.NamedTemporaryFile("r", prefix="minfs-failures-")
+        self.failed_tests: list[str] = []
         # The Rust tests that were started.
         self.ran: list[str] = []
         self.ignored: list[str] = []
@@ -59,18 +62,20 @@ class Tally:
             result = line
             if re.fullmatch(r"running \d+ tests?", line):
                 skipped = 0
-            elif found := re.search(r"\btest (\S+|.* \(line \d+\)) \.\.\. (.*)", line):
+            elif found := re.search(r"\btest (\S+|.* \(line \d+\))(?: - should panic| - compile(?: fail)?)? \.\.\. (.*)", line):
                 test, result = found.groups()
                 (self.ignored if result.startswith("ignored") else self.ran).append(test)
             elif skipped and (found := re.match(r"(test result: \w+\.) (\d+) passed;(.*)", line)):
                 line = f"{found[1]} {int(found[2]) - skipped} passed; {skipped} skipped;{found[3]}"
+            if result == "FAILED" and test:
+                self.failed_tests.append(test)
             if result == "ok" and test and (why := dict(self.skips()).get(test)):
                 line, test, skipped = f"{line.removesuffix('ok')}SKIPPED: {why}", None, skipped + 1
             yield line
 
     def run(self, command: Sequence[str]) -> int:
         """Returns the exit code. A signal ends the command, and then this program."""
-        environment = os.environ | {"MINFS_SKIPS": self.file.name, "PYTHONUNBUFFERED": "1"}
+        environment = os.environ | {"MINFS_SKIPS": self.file.name, "MINFS_FAILURES": self.failed_steps.name, "PYTHONUNBUFFERED": "1"}
         process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE)
         signals = []
 
@@ -94,6 +99,10 @@ class Tally:
         for reason in dict.fromkeys(why for _, why in skips):
             names = [name for name, why in skips if why == reason]
             print(f"SKIPPED {len(names)}, {reason}: {', '.join(names)}")
+        for step in self.failed_steps.read().splitlines():
+            print(f"FAILED step: {step}")
+        for test in self.failed_tests:
+            print(f"FAILED test: {test}")
         count = len({name for name, _ in skips})
         print(f"{'Passed' if passed else 'FAILED'} in {time.monotonic() - self.began:.0f} s; {count} skipped.")
 
