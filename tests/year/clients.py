@@ -168,10 +168,6 @@ class Mount(Writer):
 class S3(Writer):
     """Also adds locked versions to the bucket `vault`."""
 
-    def content(self):
-        # In 0.4.0 the put after that of an empty object waits for a minute.
-        return super().content() or (b"" if self.site.is_upgraded else b"-")
-
     def put(self, path, content):
         self.site.s3().put_object(Bucket="work", Key=path.removeprefix("/work/"), Body=content)
 
