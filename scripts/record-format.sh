@@ -1,13 +1,16 @@
 #!/usr/bin/env bash
 # Makes the stored cluster of a released format, which tests/cluster/released_formats.rs opens.
 #
-#   scripts/record-format.sh PROGRAMS FORMAT [killed]
+#   scripts/record-format.sh PROGRAMS FORMAT [killed | disks | encrypted]
 #
 # PROGRAMS is the directory with metaserver, dataserver and minfs of the release; docs/formats.md lists the commits. The result
 # is tests/golden/formats/FORMAT.tar.gz: one MetaServer that was stopped. With `killed` it is FORMAT-killed.tar.gz: three, which
 # were killed, and meta-0 earlier than the others. The archive has the data directories, what was written (files/, and
 # snapshot/ as it was at the snapshot), and what the release said about it (listing.json, answers.tsv).
 # From format 14 on, it needs root, FUSE and the AWS CLI.
+#
+# With `disks` or `encrypted` the result is FORMAT-disks.tar.gz or FORMAT-encrypted.tar.gz: a stopped `minfs server`, which
+# tests/cluster/released_servers.rs opens. tests/formats/record.py says what they have. They need root and `scripts/setup.sh s3`.
 set -euo pipefail
 if (($# < 2)); then
     sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"
@@ -15,7 +18,20 @@ if (($# < 2)); then
 fi
 PATH="$(realpath "$1"):$PATH"
 format=$2 killed=${3:+-killed}
-archive="$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")/tests/golden/formats/$format$killed.tar.gz"
+root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
+archive="$root/tests/golden/formats/$format${3:+-$3}.tar.gz"
+case ${3:-killed} in
+killed) ;;
+disks | encrypted)
+    MINFS_ARCHIVE=$archive PYTHONPATH=~/.cache/minfs/s3 python3 -B "$root/tests/formats/record.py" "$1" "$3"
+    echo "$archive"
+    exit
+    ;;
+*)
+    echo "record-format.sh: '$3' is not killed, disks or encrypted" >&2
+    exit 2
+    ;;
+esac
 nodes=(0)
 [[ -z $killed ]] || nodes=(0 1 2)
 # No test listens here, so nothing answers at the addresses in the archive.
@@ -112,7 +128,8 @@ fill_mount() {
     directory /mounted
     write /mounted/patched 700000
     mkdir mnt
-    minfs mount /mounted mnt >mount.log 2>&1 &
+    # The session stores the host name.
+    unshare --uts sh -c 'hostname recorder && exec minfs mount /mounted mnt' >mount.log 2>&1 &
     pids[mount]=$!
     eventually mountpoint mnt
     local dir
@@ -132,6 +149,33 @@ fill_mount() {
     chown 12:34 mnt/patched
     touch -d @1700000000.123456789 mnt/linked
     sync mnt mnt/linked
+}
+
+# What format 15 adds to the state: a POSIX ACL, a whiteout, a file that had no name, a write below a quota, and SetReplication.
+fill_format_15() {
+    directory /mounted/booked
+    minfs quota --bytes 1G /mounted/booked
+    local dir
+    for dir in mnt files/mounted; do
+        overwrite $dir/booked/file 0 20000
+    done
+    printf 'had no name' >files/mounted/named
+    printf 'was renamed' | tee mnt/whiteout.special >files/mounted/renamed
+    python3 - <<'END'
+import ctypes, os, struct
+
+# user::rw- user:12:r-- group::--- mask::r-- other::---
+entries = [(1, 6, -1), (2, 4, 12), (4, 0, -1), (16, 4, -1), (32, 0, -1)]
+os.setxattr("mnt/sparse", "system.posix_acl_access", struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *it) for it in entries))
+mount, rename_whiteout = os.open("mnt", os.O_RDONLY), 4
+assert ctypes.CDLL(None).renameat2(mount, b"whiteout.special", mount, b"renamed", rename_whiteout) == 0
+unnamed = os.open("mnt", os.O_TMPFILE | os.O_WRONLY, 0o644)
+os.write(unnamed, b"had no name")
+os.link(f"/proc/self/fd/{unnamed}", "named", dst_dir_fd=mount)
+os.fsync(unnamed)
+END
+    sync mnt mnt/renamed mnt/booked
+    minfs replicas --set 1 /late/replaced
 }
 
 s3() {
@@ -206,12 +250,17 @@ fill /late
 if ((format >= 14)); then
     fill_buckets >/dev/null
     fill_mount
+    stats=(/mounted/linked /locked{,/compliance,/held} /site{,/page,/by-acl})
+    if ((format >= 15)); then
+        fill_format_15
+        stats+=(/mounted/{sparse,booked,named,whiteout.special})
+    fi
     # Only the MetaServer has this content.
     kill -STOP "${pids[ds-0]}" "${pids[ds-1]}"
     write /late/undelivered 5000
     stop KILL ds-0
     stop KILL ds-1
-    for path in /mounted/linked /locked{,/compliance,/held} /site{,/page,/by-acl}; do
+    for path in "${stats[@]}"; do
         printf 'stat %s\t%s\n' "$path" "$(minfs --json stat "$path")"
     done >answers.tsv
 fi

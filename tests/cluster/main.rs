@@ -63,6 +63,7 @@ mod ranges;
 mod reader;
 mod recovery;
 mod released_formats;
+mod released_servers;
 mod replaced_disks;
 mod restart_log;
 mod retries;

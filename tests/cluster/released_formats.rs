@@ -284,6 +284,8 @@ formats! {
     the_log_of_format_10_is_applied: 10, true;
     format_14_opens: 14, false;
     the_log_of_format_14_is_applied: 14, true;
+    format_15_opens: 15, false;
+    the_log_of_format_15_is_applied: 15, true;
 }
 
 #[test]

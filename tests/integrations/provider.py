@@ -38,8 +38,8 @@ class Key:
 
 
 class Provider(http.server.ThreadingHTTPServer):
-    def __init__(self):
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, port=0):
+        super().__init__(("127.0.0.1", port), Handler)
         self.issuer, self.keys = f"http://127.0.0.1:{self.server_port}/realm", [Key(), Key("ES256"), Key(use="enc")]
         # Who signs in at the browser: the claims of its ID token, and those that only `userinfo` has.
         self.person, self.more = {}, {}

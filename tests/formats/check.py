@@ -1,0 +1,172 @@
+"""Opens the archives that record.py has made with the programs of a release. tests/cluster/released_servers.rs runs these tests."""
+
+import hashlib
+import json
+import os
+import shutil
+from pathlib import Path
+
+from botocore.exceptions import ClientError
+from common import ANNA, CUSTOMER_KEY, DISK_KEY, DISKS, TESTS, answer, client, cursor, key_file, serve_s3, sign_in, sign_on, webhooks
+from disks import plug
+from hosts import disk, main, run, stop, until, works
+from receiver import Receiver
+
+
+def unpack(name, disks=()):
+    """Returns what the release said. Each of the `disks` is a device of its own."""
+    for one in disks:
+        disk(one, "size=400m,mode=700")
+    run(["tar", "-xzf", TESTS / f"golden/formats/{name}.tar.gz"])
+    return json.loads(Path("answers.json").read_text())
+
+
+def assert_has(found, expected, where):
+    """Later releases may add fields."""
+    if isinstance(expected, dict):
+        for name, value in expected.items():
+            assert name in found, f"{where}.{name} is missing"
+            assert_has(found[name], value, f"{where}.{name}")
+    elif isinstance(expected, list):
+        assert len(found) == len(expected), f"{where}: {found} instead of {expected}"
+        for number, pair in enumerate(zip(found, expected, strict=True)):
+            assert_has(*pair, f"{where}[{number}]")
+    else:
+        assert found == expected, f"{where}: {found!r} instead of {expected!r}"
+
+
+def tree(top):
+    return {str(path.relative_to(top)): path.read_bytes() for path in Path(top).rglob("*") if path.is_file()}
+
+
+def compare(recorded):
+    """Every name, attribute and byte. A DataServer may still be starting."""
+    until("all files can be read", lambda: works("minfs sync --exclude=.minfs-events minfs:/ copy"))
+    for command, expected in recorded["commands"].items():
+        assert_has(answer(command), expected, command)
+    found, expected = tree("copy"), tree("files")
+    found |= {path: hashlib.sha256(data).digest() for path, data in found.items() if path.startswith("vault/")}
+    differing = [path for path in found.keys() | expected.keys() if found.get(path) != expected.get(path)]
+    assert expected and not differing, differing
+    shutil.rmtree("copy")
+
+
+def write(path):
+    """New blocks must not take the numbers of old ones, so all files are compared again."""
+    Path(f"files{path}").write_bytes(os.urandom(400_000))
+    until("a file can be written", lambda: works(f"minfs put files{path} {path}"))
+    compare({"commands": {}})
+
+
+def refusal(call, *arguments, **options):
+    """The error code and the message of a request that is refused."""
+    try:
+        call(*arguments, **options)
+    except ClientError as error:
+        return "{Code}: {Message}".format(**error.response["Error"])
+    raise AssertionError(f"not refused: {arguments} {options}")
+
+
+def serve_disks(disks, more=""):
+    process = serve_s3(disks, more)
+    # The first disk, which has the default port, may be missing.
+    said = Path("server.log").read_text().splitlines()
+    os.environ["MINFS_SERVER"] = next(line.split()[-1] for line in said if line.startswith("minfs ") and "--server" in line)
+    return process
+
+
+def disks_are_known_by_their_labels():
+    recorded = unpack("15-disks", DISKS)
+    # Each disk is at another path than in the release, and in another place on the command line.
+    serve_disks(DISKS[::-1])
+    compare(recorded)
+    until("all shards and replicas are sound", lambda: works("minfs fsck --deep"))
+    assert sorted(it["id"] for it in answer("cluster")["data_servers"]) == ["disk1", "disk2", "disk3"]
+    until("the shards are counted", lambda: (answer("erasure")["progress"] or {}).get("coded_bytes") == recorded["coded_bytes"])
+    assert answer("erasure")["scheme"] == "2+1"
+    write("/coded/new")
+
+
+def coded_files_are_read_without_any_one_disk():
+    # Each disk has one shard of each block. So each block is decoded from its parity in two of the three rounds.
+    for missing in DISKS:
+        os.mkdir(f"without-{missing}")
+        os.chdir(f"without-{missing}")
+        recorded = unpack("15-disks", DISKS)
+        run(f"umount {missing}")
+        process = serve_disks([name for name in DISKS if name != missing])
+        compare(recorded)
+        stop(process)
+        os.chdir("..")
+
+
+def sse_c_objects_open_only_with_their_key():
+    unpack("15-disks", DISKS)
+    serve_disks(DISKS)
+    until("the ciphertext can be read", lambda: works("minfs get /vault/put got"))
+    s3, objects = client(), tree("plaintext")
+    assert sorted(objects) == ["parts", "put"]
+    for key, plaintext in objects.items():
+        name = {"Bucket": "vault", "Key": key}
+        assert s3.get_object(**name, **CUSTOMER_KEY)["Body"].read() == plaintext, key
+        # This range crosses the border between two parts, or between two segments.
+        first = {"parts": 50, "put": 65_000}[key]
+        assert s3.get_object(**name, **CUSTOMER_KEY, Range=f"bytes={first}-")["Body"].read() == plaintext[first:], key
+        assert "the key is not the one" in refusal(s3.get_object, **name, **CUSTOMER_KEY | {"SSECustomerKey": "w" * 32})
+        assert refusal(s3.get_object, **name).startswith("Invalid")
+    assert {it["Key"]: it["Size"] for it in s3.list_objects_v2(Bucket="vault")["Contents"]} == {"parts": 300, "put": 66_000}
+
+
+def a_person_signs_in_as_the_same_user():
+    users = unpack("15-disks", DISKS)["commands"]["user list"]
+    [anna] = [it for it in users["users"] if it["name"] == "corp.anna"]
+    assert sorted((it["path"], it["right"]) for it in anna["grants"]) == [("/coded", "read"), ("/shared", "write")]
+    provider, option = sign_on()
+    serve_disks(DISKS, option)
+    assert_has(answer("user list"), users, "before the sign-in")
+    until("the files can be read", lambda: works("minfs get /shared/by-anna got"))
+    s3 = client(key=sign_in(provider, ANNA))
+    assert s3.get_object(Bucket="shared", Key="by-anna")["Body"].read() == b"by anna"
+    s3.put_object(Bucket="shared", Key="again")
+    assert answer("stat /shared/again")["uid"] == answer("stat /shared/by-anna")["uid"] == anna["uid"]
+    assert refusal(s3.put_object, Bucket="coded", Key="refused").startswith("AccessDenied")
+    # Another subject with her name is somebody else.
+    assert refusal(sign_in, provider, ANNA | {"sub": "2"}).startswith("AccessDenied")
+    assert_has(answer("user list"), users, "after the sign-in")
+
+
+def events_go_on_from_the_cursor():
+    recorded, receiver = unpack("15-disks", DISKS), Receiver()
+    serve_disks(DISKS, webhooks(receiver))
+    s3 = client()
+    assert_has(s3.get_bucket_notification_configuration(Bucket="events")["QueueConfigurations"], recorded["rules"], "rules")
+    expected = {("ObjectCreated:Put", "in-waiting.jpg", 4), ("ObjectRemoved:Delete", "in-removed.jpg", None)}
+    until("the events that waited have come", lambda: expected <= set(receiver.events("events")))
+    s3.put_object(Bucket="events", Key="in-new.jpg")
+    until("the cursor has passed the new object", lambda: cursor() >= int(answer("stat /events/in-new.jpg")["version"]))
+    # An event may come twice, but none from before the cursor, and none that the rule leaves out.
+    assert set(receiver.events("events")) == expected | {("ObjectCreated:Put", "in-new.jpg", 0)}, receiver.events("events")
+
+
+def an_encrypted_directory_opens_only_with_its_key():
+    recorded = unpack("15-encrypted")
+    plug("d")
+    assert "give --encryption-key-file" in run("minfs server d/minfs", 1)
+    assert "wrong key" in run(f"minfs server d/minfs {key_file('f' * 64)}", 1)
+    serve_disks(["d/minfs"], key_file(DISK_KEY))
+    compare(recorded)
+    assert client().head_object(Bucket="secret", Key="empty")["ServerSideEncryption"] == "AES256"
+    write("/secret/new")
+
+
+CHECKS = [
+    disks_are_known_by_their_labels,
+    coded_files_are_read_without_any_one_disk,
+    sse_c_objects_open_only_with_their_key,
+    a_person_signs_in_as_the_same_user,
+    events_go_on_from_the_cursor,
+    an_encrypted_directory_opens_only_with_its_key,
+]
+
+if __name__ == "__main__":
+    main({check.__name__: check for check in CHECKS}, at_once=1)

@@ -1,0 +1,152 @@
+"""Makes an archive of a stopped `minfs server` in MINFS_ARCHIVE. scripts/record-format.sh runs it, and check.py opens the archive.
+
+Besides the data, an archive has what was written (files/), and what the release said about it (answers.json). For an SSE-C object,
+files/ has the SHA-256 of its ciphertext in place of the content, and plaintext/ has the content.
+"""
+
+import hashlib
+import json
+import os
+import random
+from pathlib import Path
+
+from common import ANNA, CUSTOMER_KEY, DISK_KEY, DISKS, answer, client, cursor, key_file, serve_s3, sign_in, sign_on, webhooks
+from disks import is_coded, plug, stored
+from hosts import disk, main, run, stop, until, works
+from receiver import Receiver
+
+# The history must not expire for lack of space: the events of removals are read from it.
+SETTINGS = "scheduler: {erasure_delay: 0s, block_size: 300000}\nhistory: {min_free: 0}\n"
+
+
+def content(path, size):
+    """It compresses well, has all byte values, and differs by path and position."""
+    pattern = bytes(random.Random(path).sample(range(256), 256)) * 16
+    return b"".join(b"%d" % number + pattern for number in range(size // len(pattern) + 1))[:size]
+
+
+def keep(top, path, data):
+    local = Path(f"{top}{path}")
+    local.parent.mkdir(parents=True, exist_ok=True)
+    local.write_bytes(data)
+    return data
+
+
+def put(path, size):
+    _, bucket, key = path.split("/", 2)
+    client().put_object(Bucket=bucket, Key=key, Body=keep("files", path, content(path, size)))
+
+
+def enter():
+    """The labels and the image store paths. Those below /mnt say nothing about the machine."""
+    disk("/mnt", "mode=755")
+    os.chdir("/mnt")
+
+
+def pack(commands, more, *paths):
+    Path("answers.json").write_text(json.dumps({"commands": commands} | more, indent=1))
+    run("tar --create --sparse --sort=name --owner=0 --group=0 --numeric-owner --exclude=minfs.log -f archive".split()
+        + ["answers.json", "files", *paths])
+    run("gzip -9n archive")
+    Path(os.environ["MINFS_ARCHIVE"]).write_bytes(Path("archive.gz").read_bytes())
+
+
+def fill_coded():
+    """Whole blocks, a block that needs padding, and a last block of one byte. No whole replica of them stays."""
+    sizes = {"/coded/even": 300_000, "/coded/odd": 262_145, "/coded/deep/blocks": 600_001}
+    for path, size in sizes.items():
+        put(path, size)
+    run("minfs erasure --yes 2+1")
+    until("all is coded", lambda: is_coded(sum(sizes.values())))
+    # Shards of this size are in packs.
+    until("the block files of the replicas are gone", lambda: not stored(DISKS))
+    for path, size in {"/coded/empty": 0, "/coded/small ä": 5000, "/coded/replicated": 50_000}.items():
+        put(path, size)
+
+
+def fill_vault():
+    """An object of two segments, and one of two parts."""
+    s3 = client()
+    allowed = {"Rules": [{"BlockedEncryptionTypes": {"EncryptionType": ["NONE"]}}]}
+    s3.put_bucket_encryption(Bucket="vault", ServerSideEncryptionConfiguration=allowed)
+    s3.put_object(Bucket="vault", Key="put", Body=keep("plaintext", "/put", content("put", 66_000)), **CUSTOMER_KEY)
+    data, upload = keep("plaintext", "/parts", content("parts", 300)), {"Bucket": "vault", "Key": "parts", **CUSTOMER_KEY}
+    upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+    parts = [
+        {"PartNumber": number, "ETag": s3.upload_part(PartNumber=number, Body=body, **upload)["ETag"]}
+        for number, body in [(1, data[:100]), (3, data[100:])]
+    ]
+    s3.complete_multipart_upload(MultipartUpload={"Parts": parts}, **upload)
+    for key in ("put", "parts"):
+        run(f"minfs get /vault/{key} {key}")
+        keep("files", f"/vault/{key}", hashlib.sha256(Path(key).read_bytes()).digest())
+
+
+def fill_events(receiver):
+    """Two events are delivered. A creation and a removal wait behind the cursor."""
+    s3, names = client(), [{"Name": "prefix", "Value": "in-"}, {"Name": "suffix", "Value": ".jpg"}]
+    rule = {"Id": "pictures", "QueueArn": "arn:minio:sqs::hook:webhook", "Filter": {"Key": {"FilterRules": names}}}
+    rule["Events"] = ["s3:ObjectCreated:*", "s3:ObjectRemoved:*"]
+    put("/events/in-before-the-rule.jpg", 1)
+    s3.put_bucket_notification_configuration(Bucket="events", NotificationConfiguration={"QueueConfigurations": [rule]})
+    put("/events/in-removed.jpg", 2)
+    put("/events/in-sent.jpg", 3)
+    until("the events have come", lambda: len(receiver.events("events")) == 2)
+    until("the cursor is stored", lambda: cursor() >= int(answer("stat /events/in-sent.jpg")["version"]))
+    receiver.failures = 1.0
+    put("/events/in-waiting.jpg", 4)
+    put("/events/in-other-suffix.txt", 5)
+    put("/events/other-prefix.jpg", 6)
+    s3.delete_object(Bucket="events", Key="in-removed.jpg")
+    os.remove("files/events/in-removed.jpg")
+    return s3.get_bucket_notification_configuration(Bucket="events")["QueueConfigurations"]
+
+
+def disks():
+    """Three disks, with erasure-coded files, SSE-C objects, a person of single sign-on, and events that wait."""
+    enter()
+    for name in DISKS:
+        disk(name, "size=400m,mode=700")
+    stop(serve_s3(DISKS))
+    with open("d1/config.yaml", "a") as config:
+        config.write(SETTINGS)
+    receiver, (provider, option) = Receiver(), sign_on()
+    process = serve_s3(DISKS, f"--bucket coded,vault,shared,events {option} {webhooks(receiver)}")
+    until("it survives a disk", lambda: works("minfs cluster") and (answer("cluster")["fault_tolerance"] or {}).get("disks"))
+    fill_coded()
+    fill_vault()
+    key = sign_in(provider, ANNA)
+    client(key=key).put_object(Bucket="shared", Key="by-anna", Body=keep("files", "/shared/by-anna", b"by anna"))
+    more = {"rules": fill_events(receiver), "coded_bytes": answer("erasure")["progress"]["coded_bytes"]}
+    until("all replicas are stored", lambda: works("minfs fsck --deep"))
+    stop(process)
+    # Without webhooks, nothing changes any more.
+    process = serve_s3(DISKS)
+    commands = ["ls -lR /", "user list", "stat /vault/put", "stat /vault/parts", "stat /events", "stat /.minfs-events/hook"]
+    answers = {command: answer(command) for command in commands}
+    stop(process)
+    pack(answers, more, "plaintext", *DISKS)
+
+
+def encrypted():
+    """An ext4 image with an encrypted data directory, and the rule of encryption."""
+    enter()
+    run("mkfs.ext4 -q -m 0 -b 4096 -N 512 -O encrypt,^has_journal,^resize_inode d.img 120m")
+    plug("d")
+    process = serve_s3(["d/minfs"], f"{key_file(DISK_KEY)} --bucket secret")
+    run("minfs encryption require")
+    for path, size in {"/secret/empty": 0, "/secret/small ä": 500, "/secret/deep/packed": 17_000}.items():
+        put(path, size)
+    until("all replicas are stored", lambda: works("minfs fsck --deep"))
+    answers = {command: answer(command) for command in ["ls -lR /", "user list", "encryption"]}
+    stop(process)
+    os.remove("d/minfs/encrypted/minfs.log")
+    until("the disk is unmounted", lambda: works("umount d"))
+    # Free blocks may have ciphertext, which does not compress. The copy leaves them out.
+    os.rename("d.img", "used.img")
+    run("e2image -ra used.img d.img")
+    pack(answers, {}, "d.img")
+
+
+if __name__ == "__main__":
+    main({"disks": disks, "encrypted": encrypted}, at_once=1)
