@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::{Facts, assert_kept, broken};
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
-use crate::support::minfs::minfs;
+use crate::support::minfs::{done, minfs};
 use crate::support::wait::until;
 
 const FILE: &str = "json.txt";
@@ -62,6 +62,7 @@ const FILES: &str = "\
     log /d/f
     restore /d/moved
     restore --at then /d --to /then
+    restore --in-place --dry-run --at then /d
     snapshot delete then
     du /d
     df
@@ -113,6 +114,14 @@ const OPERATORS: &str = "\
     user revoke anna /d
     user delete anna
     apply setup.yaml
+    erasure
+    erasure off
+    encryption
+    encryption require
+    encryption optional
+    encrypt --encryption-key-file missing tree encrypted
+    replace-disk disk
+    replace-disk tree
     node list";
 
 /// The documents of commands with their exit codes, by the command's name.
@@ -164,6 +173,21 @@ impl Script {
         let document = serde_json::from_str(&line.unwrap().unwrap()).unwrap();
         self.documents.insert(name.to_owned(), (0, document));
     }
+
+    /// The first line of `watch`, for a new file.
+    fn watch(&mut self) {
+        let name = "watch /watched";
+        done(&self.servers, &["mkdir", "/watched"]);
+        let mut watch = self.command(name).spawn().unwrap();
+        let mut remarks = BufReader::new(watch.stderr.take().unwrap()).lines();
+        assert!(remarks.any(|line| line.unwrap().contains("watching")));
+        done(&self.servers, &["touch", "/watched/file"]);
+        let line = BufReader::new(watch.stdout.take().unwrap()).lines().next();
+        watch.kill().unwrap();
+        watch.wait().unwrap();
+        let document = serde_json::from_str(&line.unwrap().unwrap()).unwrap();
+        self.documents.insert(name.to_owned(), (0, document));
+    }
 }
 
 async fn one_node() -> Cluster {
@@ -189,6 +213,7 @@ async fn documents() -> Documents {
     let mut data = DataServers::started(&cluster, 2).await;
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir_all(dir.path().join("tree/below")).unwrap();
+    fs::create_dir(dir.path().join("disk")).unwrap();
     fs::write(dir.path().join("tree/small"), "small").unwrap();
     fs::write(dir.path().join("tree/large"), content(1, 100_000)).unwrap();
     fs::write(dir.path().join("setup.yaml"), "buckets: {applied: }").unwrap();
@@ -201,6 +226,7 @@ async fn documents() -> Documents {
     script.run("migrate --from $ /tree", &cluster.servers());
     script.start_gateway("s3");
     script.start_gateway("console");
+    script.watch();
 
     // Until then some fields are null, and some lists are empty.
     let client = cluster.any_client().await;

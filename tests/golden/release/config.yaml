@@ -68,15 +68,17 @@ raft:
   # it as a member calls it, even if `peers` lists none of the others.
   bootstrap_wait: 3s
   snapshot_interval: 120s          # the least time between two Raft snapshots; the first one after a start does not wait
-  snapshot_threshold: 8192         # a node makes a Raft snapshot when it has applied so many log entries since the last one
+  snapshot_threshold: 8192         # a node makes a Raft snapshot when it has applied so many log entries since the last one; a large state waits for more
 
 # Background work of the leader: repair, rebalancing and garbage collection.
 scheduler:
-  fsck_interval: 30s               # time between two checks of all replicas; the repair of a reported loss does not wait for it
+  fsck_interval: 30s               # time between two checks of the replicas that have changed; the repair of a reported loss does not wait for it
   gc_interval: 1m                  # time between two passes of garbage collection
   block_size: 4194304              # the size of a block; the Java SDK works only with 4 MiB
   max_concurrent_repairs: 100      # full blocks that are copied at once; more if they are smaller
   balance_rate: 16MiB              # bytes per second that rebalancing moves to and from each DataServer; 0 turns it off
+  erasure_delay: 1m                # with erasure coding, a block is coded when it is so old
+  erasure_rate: 32MiB              # bytes per second that each DataServer reads to code blocks or to replicate them again; 0 pauses that
   write_lease: 1h                  # a write without progress for this time is abandoned
   orphan_grace: 2h                 # how long an orphan (a block that the state does not know) is kept; longer than write_lease
   # If more than this share of a DataServer's blocks are orphans, they are not deleted until an operator runs
