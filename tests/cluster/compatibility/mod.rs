@@ -8,6 +8,8 @@
 mod client_api;
 #[allow(dead_code, clippy::let_underscore_future, clippy::type_complexity)]
 mod client_api_0_4;
+#[allow(dead_code, clippy::let_underscore_future, clippy::type_complexity)]
+mod client_api_0_5;
 mod command_lines;
 #[allow(deprecated)]
 mod first_client;
@@ -16,6 +18,8 @@ mod json;
 mod proto_api;
 #[allow(dead_code)]
 mod proto_api_0_4;
+#[allow(dead_code)]
+mod proto_api_0_5;
 mod protos;
 mod settings;
 
