@@ -20,11 +20,6 @@ use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::done;
 use crate::support::s3_gateway::{self, Gateway};
 
-/// Replicas do not move: how many would do so is a matter of chance.
-fn setup() -> Setup {
-    Setup { ..Setup::default() }
-}
-
 fn count() -> usize {
     std::env::var("MINFS_TRAINING_FILES").map_or(20, |count| count.parse().unwrap())
 }
@@ -176,7 +171,7 @@ async fn stop(mut cluster: Cluster, mut data: DataServers) {
 #[tokio::test]
 async fn an_open_cluster_serves_each_kind_of_client() {
     let _turn = shared_turn();
-    let cluster = Cluster::formed(setup()).await;
+    let cluster = Cluster::formed(Setup::default()).await;
     let mut data = DataServers::started(&cluster, 4).await;
     let client = cluster.any_client().await;
     through_the_library(&client).await;
@@ -190,7 +185,7 @@ async fn an_open_cluster_serves_each_kind_of_client() {
 #[tokio::test]
 async fn a_secured_cluster_serves_the_library_and_the_command() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::new(setup());
+    let mut cluster = Cluster::new(Setup::default());
     let data = DataServers::secured(&mut cluster, 4, &[]).await;
     through_the_library(&cluster.any_client().await).await;
     let certificate = cluster.security_dir("admin");
