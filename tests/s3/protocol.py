@@ -276,6 +276,31 @@ def test_a_write_takes_etags_in_if_none_match(bucket):
     assert send("PUT", f"{bucket}/new", {"If-None-Match": '"other"'}).status == 200
 
 
+def test_an_etag_in_if_none_match_is_compared_with_the_object_at_the_commit(bucket):
+    put(bucket, "source", body=b"copied")
+    never = {"Bucket": bucket, "Key": "k", "IfNoneMatch": '"' + "0" * 32 + '"'}
+
+    def write(number):
+        if number % 4 == 0:
+            upload = S3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
+            etag = S3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"part")["ETag"]
+            S3.complete_multipart_upload(**never, UploadId=upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+        elif number % 4 == 1:
+            S3.copy_object(**never, CopySource=f"{bucket}/source")
+        else:
+            S3.put_object(**never, Body=b"x" * (10 if number % 4 == 2 else 400_000))
+
+    def write_unless_it_is_there(body):
+        return send("PUT", f"{bucket}/k", {"If-None-Match": hashlib.md5(body).hexdigest()}, body).status
+
+    with concurrent.futures.ThreadPoolExecutor(4) as pool:
+        list(pool.map(write, range(24)))
+        assert content(bucket, "k") in (b"part", b"copied", b"x" * 10, b"x" * 400_000)
+        for body in (b"once", b"y" * 400_000):
+            assert sorted(pool.map(write_unless_it_is_there, [body] * 4)) == [200, 412, 412, 412]
+            assert content(bucket, "k") == body
+
+
 def test_no_etag_passes_a_write_once_policy(bucket):
     writes = writes_of(bucket)
     for condition in ({"StringNotEquals": {"s3:if-none-match": "*"}}, {"StringNotLike": {"s3:if-none-match": "*"}},

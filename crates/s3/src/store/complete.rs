@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use futures::FutureExt;
 use md5::{Digest, Md5};
 use minfs_client::proto::v1::{Compose, FilePart, Part as PartOfFile, Target, part};
 use minfs_client::{AttributeChange, Error, Operation, Reason};
@@ -21,7 +22,7 @@ use crate::store::sealed::{self, CustomerKey};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 use crate::store::uploads::{self, Part, Upload};
-use crate::store::write::{Stored, compose_with, condition_for_file};
+use crate::store::write::{Stored, commit_as_expected, compose_with, condition_for_file};
 
 /// The most parts that MetaServers of the release 0.3.0 join in one step.
 const JOINED_AT_ONCE: usize = 1000;
@@ -292,7 +293,7 @@ pub(crate) async fn complete(
     let (crc32c, mtime_ms) = (content.crc32c, content.mtime_ms);
     let mut attributes = upload.attributes;
     attributes.set_content(Some(content));
-    let mut whole = Compose {
+    let whole = Compose {
         parts: parts
             .iter()
             .map(|part| whole_file(node.inode, &part.name))
@@ -302,21 +303,31 @@ pub(crate) async fn complete(
             mtime_ms,
             ..attributes.change()
         }),
-        condition,
         ..Compose::default()
     };
     let mut lock = upload.lock;
     // It has ended while the parts were sent.
     lock.retention.take_if(|(_, until_ms)| *until_ms <= now_ms());
-    let stored = match join(session, (bucket, key), (id, &path), &whole, lock).await {
-        Err(StoreError::Cluster(failure))
-            if parts.len() > JOINED_AT_ONCE && failure.reason() == Some(Reason::InvalidArgument) =>
-        {
-            whole.parts = joined(session, node.inode, &parts).await?;
-            join(session, (bucket, key), (id, &path), &whole, lock).await?
+    let (whole, parts, path, directory) = (&whole, &parts, &path, node.inode);
+    let commit = move |condition| {
+        async move {
+            let mut whole = Compose {
+                condition,
+                ..whole.clone()
+            };
+            match join(session, (bucket, key), (id, path), &whole, lock).await {
+                Err(StoreError::Cluster(failure))
+                    if parts.len() > JOINED_AT_ONCE && failure.reason() == Some(Reason::InvalidArgument) =>
+                {
+                    whole.parts = joined(session, directory, parts).await?;
+                    join(session, (bucket, key), (id, path), &whole, lock).await
+                }
+                stored => stored,
+            }
         }
-        stored => stored?,
+        .boxed()
     };
+    let stored = commit_as_expected(session, (bucket, key), (&wanted.expected, condition), &commit).await?;
     Ok(completed(answer, versioning, stored))
 }
 

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::{Stream, StreamExt};
 use minfs_client::proto::v1::{Compose, Condition, FilePart, Part, part};
 use minfs_client::{Error, Moment, Operation, Reason};
@@ -20,7 +21,7 @@ use crate::store::objects::Object;
 use crate::store::sealed::{Chunks, CustomerKey};
 use crate::store::session::Session;
 use crate::store::write::{
-    Content, MAX_PUT, Stored, compose_with, condition_for_file, put, put_empty_folder,
+    Content, MAX_PUT, Stored, commit_as_expected, compose_with, condition_for_file, put, put_empty_folder,
 };
 
 /// A range of an object, as the content of another one.
@@ -123,7 +124,17 @@ pub(crate) async fn copy(
         put_empty_folder(session, (bucket, key), (&attributes, lock), expected).await?
     } else {
         let condition = condition_for_file(session, (bucket, key), expected).await?;
-        copy_file(session, source, (bucket, key), (attributes, lock), condition).await?
+        let commit = |condition| {
+            copy_file(
+                session,
+                source,
+                (bucket, key),
+                (attributes.clone(), lock),
+                condition,
+            )
+            .boxed()
+        };
+        commit_as_expected(session, (bucket, key), (expected, condition), &commit).await?
     };
     Ok(Stored::new(
         (source.etag(), source.size()),

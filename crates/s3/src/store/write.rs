@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use md5::{Digest, Md5};
@@ -145,15 +146,18 @@ pub(crate) async fn put<C: Content>(
     let mut received = receive(session, begun, content, sealing).await?;
     attributes.set_content(received.about.take());
     let then = lock.operation(session, (bucket, key));
-    let stored = finish(
-        session,
-        bucket,
-        path,
-        &received.written,
-        (&attributes, &then),
-        condition,
-    )
-    .await?;
+    let commit = |condition| {
+        finish(
+            session,
+            bucket,
+            path.clone(),
+            &received.written,
+            (&attributes, &then),
+            condition,
+        )
+        .boxed()
+    };
+    let stored = commit_as_expected(session, (bucket, key), (expected, condition), &commit).await?;
     Ok(received.stored(versioning, stored))
 }
 
@@ -170,19 +174,26 @@ pub(crate) async fn put_empty_folder(
     let empty = &Compose {
         md5: EMPTY_MD5.to_owned(),
         attributes: Some(attributes.change()),
-        condition: condition_for_file(session, (bucket, key), expected).await?,
         ..Compose::default()
     };
-    let compose = |path: String| async move {
-        let compose = Operation::Compose(Compose {
-            target: Some(path.as_str().into()),
-            ..empty.clone()
-        });
-        compose_with(session, vec![compose], lock.operation(session, (bucket, key))).await
+    let commit = move |condition| {
+        let compose = move |path: String| async move {
+            let compose = Operation::Compose(Compose {
+                target: Some(path.as_str().into()),
+                condition,
+                ..empty.clone()
+            });
+            compose_with(session, vec![compose], lock.operation(session, (bucket, key))).await
+        };
+        async move {
+            Ok(write_at(session, bucket, session.path(bucket, key), compose)
+                .await?
+                .1)
+        }
+        .boxed()
     };
-    Ok(write_at(session, bucket, session.path(bucket, key), compose)
-        .await?
-        .1)
+    let condition = condition_for_file(session, (bucket, key), expected).await?;
+    commit_as_expected(session, (bucket, key), (expected, condition), &commit).await
 }
 
 /// Carries out `steps`, one of which composes a file, and `then` in one moment. Returns the stamp of the file.
@@ -208,6 +219,30 @@ pub(crate) async fn condition_for_file(
 ) -> Result<Option<Condition>> {
     folders::make_file(session, object, expected).await?;
     condition_of(session, object, expected).await
+}
+
+/// Lets `commit` give the object its content, under the `condition` that [`condition_for_file`] has returned. Returns its stamp.
+///
+/// That condition names the version whose ETag was compared. `If-None-Match` with ETags forbids only certain objects. So if
+/// another write has come in between, its ETag is compared, and the commit is tried again.
+pub(crate) async fn commit_as_expected<'a>(
+    session: &Session,
+    object: (&str, &str),
+    (expected, mut condition): (&Expected, Option<Condition>),
+    commit: &(dyn Fn(Option<Condition>) -> BoxFuture<'a, Result<u64>> + Sync),
+) -> Result<u64> {
+    for _ in 0..TRIES {
+        match commit(condition).await {
+            Err(StoreError::ConditionFailed) if matches!(expected, Expected::Tagged(None, _)) => {
+                condition = condition_for_file(session, object, expected).await?;
+            }
+            stored => return stored,
+        }
+    }
+    Err(StoreError::Contended(format!(
+        "others change the same object: {}",
+        object.1
+    )))
 }
 
 /// Writes the content of a request, for which [`stored_size`] bytes were begun.
