@@ -25,7 +25,7 @@ use crate::s3::with_causes;
 /// How long S3 may be silent.
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// Errors that pass, but come with the status 400 or 409. The library repeats a request only by its status.
+/// Parts of the codes of errors that pass, but come with the status 400 or 409. The library repeats a request only by its status.
 const PASSING: [&str; 4] = ["Throttl", "RequestLimitExceeded", "SlowDown", "OperationAborted"];
 
 /// The error codes with which Ceph, MinIO and others say that a bucket has no room.
@@ -153,15 +153,14 @@ impl HttpService for Service {
             }
             let (mut head, body) = response.into_parts();
             let text = without_foreign_keys(&String::from_utf8_lossy(&body.bytes().await?));
-            if head.status == 507
-                || !head.status.is_success()
-                    && FULL
-                        .iter()
-                        .any(|code| text.contains(&format!("<Code>{code}</Code>")))
-            {
+            // The rest of an error may quote a key.
+            let code = first_element(&text, "Code")
+                .filter(|_| !head.status.is_success())
+                .unwrap_or_default();
+            if head.status == 507 || FULL.contains(&code) {
                 return Err(HttpError::new(HttpErrorKind::Unknown, Full(head.status, text)));
             }
-            if matches!(head.status.as_u16(), 400 | 409) && PASSING.iter().any(|code| text.contains(code)) {
+            if matches!(head.status.as_u16(), 400 | 409) && PASSING.iter().any(|part| code.contains(part)) {
                 head.status = reqwest::StatusCode::TOO_MANY_REQUESTS;
             }
             Ok::<_, HttpError>(HttpResponse::from_parts(head, text.into()))
@@ -227,6 +226,12 @@ impl Service {
     }
 }
 
+/// The text of the first element with this name.
+fn first_element<'x>(xml: &'x str, name: &str) -> Option<&'x str> {
+    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
+    rest.split('<').next()
+}
+
 /// A listing without the keys that the library cannot represent, such as `Icon\r` or `a//b`. One of them would fail all of it.
 fn without_foreign_keys(listing: &str) -> String {
     let without = |text: &str, element: &str, field: &str| {
@@ -235,9 +240,7 @@ fn without_foreign_keys(listing: &str) -> String {
             let Some((before, entry)) = part.split_once(&open) else {
                 return part;
             };
-            let key = entry
-                .split_once(&format!("<{field}>"))
-                .and_then(|(_, rest)| rest.split('<').next());
+            let key = first_element(entry, field);
             // A control character may be written as a number. No key of ours has one.
             let is_control = |rest: &str| {
                 let number = rest.split(';').next().unwrap_or_default();

@@ -375,13 +375,14 @@ mod tests {
             (403, "QuotaExceeded", true),
             (400, "XMinioAdminBucketQuotaExceeded", true),
             (403, "AccessDenied", false),
+            (400, "InvalidArgument", false),
         ] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let url = format!("http://{}", listener.local_addr().unwrap());
             let server = std::thread::spawn(move || {
                 let mut socket = BufReader::new(listener.accept().unwrap().0);
                 (&mut socket).lines().map(Result::unwrap).find(String::is_empty);
-                let body = format!("<Code>{code}</Code><Key>no space left in the quota</Key>");
+                let body = format!("<Code>{code}</Code><Key>QuotaExceeded by Throttling</Key>");
                 write!(
                     socket.into_inner(),
                     "HTTP/1.1 {status} No\r\nConnection: close\r\n\r\n{body}"
