@@ -21,7 +21,7 @@ scripts/setup.sh build python
 # Without its bytecode, each start of boto3 or moto takes more than twice as long.
 export PYTHONDONTWRITEBYTECODE='' PYTHONPYCACHEPREFIX="$HOME/.cache/minfs/pycache"
 [[ "${1:-}" != --long ]] || exec scripts/checks/long.py "${@:2}"
-[[ -n "${MINFS_SKIPS:-}" ]] || exec scripts/checks/tally.py scripts/test.sh "$@"
+[[ -n "${MINFS_FAILURES:-}" ]] || exec scripts/checks/tally.py scripts/test.sh "$@"
 source scripts/checks/steps.sh
 programs="${CARGO_TARGET_DIR:-$PWD/target}/debug"
 
@@ -41,12 +41,20 @@ build_tests() {
         sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"executable":"\([^"]*/deps/[^"]*\)".*|\1\t\2|p' | sort >"$steps_dir/built"
 }
 
-# run_tests NAME: runs the test program of this name, without cargo, which would wait for any other build.
+# The names of the test programs that were built. Those of the unit tests are the names of the crates, which begin with `minfs`.
+test_programs() {
+    sed -E 's|.*/deps/(.*)-[0-9a-f]+$|\1|' "$steps_dir/built" | sort -u
+}
+
+# run_tests NAME: runs the test programs of this name, without cargo, which would wait for any other build.
 run_tests() {
-    local package program
-    IFS=$'\t' read -r package program < <(grep "/deps/$1-[0-9a-f]*$" "$steps_dir/built")
-    [[ -n "$program" ]] || { echo "$1 was not built" && return 1; }
-    (cd "$package" && "$program")
+    local package program status=1
+    while IFS=$'\t' read -r -u 4 package program; do
+        ((status != 1)) || status=0
+        (cd "$package" && "$program") || status=2
+    done 4< <(grep "/deps/$1-[0-9a-f]*$" "$steps_dir/built")
+    ((status != 1)) || echo "$1 was not built"
+    return "$status"
 }
 
 # Takes one name after the other from the file `queue` and runs its tests. Several of these can share the queue.
@@ -57,11 +65,6 @@ work_off_queue() {
             step run_tests "$name"
         fi
     done 3<"$steps_dir/queue"
-}
-
-# The names of the unit test programs: one for each crate.
-crates() {
-    sed -n 's/^name = "\(minfs[a-z0-9-]*\)"$/\1/p' Cargo.lock | tr - _
 }
 
 check_sources() {
@@ -79,7 +82,7 @@ check_with_clippy() {
 quick() {
     check_sources
     step build_tests
-    crates >"$steps_dir/queue"
+    test_programs | sed -n '/^minfs/p' >"$steps_dir/queue"
     # Many unit tests wait for disks and timers, so two programs run at a time.
     beside check_with_clippy
     work_off_queue
@@ -106,8 +109,7 @@ check_console() {
 with_servers() {
     step check_ignored_tests
     install_tools network prometheus rsync s3 fuse etcd
-    # One program for each tests/NAME.rs and each tests/NAME/main.rs.
-    printf '%s\n' tests/*.rs tests/*/main.rs | sed -E 's|tests/([^/.]*).*|\1|' | grep -vx cluster >"$steps_dir/queue"
+    test_programs | sed '/^minfs/d; /^cluster$/d' >"$steps_dir/queue"
     beside check_console
     work_off_queue
     await_beside

@@ -4,16 +4,9 @@
 
 steps_dir="$(mktemp -d)"
 beside_jobs=()
-
-end_steps() {
-    local job
-    # Each job has its own process group, with cargo and the compilers in it.
-    for job in "${beside_jobs[@]}"; do
-        kill -- "-$job" 2>/dev/null || true
-    done
-    rm -rf "$steps_dir"
-}
-trap end_steps EXIT
+trap 'rm -rf "$steps_dir"' EXIT
+# A step that handles the signal itself must not count as a failure after which the run goes on. tally.py ends the background jobs.
+trap 'exit 130' INT
 
 # step COMMAND...: runs the command. `set -e` does not hold inside a function that is given here.
 step() {
@@ -38,9 +31,7 @@ step_if() {
 
 # beside COMMAND...: runs steps in the background. Their output waits for await_beside.
 beside() {
-    set -m
     "$@" >"$steps_dir/beside-${#beside_jobs[@]}" 2>&1 </dev/null &
-    set +m
     beside_jobs+=($!)
 }
 

@@ -8,6 +8,7 @@ Rust's test harness prints "ok" for such a test, so its output is corrected here
 found in that output. A step that fails appends its name to the file that MINFS_FAILURES names (steps.sh).
 """
 
+import contextlib
 import os
 import re
 import select
@@ -74,20 +75,29 @@ class Tally:
             yield line
 
     def run(self, command: Sequence[str]) -> int:
-        """Returns the exit code. A signal ends the command, and then this program."""
+        """Returns the exit code. A signal ends the command with all its processes, and then this program."""
         environment = os.environ | {"MINFS_SKIPS": self.file.name, "MINFS_FAILURES": self.failed_steps.name, "PYTHONUNBUFFERED": "1"}
-        process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE)
+        # In its own process group, each of its processes gets a signal exactly once, whoever has sent it to whom.
+        process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, start_new_session=True)
         signals = []
+
+        def signal_all(number: int) -> None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, number)
 
         def stop(number: int, _: object) -> None:
             signals.append(number)
-            process.send_signal(number)
+            signal_all(number)
 
-        for number in (signal.SIGINT, signal.SIGTERM):
+        for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
             signal.signal(number, stop)
-        for line in self.corrected(lines_of(process)):
-            print(line, flush=True)
-        code = process.wait()
+        try:
+            for line in self.corrected(lines_of(process)):
+                print(line, flush=True)
+            code = process.wait()
+        finally:
+            # The background jobs of a shell ignore SIGINT.
+            signal_all(signal.SIGTERM)
         if signals:
             sys.exit(128 + signals[0])
         return code if code >= 0 else 128 - code
