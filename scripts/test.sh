@@ -95,10 +95,12 @@ check_ignored_tests() {
 }
 
 # The tests with clusters leave the processors idle for a part of their time. These steps use it, with low priority.
-check_rust_docs() {
+use_idle_time() {
     renice -n 19 "$BASHPID" >/dev/null
     step cargo test --locked --workspace --doc --no-fail-fast
     step env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --keep-going
+    # CI runs the fuzzer afterwards.
+    [[ "${CI:-}" != true ]] || step scripts/checks/fuzz.sh --only-build
 }
 
 check_console() {
@@ -113,7 +115,7 @@ with_servers() {
     beside check_console
     work_off_queue
     await_beside
-    beside check_rust_docs
+    beside use_idle_time
     step run_tests cluster
 }
 

@@ -2,6 +2,7 @@
 # Runs the fuzz targets (fuzzing.rs in each crate) with inputs from libFuzzer.
 #
 #   scripts/checks/fuzz.sh [--seconds N] [--seed N] [--asan] [TARGET...]
+#   scripts/checks/fuzz.sh --only-build
 #
 # Each target runs for N seconds (default 10). It starts with the inputs in fuzz/seeds/ and those that earlier runs found
 # useful (fuzz/corpus/, not in git). With the same seed it tries the same inputs, as far as the time allows. An input that
@@ -24,6 +25,7 @@ usage() {
 seconds=10
 seed=0 # 0: another one each time
 asan=
+only_build=
 targets=()
 while (($# > 0)); do
     case "$1" in
@@ -38,6 +40,7 @@ while (($# > 0)); do
             shift 2
             ;;
         --asan) asan=1; shift ;;
+        --only-build) only_build=1; shift ;;
         -*) usage ;;
         *)
             [[ " ${ALL[*]} " == *" $1 "* ]] || { echo "fuzz.sh: there is no target '$1'; the targets are: ${ALL[*]}" >&2; exit 2; }
@@ -60,6 +63,7 @@ else
     (cd fuzz && RUSTC_WRAPPER=$PWD/rustc-with-coverage CARGO_TARGET_DIR=$PWD/../target cargo build --locked --example fuzz)
     programs=target/debug/examples
 fi
+[[ -z "$only_build" ]] || exit 0
 
 failed=()
 for target in "${targets[@]}"; do
