@@ -77,20 +77,28 @@ class Tally:
     def run(self, command: Sequence[str]) -> int:
         """Returns the exit code. A signal ends the command with all its processes, and then this program."""
         environment = os.environ | {"MINFS_SKIPS": self.file.name, "MINFS_FAILURES": self.failed_steps.name, "PYTHONUNBUFFERED": "1"}
-        # In its own process group, each of its processes gets a signal exactly once, whoever has sent it to whom.
-        process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, start_new_session=True)
-        signals = []
+        signals: list[int] = []
+        groups: list[int] = []
 
         def signal_all(number: int) -> None:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, number)
+            for group in groups:
+                with contextlib.suppress(ProcessLookupError):
+                    os.killpg(group, number)
 
         def stop(number: int, _: object) -> None:
             signals.append(number)
             signal_all(number)
 
-        for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        # The handlers come first. In a background job SIGINT is ignored, and the command would inherit that.
+        for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, stop)
+        if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+            signal.signal(signal.SIGHUP, stop)
+        # In its own process group, each of its processes gets a signal exactly once, whoever has sent it to whom.
+        process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, start_new_session=True)
+        groups.append(process.pid)
+        if signals:
+            signal_all(signals[0])
         try:
             for line in self.corrected(lines_of(process)):
                 print(line, flush=True)
