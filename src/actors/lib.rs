@@ -12,6 +12,9 @@
 //! `minfs::node` creates and connects them. Each actor has a folder: `messages.rs` with the messages that it handles, `mod.rs` with its state and handlers, and
 //! tests that replace the other actors by probes (`testing.rs`).
 
+// Its macros log under the paths that the root crate gives these modules.
+extern crate minfs_log as log;
+
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use actix::{Actor, AsyncContext, Context, Handler, Message};

@@ -130,7 +130,7 @@ fn execute(
 fn start_log(is_gateway: bool) {
     // The gateway is a server: its operator needs a log.
     let level = if is_gateway { "minfs=info" } else { "off" };
-    let logger = env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level))
+    env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level))
         // It logs whole requests, with the keys of SSE-C.
         .filter_module("s3s", log::LevelFilter::Off)
         .format(|out, event| {
@@ -143,9 +143,7 @@ fn start_log(is_gateway: bool) {
             );
             io::Write::write_all(out, line.as_bytes())
         })
-        .build();
-    // A program that has its own logger keeps it.
-    let _ = minfs_daemon::logging::install(logger);
+        .init();
 }
 
 fn in_runtime(arguments: Arguments, out: &mut Output, beside: Beside) -> Exit {

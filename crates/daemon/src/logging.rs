@@ -11,7 +11,6 @@
 //! names them: `debug,openraft=debug`. `metaserver` and `dataserver` call [`init`] once, after they have read the
 //! settings.
 
-use std::borrow::Cow;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -22,8 +21,8 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use chrono::{SecondsFormat, Utc};
-use env_logger::{Builder, Logger, Target};
-use log::{LevelFilter, Log, Metadata, Record};
+use env_logger::{Builder, Target};
+use log::{LevelFilter, Record};
 use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
@@ -132,64 +131,10 @@ pub fn init(logging: &Logging) -> Result<(), LoggingError> {
         }),
         None => Box::new(io::stderr()),
     };
-    install(builder(&logging.level, variable.as_deref(), sink)?.build())?;
+    builder(&logging.level, variable.as_deref(), sink)?
+        .try_init()
+        .map_err(|_| LoggingError::Twice)?;
     reopen_on_hangup(file).map_err(LoggingError::Signal)
-}
-
-/// Makes `logger` the logger of the process. It sees the crates of the MetaServer as modules of `minfs`.
-///
-/// # Errors
-/// The process has a logger already.
-pub fn install(logger: Logger) -> Result<(), LoggingError> {
-    let level = logger.filter();
-    log::set_boxed_logger(Box::new(WithPublicTargets(logger))).map_err(|_| LoggingError::Twice)?;
-    log::set_max_level(level);
-    Ok(())
-}
-
-/// Filters and writes each record under its [`public_target`].
-struct WithPublicTargets(Logger);
-
-impl Log for WithPublicTargets {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        let target = public_target(metadata.target());
-        self.0.enabled(
-            &Metadata::builder()
-                .level(metadata.level())
-                .target(&target)
-                .build(),
-        )
-    }
-
-    fn log(&self, record: &Record<'_>) {
-        let (level, target) = (record.level(), public_target(record.target()));
-        self.0.log(
-            &Record::builder()
-                .level(level)
-                .target(&target)
-                .args(*record.args())
-                .build(),
-        );
-    }
-
-    fn flush(&self) {
-        self.0.flush();
-    }
-}
-
-/// The path of a module as operators know it. Their settings and their searches in logs name `minfs::raft`, whichever crate has
-/// that code.
-fn public_target(target: &str) -> Cow<'_, str> {
-    const CRATES: [(&str, &str); 4] = [
-        ("minfs_actors::delivery", "minfs::delivery"),
-        ("minfs_actors", "minfs::actors"),
-        ("minfs_raft", "minfs::raft"),
-        ("minfs_state", "minfs"),
-    ];
-    let renamed = CRATES
-        .iter()
-        .find_map(|(name, public)| Some(format!("{public}{}", target.strip_prefix(name)?)));
-    renamed.map_or(Cow::Borrowed(target), Cow::Owned)
 }
 
 /// Starts a thread that reopens the log file on SIGHUP. No other thread waits for it.
@@ -359,7 +304,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use chrono::DateTime;
-    use log::Level;
+    use log::{Level, Log};
 
     use super::*;
 
@@ -391,7 +336,7 @@ mod tests {
     /// The log output of some events, for a level and a value of `RUST_LOG`.
     fn logged(level: &str, variable: Option<&str>, events: &[(Level, &str, &str)]) -> String {
         let lines = Lines::default();
-        let logger = WithPublicTargets(builder(level, variable, Box::new(lines.clone())).unwrap().build());
+        let logger = builder(level, variable, Box::new(lines.clone())).unwrap().build();
         for (level, target, message) in events {
             let args = format_args!("{message}");
             logger.log(&Record::builder().level(*level).target(target).args(args).build());
@@ -433,24 +378,6 @@ mod tests {
         assert_eq!(time.len(), "2025-01-31T12:00:00.123Z".len());
         assert!(time.ends_with('Z'));
         DateTime::parse_from_rfc3339(time).unwrap();
-    }
-
-    #[test]
-    fn the_crates_of_the_metaserver_log_as_modules_of_minfs() {
-        let targets = [
-            ("minfs_raft::network", "minfs::raft::network"),
-            ("minfs_actors::raft_node", "minfs::actors::raft_node"),
-            ("minfs_actors::delivery", "minfs::delivery"),
-            ("minfs_state::storage::snapshot", "minfs::storage::snapshot"),
-            ("minfs_state::space", "minfs::space"),
-            ("minfs_client::retry", "minfs_client::retry"),
-        ];
-        let events = targets.map(|(module, _)| (Level::Debug, module, "text"));
-        for (_, public) in targets {
-            let parent = public.split("::").take(2).collect::<Vec<_>>().join("::");
-            let text = logged(&format!("info,{parent}=debug"), None, &events);
-            assert_eq!(text.split_once(' ').unwrap().1, format!("DEBUG {public} text\n"));
-        }
     }
 
     #[test]

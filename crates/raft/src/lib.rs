@@ -10,6 +10,9 @@
 //!
 //! In a data directory `<dir>`: `<dir>/lock`, `<dir>/raft/identity`, [`log_dir`] and [`snapshot_dir`].
 
+// Its macros log under the paths that the root crate gives these modules.
+extern crate minfs_log as log;
+
 use std::path::{Path, PathBuf};
 
 pub mod admission;

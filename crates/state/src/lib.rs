@@ -17,6 +17,9 @@
 //! The domain and the storage share a crate, because the rules are generic over the tables. So they are compiled here, once,
 //! together with the tables that they use.
 
+// Its macros log under the paths that the root crate gives these modules.
+extern crate minfs_log as log;
+
 pub mod background;
 pub mod domain;
 pub mod encoding;
