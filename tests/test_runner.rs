@@ -44,8 +44,8 @@ fn a_run_goes_on_after_a_failure_and_lists_all_failures_at_its_end() {
 fn a_signal_ends_the_run_and_all_its_processes() {
     for signal in [Signal::INT, Signal::TERM] {
         // Each process has the pipe of the standard error, so that pipe ends only when all have ended.
-        let steps = r#"exec 5>&2; beside step sleep 600
-            step bash -c 'trap "exit 130" INT; echo started; sleep 600 & wait'; step echo further"#;
+        let steps = r#"exec 5>&2; beside step sleep 90
+            step bash -c 'trap "exit 130" INT; echo started; sleep 90 & wait'; step echo further"#;
         let mut run = runner(steps)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -61,7 +61,7 @@ fn a_signal_ends_the_run_and_all_its_processes() {
         assert_eq!(run.wait().unwrap().code(), Some(128 + signal.as_raw()));
         run.stderr.take().unwrap().read_to_end(&mut Vec::new()).unwrap();
         assert!(
-            signalled.elapsed().as_secs() < 300,
+            signalled.elapsed().as_secs() < 60,
             "a process has outlived the run"
         );
     }

@@ -433,7 +433,8 @@ fn a_nearly_full_disk_refuses_writes() {
     store.close();
     let store = open_with(&dir, room.saturating_sub(8 << 20));
     let mut writer = store.write(BlockId(5), 0);
-    for _ in 0..64 {
+    // The write fails after 8 MiB, or later by as much as other programs delete meanwhile.
+    for _ in 0..8192 {
         writer = writer.and_then(|writer| wait(writer.append(vec![vec![0; 1 << 20].into()])));
     }
     assert_eq!(writer.unwrap_err().kind(), io::ErrorKind::StorageFull);
