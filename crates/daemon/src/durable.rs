@@ -39,7 +39,8 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
         .map_err(|e| with_path(dir, &e))
 }
 
-/// Replaces a file's content atomically: after a crash the file has either the old or the new content.
+/// Replaces a file's content atomically: after a crash the file has either the old or the new content. It gets a
+/// [checksum](crate::checksum).
 ///
 /// # Errors
 /// Any error of the system, with the file's name.
@@ -48,6 +49,7 @@ pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let write = || {
         let mut file = File::create(&temporary)?;
         file.write_all(content)?;
+        crate::checksum::record(&file, content);
         file.sync_all()?;
         fs::rename(&temporary, path)
     };

@@ -3,7 +3,8 @@
 //! Invariant: no redirect is followed, so a request reaches only that server.
 
 use std::error::Error;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use minfs_input::text_file;
@@ -20,11 +21,40 @@ pub fn url(text: &str) -> Result<Url, String> {
     url.ok_or_else(|| "must be a URL that begins with https:// or http://".to_owned())
 }
 
-/// A client that trusts the CAs in `ca_file`, or else those of this machine. A request may take `timeout`.
-///
-/// # Errors
-/// The file cannot be read, or has no certificate.
-pub fn client(url: &Url, ca_file: Option<&Path>, timeout: Duration) -> Result<Client, String> {
+/// The client for one server. It is made at its first use, so a server starts without the file of its CAs.
+#[derive(Debug)]
+pub struct Http {
+    url: Url,
+    ca_file: Option<PathBuf>,
+    timeout: Duration,
+    client: OnceLock<Client>,
+}
+
+impl Http {
+    /// It trusts the CAs in `ca_file`, or else those of this machine. A request may take `timeout`.
+    pub fn new(url: &Url, ca_file: Option<PathBuf>, timeout: Duration) -> Http {
+        Http {
+            url: url.clone(),
+            ca_file,
+            timeout,
+            client: OnceLock::new(),
+        }
+    }
+
+    /// The client.
+    ///
+    /// # Errors
+    /// The file cannot be read, or has no certificate. The next call reads it again.
+    pub fn client(&self) -> Result<&Client, String> {
+        if let Some(client) = self.client.get() {
+            return Ok(client);
+        }
+        let made = client(&self.url, self.ca_file.as_deref(), self.timeout)?;
+        Ok(self.client.get_or_init(|| made))
+    }
+}
+
+fn client(url: &Url, ca_file: Option<&Path>, timeout: Duration) -> Result<Client, String> {
     // The other provider, aws-lc, takes minutes to build.
     #[expect(deprecated)]
     let _ = rustls::crypto::ring::default_provider().install_default();

@@ -8,11 +8,15 @@ use minfs_input::{home, text_file};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
+mod document;
+
+pub use self::document::Document;
+
 /// Reads a file of YAML or JSON, in any encoding of [`text_file`].
 ///
 /// # Errors
-/// The message names the file, and the line if there is one.
-pub fn read<T: DeserializeOwned>(file: &Path) -> Result<T, String> {
+/// The message names the file, and the field and the line if there is one.
+pub fn read<T: DeserializeOwned>(file: &Path) -> Result<(T, Document), String> {
     let failed = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
     let text = text_file::read(file).map_err(|why| failed(&why))?;
     if text.contains('\u{fffd}') {
@@ -25,14 +29,8 @@ pub fn read<T: DeserializeOwned>(file: &Path) -> Result<T, String> {
     {
         return Err(failed(&"is empty"));
     }
-    let options = serde_saphyr::options! {
-        // It would quote the lines around the error.
-        with_snippet: false,
-        coerce_quoted_scalars: true,
-        reject_unsupported_tags: true,
-    };
-    serde_saphyr::from_str_with_options(&text, options)
-        .map_err(|why| failed(&why.render_with_formatter(&serde_saphyr::UserMessageFormatter)))
+    let document = Document::new(&text);
+    Ok((document.parse().map_err(|why| failed(&why))?, document))
 }
 
 /// For `deserialize_with`: a section whose entries are all commented out is empty.
@@ -61,7 +59,7 @@ impl Secret {
     /// The secret `name` of the YAML `file`, if one of its two settings is there.
     ///
     /// # Errors
-    /// Both are there, or it cannot be read.
+    /// Both are there.
     pub fn of(
         file: &Path,
         name: &str,
@@ -74,7 +72,6 @@ impl Secret {
             (None, Some(variable)) => Self::Variable(variable.to_owned()),
             (Some(_), Some(_)) => return Err(format!("{name}_file and {name}_env exclude each other")),
         };
-        secret.read()?;
         Ok(Some(secret))
     }
 

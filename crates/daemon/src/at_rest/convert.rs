@@ -2,7 +2,7 @@
 //!
 //! The copy is made in `NEW/converting`, and compared. Then OLD is disabled, and then one rename enables NEW.
 //!
-//! Invariants: at most one of the two can start. No data of OLD are deleted. The same call goes on after a kill at any step.
+//! Invariants: at most one of the two can start, unless the disk of OLD takes no write at all. No data of OLD are deleted. The same call goes on after a kill at any step.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, ErrorKind};
@@ -11,10 +11,13 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Advice, fadvise, syncfs};
 
-use super::directory::{CONVERTING, DATA, LOCK, MOVED, Top, data_in, has_server, parts};
+use super::directory::{
+    CONVERTING, DATA, LOCK, MOVED, Top, check_not_inherited, data_in, has_files, has_server,
+};
 use super::key::Keys;
 use super::{Error, Result, fscrypt};
 use crate::durable::{self, with_path};
+use crate::free_space::FreeSpace;
 
 /// In the `lock` of NEW: the path of OLD.
 const SOURCE: &str = "source";
@@ -26,11 +29,49 @@ fn refused(why: String) -> Error {
     Error::Key(why)
 }
 
-/// Converts, and returns warnings for the operator.
+/// What a conversion has done.
+#[derive(Debug)]
+pub struct Converted {
+    /// `false`: the disk of OLD takes no write, so OLD could still start.
+    pub is_old_disabled: bool,
+    /// For the operator.
+    pub warnings: Vec<String>,
+}
+
+fn takes_no_write(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::ReadOnlyFilesystem | ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+    )
+}
+
+/// Keeps servers out of a directory. `None`: it has no lock file and can get none, so none runs there.
+fn lock(dir: &Path) -> io::Result<Option<File>> {
+    match durable::lock_directory(dir) {
+        Err(error) if takes_no_write(&error) => match File::open(dir.join(LOCK)) {
+            Ok(file) if file.try_lock().is_err() => {
+                let why = format!("data directory {} is in use", dir.display());
+                Err(io::Error::new(ErrorKind::WouldBlock, why))
+            }
+            file => Ok(file.ok()),
+        },
+        locked => locked.map(Some),
+    }
+}
+
+/// The bytes that a copy of `path` takes.
+fn size_of(path: &Path, depth: usize) -> u64 {
+    let below = fs::read_dir(path).into_iter().flatten().flatten();
+    let below = below.take_while(|_| depth < MAX_DEPTH);
+    let own = fs::metadata(path).map_or(0, |found| found.len().next_multiple_of(4096));
+    own + below.map(|entry| size_of(&entry.path(), depth + 1)).sum::<u64>()
+}
+
+/// Converts.
 ///
 /// # Errors
 /// OLD is in use or is no data directory; NEW has other data or cannot be encrypted; those of both disks.
-pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Vec<String>> {
+pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converted> {
     let from = Top(old.canonicalize().map_err(|error| with_path(old, &error))?);
     let (whole, existed) = (std::path::absolute(new)?, new.exists());
     let above = whole.ancestors().find_map(|path| path.canonicalize().ok());
@@ -67,18 +108,27 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Vec<Stri
             .filter(|dir| *dir == data || dir.join(LOCK).exists()),
     );
     let in_use = locked.iter().filter(|dir| !dir.join(LOCK).is_dir());
-    let _locks: Vec<File> = in_use
-        .map(|dir| durable::lock_directory(dir))
-        .collect::<io::Result<_>>()?;
+    let _locks: Vec<_> = in_use.map(|dir| lock(dir)).collect::<io::Result<_>>()?;
 
+    check_not_inherited(new)?;
     durable::create_dir_all(new)?;
     let to = Top(new.canonicalize()?);
     let (work, name) = (to.0.join(CONVERTING), to.0.display().to_string());
     if !is_due(&from, &to)? {
-        return Ok(Vec::new());
+        return Ok(Converted {
+            is_old_disabled: true,
+            warnings: Vec::new(),
+        });
     }
     // Without support this fails before NEW has anything.
     fscrypt::add_key(&to.0, &[0; 64])?;
+    let (needed, free) = (size_of(&data, 0), FreeSpace::of(&to.0)?.bytes + size_of(&work, 0));
+    if needed > free {
+        let (needed, missing) = (needed.div_ceil(1 << 20), (needed - free).div_ceil(1 << 20));
+        return Err(refused(format!(
+            "the copy needs {needed} MiB, and {missing} MiB of them are missing in {name}. Nothing was copied"
+        )));
+    }
     durable::create_dir_all(&work)?;
     let (_turn, identifier) = to.prepare(&keys)?;
     durable::replace_file(
@@ -87,10 +137,13 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Vec<Stri
     )?;
     to.make_encrypted(CONVERTING, identifier)?;
     let is_lock = |path: &Path| locked.iter().any(|dir| dir.join(LOCK) == path);
+    let mut warnings = keys.warnings(&to.0);
     for is_check in [false, true] {
         Copy {
             is_check,
             is_lock: &is_lock,
+            root: &data,
+            warnings: &mut warnings,
         }
         .directory(&data, &work, 0)?;
         syncfs(File::open(&work)?).map_err(io::Error::from)?;
@@ -106,21 +159,34 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Vec<Stri
             own_like(&entry, &owner)?;
         }
     }
+    let mut is_old_disabled = true;
     for dir in [&from.0]
         .into_iter()
         .chain(locked.iter().filter(|_| data == from.0))
     {
-        disable(dir, &name)?;
+        let disabled = disable(dir, &name).or_else(|error| {
+            // `minfs server` keeps these for a full disk.
+            let reserve = data.join("meta/raft/reserve");
+            let freed = [
+                fs::remove_file(&reserve),
+                fs::remove_dir_all(reserve.with_file_name("inodes")),
+            ];
+            match freed.iter().any(io::Result::is_ok) {
+                true => syncfs(File::open(dir)?).map_or(Err(error), |()| disable(dir, &name)),
+                false => Err(error),
+            }
+        });
+        match disabled {
+            Err(error) if takes_no_write(&error) => is_old_disabled = false,
+            disabled => disabled?,
+        }
     }
     fs::rename(work, to.0.join(DATA))?;
     durable::sync_dir(&to.0)?;
-    let elsewhere = parts(&data)
-        .into_iter()
-        .filter(|part| part.is_symlink())
-        .filter_map(|part| part.canonicalize().ok());
-    let elsewhere =
-        elsewhere.map(|part| format!("a part of the old data is in {}: wipe that, too", part.display()));
-    Ok(keys.warnings(&to.0).into_iter().chain(elsewhere).collect())
+    Ok(Converted {
+        is_old_disabled,
+        warnings,
+    })
 }
 
 /// Whether NEW may get the data of OLD. `false`: it has them already.
@@ -175,10 +241,14 @@ struct Copy<'a> {
     /// Instead, it fails at the first file that differs on the disk.
     is_check: bool,
     is_lock: &'a dyn Fn(&Path) -> bool,
+    /// The data of OLD.
+    root: &'a Path,
+    /// The check adds one for each link that leads out of OLD.
+    warnings: &'a mut Vec<String>,
 }
 
 impl Copy<'_> {
-    fn directory(&self, from: &Path, to: &Path, depth: usize) -> io::Result<()> {
+    fn directory(&mut self, from: &Path, to: &Path, depth: usize) -> io::Result<()> {
         if depth > MAX_DEPTH {
             return Err(io::Error::other(format!(
                 "{}: links lead in a circle",
@@ -204,8 +274,23 @@ impl Copy<'_> {
                 continue;
             }
             let found = fs::metadata(&from).map_err(|error| with_path(&from, &error))?;
-            if found.is_dir() {
-                // Also a part that is a link to another disk: it would stay plaintext there.
+            // Such as settings in /etc, or a log that is /dev/stdout. Other links are followed: names and content would stay plaintext.
+            let is_kept = |target: &PathBuf| {
+                target.is_absolute() && !found.is_dir() && !from.strip_prefix(self.root).is_ok_and(has_files)
+            };
+            let kept = fs::read_link(&from).ok().filter(is_kept);
+            let elsewhere = from.is_symlink().then(|| from.canonicalize().ok()).flatten();
+            if let Some(place) = elsewhere.filter(|_| self.is_check && (found.is_dir() || found.is_file())) {
+                let (name, place) = (name.to_string_lossy(), place.display());
+                self.warnings.push(match kept {
+                    Some(_) => format!("{name} stays a link to {place}, which is not encrypted by this"),
+                    None => format!("a part of the old data is in {place}: wipe that, too"),
+                });
+            }
+            if let Some(target) = kept {
+                let _ = fs::remove_file(&to);
+                symlink(target, &to).map_err(|error| with_path(&to, &error))?;
+            } else if found.is_dir() {
                 fs::create_dir_all(&to).map_err(|error| with_path(&to, &error))?;
                 self.directory(&from, &to, depth + 1)?;
                 own_like(&to, &found)?;
@@ -224,10 +309,9 @@ impl Copy<'_> {
     }
 
     fn file(&self, from: &Path, to: &Path, found: &fs::Metadata) -> io::Result<()> {
-        // Such as settings in /etc, or a log that is /dev/stdout.
-        if let Some(target) = fs::read_link(from).ok().filter(|target| target.is_absolute()) {
-            let _ = fs::remove_file(to);
-            return symlink(target, to);
+        // An interrupted run of release 0.5.0 may have left one, which leads to the original.
+        if to.is_symlink() {
+            fs::remove_file(to)?;
         }
         if !found.is_file() {
             return Err(io::Error::other("it is no regular file: move it away"));

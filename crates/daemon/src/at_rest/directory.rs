@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::fscrypt::{self, DirectoryKey, Identifier};
@@ -52,23 +52,51 @@ pub(super) fn has_server(dir: &Path) -> bool {
     signs.iter().any(|sign| dir.join(sign).exists())
 }
 
-/// `dir` and the directories that a server has in it. Each may lead to another disk.
+/// Whether this path in a data directory has names or content. Settings, keys and logs do not count.
+pub(super) fn has_files(inside: &Path) -> bool {
+    let parts = ["raft", "lmdb", "blocks", "packs"];
+    inside.iter().any(|name| parts.iter().any(|part| name == *part))
+}
+
+/// `dir`, the directories that a server has in it, and its files that are links. Each may lead to another disk.
 pub(super) fn parts(dir: &Path) -> Vec<PathBuf> {
-    const DEPTH: usize = 3;
+    const DEPTH: usize = 4;
+    // Blocks are in many directories whose names are numbers.
+    let is_numbered = |path: &Path| {
+        let name = path.file_name().unwrap_or_default();
+        path != dir && name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit)
+    };
+    let is_part = |entry: &fs::DirEntry| {
+        let (path, Ok(kind)) = (entry.path(), entry.file_type()) else {
+            return false;
+        };
+        match kind.is_symlink() {
+            true => path.is_dir() || path.is_file() && path.strip_prefix(dir).is_ok_and(has_files),
+            false => kind.is_dir() && !is_numbered(&path) && !path.ends_with("lost+found"),
+        }
+    };
     let (mut all, mut begin) = (vec![dir.to_owned()], 0);
     for _ in 0..DEPTH {
-        let entries = all[begin..].iter().flat_map(fs::read_dir).flatten().flatten();
-        // Blocks are in many directories whose names are numbers.
-        let named = entries.filter(|entry| {
-            let name = entry.file_name();
-            name != "lost+found" && !name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit)
-        });
-        let below = named.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));
-        let below = Vec::from_iter(below.map(|entry| entry.path()).filter(|path| path.is_dir()));
+        let named = all[begin..].iter().filter(|path| !is_numbered(path));
+        let entries = named.flat_map(fs::read_dir).flatten().flatten();
+        let below = Vec::from_iter(entries.filter(is_part).map(|entry| entry.path()));
         begin = all.len();
         all.extend(below);
     }
     all
+}
+
+/// Fails if `dir` would get the key of a directory above it, and so cannot get one of its own.
+pub(super) fn check_not_inherited(dir: &Path) -> Result<()> {
+    let whole = std::path::absolute(dir)?;
+    match whole.ancestors().find(|path| path.exists()) {
+        Some(above) if fscrypt::is_encrypted(above) => Err(Error::Key(format!(
+            "fscrypt encrypts {} already, with a key that MinFS does not manage. Use it without --encryption-key-file, or name \
+             another directory",
+            above.display()
+        ))),
+        Some(_) | None => Ok(()),
+    }
 }
 
 impl Top {
@@ -194,11 +222,14 @@ impl Top {
         }
     }
 
-    /// Unlocks it, and sets up what is missing.
+    /// Unlocks it, and sets up a new one. [`Top::renew`] brings the keys of a used one up to date.
     pub fn open(&self, keys: &Keys) -> Result<()> {
         if !self.is_encrypted() {
             self.check_empty()?;
+        } else if self.0.join(DATA).exists() && self.0.join(LOCK).is_dir() {
+            return self.unlock(keys).map(drop);
         }
+        check_not_inherited(&self.0)?;
         let (_turn, identifier) = self.prepare(keys)?;
         if !self.0.join(DATA).try_exists()? {
             // One that a killed start has left is empty.
@@ -236,12 +267,17 @@ impl Top {
         fscrypt::set_policy(&path, identifier).map_err(|error| with_path(&path, &error))
     }
 
-    /// Checks that the keys open it, and brings both copies up to date.
-    pub fn renew(&self, keys: &Keys) -> Result<()> {
+    /// Checks that the keys open it, and brings both copies up to date. If that cannot be written, the inner result has the id of the
+    /// key that is still needed, and the cause.
+    pub fn renew(&self, keys: &Keys) -> Result<std::result::Result<(), (String, io::Error)>> {
         let _turn = self.take_turn()?;
         let gone = || io::Error::other(format!("{} has been emptied or unmounted", self.0.display()));
         let (key, _) = self.unlock(keys)?.ok_or_else(gone)?;
-        Ok(self.store(&key, keys)?)
+        Ok(self.store(&key, keys).map_err(|why| {
+            let (current, copies) = (keys.current().id(), COPIES.iter());
+            let mut ids = copies.filter_map(|name| Some(self.copy(name).ok()??.key_id));
+            (ids.find(|id| *id != current).unwrap_or(current), why)
+        }))
     }
 
     fn take_turn(&self) -> io::Result<File> {
@@ -255,10 +291,27 @@ impl Top {
             let copy = self.copy(name).ok().flatten();
             copy.is_some_and(|it| it.key_id == keys.current().id() && keys.unwrapped(&it) == Some(*key))
         };
-        for name in COPIES.into_iter().filter(|name| !is_current(name)) {
-            let path = self.0.join(name);
+        let opens = |name: &str| {
+            let copy = self.copy(name).ok().flatten();
+            copy.is_some_and(|it| keys.unwrapped(&it) == Some(*key))
+        };
+        let mut due = Vec::from_iter(COPIES.into_iter().filter(|name| !is_current(name)));
+        due.sort_by_key(|name| opens(name));
+        for name in due {
+            let (path, wrapped) = (self.0.join(name), keys.current().wrap(key));
             let former = File::options().write(true).open(&path);
-            durable::replace_file(&path, keys.current().wrap(key).as_bytes())?;
+            let has_other = COPIES.iter().any(|other| *other != name && opens(other));
+            match (durable::replace_file(&path, wrapped.as_bytes()), &former) {
+                // A write in place needs no space. If a crash tears it, the other copy opens the directory.
+                (Err(error), Ok(file)) if error.kind() == ErrorKind::StorageFull && has_other => {
+                    let _ = fs::remove_file(path.with_extension("tmp"));
+                    file.write_all_at(wrapped.as_bytes(), 0)
+                        .and_then(|()| file.set_len(wrapped.len() as u64))
+                        .and_then(|()| file.sync_all())
+                        .map_err(|error| with_path(&path, &error))?;
+                }
+                (replaced, _) => replaced?,
+            }
             // Root may have started a server once in the directory of another account.
             let owner = fs::metadata(&self.0)?;
             let _ = std::os::unix::fs::chown(&path, Some(owner.uid()), Some(owner.gid()));

@@ -56,8 +56,28 @@ pub(super) fn add_key(dir: &Path, key: &DirectoryKey) -> io::Result<Identifier> 
     match unsafe { ioctl(File::open(dir)?, Updater::<ADD_KEY, _>::new(&mut argument)) } {
         Ok(()) => Ok(argument.identifier),
         Err(Errno::OPNOTSUPP | Errno::NOTTY | Errno::NOSYS) => Err(super::volume::cannot_encrypt(dir)),
-        Err(error) => Err(error.into()),
+        Err(error) => Err(crate::durable::with_path(dir, &explained(error))),
     }
+}
+
+/// The kernel's own words for these errors point to the wrong cause.
+fn explained(error: Errno) -> io::Error {
+    let why = match error {
+        Errno::DQUOT => {
+            "this account has used up its quota of kernel keys (/proc/key-users): raise kernel.keys.maxkeys and \
+             kernel.keys.maxbytes with sysctl"
+        }
+        Errno::NOKEY => "the kernel has lost the key of this directory, or a directory above it is locked",
+        Errno::NOPKG => "the kernel lacks AES-XTS or AES-CTS: load the modules xts and cts",
+        Errno::INVAL => "this kernel does not take the policy: fscrypt version 2 needs Linux 5.4",
+        Errno::EXIST => "fscrypt encrypts this directory already, with another key",
+        Errno::ACCESS => "only the owner of a directory can encrypt it",
+        Errno::PERM => {
+            "the root directory of a file system cannot be encrypted, and an immutable one neither"
+        }
+        other => return other.into(),
+    };
+    io::Error::other(why)
 }
 
 /// Encrypts all that is made in an empty directory.
@@ -66,7 +86,7 @@ pub(super) fn set_policy(dir: &Path, identifier: Identifier) -> io::Result<()> {
     let modes = [2, 1, 4, 3, 0, 0, 0, 0];
     let (mut policy, dir) = (Policy { modes, identifier }, File::open(dir)?);
     // SAFETY: the kernel reads the struct of the version that its first byte names.
-    unsafe { ioctl(&dir, Updater::<SET_POLICY, _>::new(&mut policy)) }?;
+    unsafe { ioctl(&dir, Updater::<SET_POLICY, _>::new(&mut policy)) }.map_err(explained)?;
     dir.sync_all()
 }
 

@@ -26,11 +26,12 @@ mod fscrypt;
 mod key;
 mod volume;
 
-pub use self::convert::convert;
+pub use self::convert::{Converted, convert};
 pub use self::directory::data_in;
 use self::directory::{Top, has_server, parts};
 use self::key::Keys;
 pub use self::volume::disk_of;
+use crate::problems::Problems;
 
 /// The variable that stands for `--encryption-key-file`.
 pub const KEY_VARIABLE: &str = "MINFS_ENCRYPTION_KEY_FILE";
@@ -79,6 +80,7 @@ pub struct Opened {
 #[derive(Clone, Debug)]
 pub struct AtRest {
     status: watch::Receiver<Option<Encryption>>,
+    problems: Problems,
     /// The checks of the key end with its last clone.
     _checks: mpsc::Sender<()>,
 }
@@ -90,15 +92,9 @@ impl Arguments {
     /// See [`Error`].
     pub fn open(&self, dir: &Path) -> Result<Opened> {
         let Some((top, keys)) = self.check(dir)? else {
-            let is_all = |holds: fn(&Path) -> bool| holds(dir) && parts(dir).iter().all(|part| holds(part));
-            let kind = match () {
-                () if is_all(volume::is_dm_crypt) => Some("dm-crypt"),
-                () if is_all(fscrypt::is_encrypted) => Some("fscrypt"),
-                () => self.encrypted_volume.then_some("declared"),
-            };
             return Ok(Opened {
                 data: dir.to_owned(),
-                at_rest: kind.map(AtRest::of_kind).unwrap_or_default(),
+                at_rest: self.kind_of_volume(dir).map(AtRest::of_kind).unwrap_or_default(),
                 warnings: Vec::new(),
             });
         };
@@ -117,23 +113,48 @@ impl Arguments {
             )));
         }
         let (status, (checks, ended)) = (watch::Sender::new(Some(status(&keys))), mpsc::channel());
+        let (files, problems) = (self.key_files.clone(), Problems::default());
+        check_again(&top, &files, &status, &problems);
         let opened = Opened {
             data,
-            warnings: keys.warnings(&top.0),
+            warnings: [keys.warnings(&top.0), problems.all()].concat(),
             at_rest: AtRest {
                 status: status.subscribe(),
+                problems: problems.clone(),
                 _checks: checks,
             },
         };
-        let files = self.key_files.clone();
         std::thread::Builder::new()
             .name("key".to_owned())
             .spawn(move || {
                 while ended.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    check_again(&top, &files, &status);
+                    check_again(&top, &files, &status, &problems);
                 }
             })?;
         Ok(opened)
+    }
+
+    /// How `dir` is encrypted without a key of ours.
+    fn kind_of_volume(&self, dir: &Path) -> Option<&'static str> {
+        let is_all = |holds: fn(&Path) -> bool| holds(dir) && parts(dir).iter().all(|part| holds(part));
+        match () {
+            () if is_all(volume::is_dm_crypt) => Some("dm-crypt"),
+            // A new directory inherits the policy of the one above it.
+            () if is_all(|path| {
+                path.ancestors()
+                    .find(|it| it.exists())
+                    .is_some_and(fscrypt::is_encrypted)
+            }) =>
+            {
+                Some("fscrypt")
+            }
+            () => self.encrypted_volume.then_some("declared"),
+        }
+    }
+
+    /// Whether data that are written to `dir` will be encrypted.
+    pub fn encrypts(&self, dir: &Path) -> bool {
+        !self.key_files.is_empty() || self.kind_of_volume(dir).is_some()
     }
 
     /// Makes the data of a directory readable, and returns where they are or will be. Writes nothing.
@@ -186,9 +207,30 @@ fn status(keys: &Keys) -> Encryption {
 }
 
 /// Does what the next start would do with the key files, so it also carries out a rotation.
-fn check_again(top: &Top, files: &[PathBuf], published: &watch::Sender<Option<Encryption>>) {
+fn check_again(
+    top: &Top,
+    files: &[PathBuf],
+    published: &watch::Sender<Option<Encryption>>,
+    problems: &Problems,
+) {
     let before = published.borrow().clone().unwrap_or_default();
-    let checked = Keys::read(files, &top.0).and_then(|keys| top.renew(&keys).map(|()| status(&keys)));
+    let checked = Keys::read(files, &top.0).and_then(|keys| {
+        let pending = top.renew(&keys)?.err();
+        let problem = pending.iter().map(|(needed, why)| {
+            let dir = top.0.display();
+            format!("the wrapped keys of {dir} cannot be written, so keep the key {needed}: {why}")
+        });
+        for new in problems.set("key", problem.collect()) {
+            log::warn!("{new}");
+        }
+        Ok(match pending {
+            Some((key_id, _)) => Encryption {
+                key_id,
+                ..status(&keys)
+            },
+            None => status(&keys),
+        })
+    });
     let now = checked.unwrap_or_else(|error| Encryption {
         problem: error.to_string(),
         ..before.clone()
@@ -214,6 +256,7 @@ impl AtRest {
     fn constant(status: Option<Encryption>) -> AtRest {
         AtRest {
             status: watch::channel(status).1,
+            problems: Problems::default(),
             _checks: mpsc::channel().0,
         }
     }
@@ -223,8 +266,14 @@ impl AtRest {
         self.status.borrow().clone()
     }
 
+    /// A rotation of the key that cannot be written, if there is one.
+    pub fn problems(&self) -> Vec<String> {
+        self.problems.all()
+    }
+
     /// Registers its metrics.
     pub fn register(&self, registry: &mut Registry) {
+        self.problems.register(registry);
         let status = self.status();
         let help = "1 if the data directory is encrypted";
         registry.register("encrypted", help, ConstGauge::new(u64::from(status.is_some())));

@@ -9,9 +9,13 @@ use std::path::{Path, PathBuf};
 fn device_of(path: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok()?;
     let device = path.ancestors().find_map(|path| fs::metadata(path).ok())?.dev();
+    Some(in_sysfs(device))
+}
+
+fn in_sysfs(device: u64) -> PathBuf {
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let name = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
-    Some(name.canonicalize().unwrap_or(name))
+    name.canonicalize().unwrap_or(name)
 }
 
 fn whole_disk(device: &Path) -> &Path {
@@ -21,9 +25,25 @@ fn whole_disk(device: &Path) -> &Path {
         .unwrap_or(device)
 }
 
-/// A name for the disk that has `path`, or would have it. Partitions count as their disk.
-pub fn disk_of(path: &Path) -> Option<PathBuf> {
-    device_of(path).map(|device| whole_disk(&device).to_owned())
+/// A name for the disk that has `path`, or would have it, such as `sda`. Partitions, volumes and datasets count as what they lie on.
+pub fn disk_of(path: &Path) -> Option<String> {
+    // Btrfs and ZFS give each of their volumes a device number of its own.
+    let device = match crate::mounts::mount_of(&std::path::absolute(path).ok()?) {
+        Some(mount) if mount.kind == "zfs" => return mount.source.split('/').next().map(str::to_owned),
+        Some(mount) if mount.kind == "btrfs" => fs::metadata(mount.source).ok().map(|it| in_sysfs(it.rdev())),
+        Some(_) | None => None,
+    };
+    let disk = lowest(&device.or_else(|| device_of(path))?);
+    Some(disk.file_name()?.to_string_lossy().into_owned())
+}
+
+/// The disk below a device of LVM or dm-crypt. A device on several disks is a disk of its own.
+fn lowest(device: &Path) -> PathBuf {
+    let device = whole_disk(device);
+    let below = fs::read_dir(device.join("slaves")).into_iter().flatten();
+    let mut below = below.filter_map(|entry| Some(lowest(&entry.ok()?.path().canonicalize().ok()?)));
+    let first = below.next().filter(|first| below.all(|other| other == *first));
+    first.unwrap_or_else(|| device.to_owned())
 }
 
 /// Whether all that is written there passes dm-crypt: LUKS, also below LVM or RAID.
@@ -98,5 +118,10 @@ mod tests {
         fs::create_dir(sysfs.path().join("lvm/part1")).unwrap();
         fs::write(sysfs.path().join("lvm/part1/partition"), "1").unwrap();
         assert!(encrypts(&sysfs.path().join("lvm/part1")));
+        device("sdb", "", &[]);
+        device("mirror", "", &["sda", "sdb"]);
+        for (name, disk) in [("lvm/part1", "sda"), ("raid", "sda"), ("mirror", "mirror")] {
+            assert!(lowest(&sysfs.path().join(name)).ends_with(disk), "{name}");
+        }
     }
 }

@@ -1,0 +1,241 @@
+//! Keeps the text of a YAML file as it was typed, and knows the line of each field.
+//!
+//! YAML parsers read `NO` as false, `007` as 7 and `1.10` as 1.1 before they know what a field expects. So each such word is put into
+//! quotes first, and a field that expects a number or a truth value converts the text.
+
+use serde::de::DeserializeOwned;
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+
+/// A YAML text.
+#[derive(Debug, Clone, Default)]
+pub struct Document {
+    text: String,
+    /// In the order of the text.
+    fields: Vec<Field>,
+}
+
+#[derive(Debug, Clone)]
+struct Field {
+    /// Such as `raft.peers[1].id`.
+    name: String,
+    /// Its own key; empty for an item of a list.
+    key: String,
+    /// Where it begins in the text with quotes, both from 1.
+    at: (usize, usize),
+}
+
+/// A mapping or a list that has not ended, with its name.
+enum Open {
+    /// With the name of the field whose value comes next.
+    Mapping(String, Option<String>),
+    List(String, usize),
+}
+
+/// Whether a parser could turn this word into a value that is written differently.
+fn needs_quotes(word: &str) -> bool {
+    let is_exact = ["true", "false", "null", "Null", "NULL", ""].contains(&word)
+        || word.parse::<i64>().is_ok_and(|number| number.to_string() == word);
+    !is_exact
+        && word
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(&byte))
+}
+
+/// An error of the syntax ends the events. The parser that reads the result reports it.
+fn with_quotes(typed: &str) -> String {
+    let (mut text, mut copied) = (String::new(), 0);
+    for (event, span) in Parser::new_from_str(typed).map_while(Result::ok) {
+        if let Event::Scalar {
+            value,
+            style: ScalarStyle::Plain { .. },
+            tag: None,
+            ..
+        } = event
+            && let Some(range) = span.byte_range().filter(|range| range.start >= copied)
+            && typed.get(range.clone()) == Some(&value)
+            && needs_quotes(&value)
+        {
+            text += &format!("{}\"{value}\"", &typed[copied..range.start]);
+            copied = range.end;
+        }
+    }
+    text + &typed[copied..]
+}
+
+fn fields_of(text: &str) -> Vec<Field> {
+    let (mut fields, mut open) = (Vec::new(), Vec::new());
+    for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
+        let word = match &event {
+            Event::Scalar { value, .. } => value,
+            Event::Alias { .. } | Event::MappingStart { .. } | Event::SequenceStart { .. } => "",
+            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => {
+                open.pop();
+                continue;
+            }
+            _ => continue,
+        };
+        let mut add = |name: String, key: &str| {
+            let (key, at) = (key.to_owned(), (span.start.line(), span.start.col() + 1));
+            fields.push(Field {
+                name: name.clone(),
+                key,
+                at,
+            });
+            name
+        };
+        let name = match open.last_mut() {
+            None => String::new(),
+            Some(Open::List(list, count)) => {
+                *count += 1;
+                add(format!("{list}[{}]", *count - 1), "")
+            }
+            Some(Open::Mapping(mapping, next)) => next.take().unwrap_or_else(|| {
+                let point = if mapping.is_empty() { "" } else { "." };
+                next.insert(add(format!("{mapping}{point}{word}"), word)).clone()
+            }),
+        };
+        match event {
+            Event::MappingStart { .. } => open.push(Open::Mapping(name, None)),
+            Event::SequenceStart { .. } => open.push(Open::List(name, 0)),
+            _ => {}
+        }
+    }
+    fields
+}
+
+impl Document {
+    /// Takes any text.
+    pub fn new(typed: &str) -> Document {
+        let text = with_quotes(typed);
+        Document {
+            fields: fields_of(&text),
+            text,
+        }
+    }
+
+    /// The text for any YAML parser. It has the same lines as the typed one.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Its content.
+    ///
+    /// # Errors
+    /// The message names the field and the line.
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, String> {
+        let options = serde_saphyr::options! {
+            // It would quote the lines around the error.
+            with_snippet: false,
+            coerce_quoted_scalars: true,
+            reject_unsupported_tags: true,
+            // Many users may share one anchor. The limits of the whole size stay.
+            budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
+        };
+        serde_saphyr::from_str_with_options(&self.text, options).map_err(|error| {
+            let why = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+            let Some(at) = error
+                .location()
+                .map(|at| (at.line() as usize, at.column() as usize))
+            else {
+                return why;
+            };
+            // The quotes have moved the columns.
+            let why = why.replace(
+                &format!("line {}, column {}", at.0, at.1),
+                &format!("line {}", at.0),
+            );
+            match self.fields.iter().rfind(|field| field.at <= at) {
+                Some(field) => format!("{}: {why}", field.name),
+                None => why,
+            }
+        })
+    }
+
+    /// The line of the field with this name, such as `raft.peers[1].id`, or of the nearest field above it.
+    pub fn line(&self, name: &str) -> Option<usize> {
+        let above = self.fields.iter().filter(|field| is_within(name, &field.name));
+        above.max_by_key(|field| field.name.len()).map(|field| field.at.0)
+    }
+
+    /// Adds the line to a message about the field `name`. If the message names a key below that field, it is the line of that key.
+    pub fn with_line(&self, name: &str, why: &str) -> String {
+        let words = Vec::from_iter(why.split(|c: char| c.is_whitespace() || "`\"():,;".contains(c)));
+        let is_named = |field: &&Field| !field.key.is_empty() && words.contains(&&*field.key);
+        let mut found = name;
+        // Each step goes deeper, to the first such key.
+        while let Some(below) = self
+            .fields
+            .iter()
+            .filter(is_named)
+            .find(|field| field.name != found && is_within(&field.name, found))
+        {
+            found = &below.name;
+        }
+        match self.line(found) {
+            Some(line) => format!("{why} (line {line})"),
+            None => why.to_owned(),
+        }
+    }
+}
+
+/// Whether a field is the field `above`, or lies below it.
+fn is_within(name: &str, above: &str) -> bool {
+    let rest = name.strip_prefix(above);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn words_stay_as_they_were_typed() {
+        let words = "yes NO on Off y True 007 1.10 0x1f 0o7 1e3 +1 -0 1_000 .inf .NaN 99999999999999999999 2012-10-17";
+        for word in words.split(' ') {
+            let typed = format!("# ä\nä: &a {word}\nb: [{word}, *a]\n{word}: {{c: {word}}}\n");
+            let expected = json!({"ä": word, "b": [word, word], word: {"c": word}});
+            assert_eq!(Document::new(&typed).parse::<Value>(), Ok(expected));
+        }
+        let exact = Document::new("[7, -7, true, null, ~, !!float 1.5]").parse::<Value>();
+        assert_eq!(exact, Ok(json!([7, -7, true, null, null, 1.5])));
+    }
+
+    #[test]
+    fn a_field_converts_text_to_what_it_expects() {
+        let parsed = Document::new("['7', 007, yes, 'no', 1.10, 7, true]").parse();
+        assert_eq!(
+            parsed,
+            Ok((7, 7, true, false, 1.1, "7".to_owned(), "true".to_owned()))
+        );
+    }
+
+    #[test]
+    fn errors_name_the_field_and_the_line() {
+        let document = Document::new("users:\n  anna: {uid: [1]}\n  bob:\n    uid: [2, x]\n");
+        let parsed = document.parse::<BTreeMap<String, BTreeMap<String, BTreeMap<String, Vec<u32>>>>>();
+        let why = parsed.unwrap_err();
+        assert!(
+            why.starts_with("users.bob.uid[1]: ") && why.ends_with("line 4"),
+            "{why}"
+        );
+        assert_eq!(
+            document.with_line("users.bob", "it is wrong"),
+            "it is wrong (line 3)"
+        );
+        assert_eq!(
+            document.with_line("users.bob", "uid: wrong"),
+            "uid: wrong (line 4)"
+        );
+        assert_eq!(document.line("users.anna.missing"), Some(2));
+    }
+
+    #[test]
+    fn many_entries_can_share_one_anchor() {
+        let typed = format!("[&a x{}]", ", *a".repeat(5000));
+        assert_eq!(Document::new(&typed).parse::<Vec<String>>().unwrap().len(), 5001);
+    }
+}
