@@ -75,3 +75,5 @@ pub const BY_KEY: &str = "minfs-by-key-bin";
 
 /// Between MetaServers, with a stream of append requests: it has only heartbeats, so a response says nothing about the log.
 pub const HEARTBEATS: &str = "minfs-heartbeats";
+/// Between MetaServers, with log entries or a snapshot: the cluster requires encryption at rest.
+pub const ENCRYPTION_REQUIRED: &str = "minfs-encryption-required";

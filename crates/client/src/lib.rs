@@ -80,6 +80,7 @@ mod backups;
 mod changes;
 mod client;
 mod cluster;
+mod condition;
 mod endpoints;
 mod error;
 pub mod files;
@@ -103,6 +104,8 @@ mod retry;
 mod rpc;
 mod servers;
 mod session;
+#[doc(hidden)]
+pub mod sse_c;
 mod stand_ins;
 #[cfg(any(test, feature = "testing"))]
 #[allow(missing_docs, clippy::new_without_default, clippy::unwrap_used)]

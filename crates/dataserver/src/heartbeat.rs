@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_client::{self as client, Client, Options, Source};
-use minfs_proto::admin::{ReportBlocksRequest, Role};
+use minfs_proto::admin::{Condition, ReportBlocksRequest, Role};
 use minfs_proto::dfs::{HeartbeatRequest, HeartbeatResponse};
 use minfs_proto::heartbeat::{LACKS_SERVED_STATE, holder_of_id};
 use minfs_proto::old_servers::OldServers;
@@ -115,6 +115,8 @@ pub(super) struct HeartbeatSender {
     /// Gets the reason if this DataServer is a copy. The task ends then.
     pub is_copy: watch::Sender<Option<String>>,
     pub served: Served,
+    /// `minfs server` names its directories itself.
+    pub is_standalone: bool,
     pub tls: Tls,
     /// The answers to heartbeats have the keys.
     pub tickets: TicketKeys,
@@ -142,7 +144,9 @@ impl HeartbeatSender {
         self.assembler.connect(&client);
         self.states.connect(&client);
         let (given, problem) = (self.metaservers.clone(), self.problem.subscribe());
+        let condition = self.condition();
         tokio::select! {
+            never = async { client.start_reporting(condition).await.await } => match never {},
             never = meta_servers::remember(&client, given, self.store.clone(), problem) => match never {},
             never = self.members.clone().follow(&client) => match never {},
             never = self.surplus.clone().remove(&client, self.store.clone()) => match never {},
@@ -154,6 +158,20 @@ impl HeartbeatSender {
             _ = leave.wait_for(|leave| *leave) => (),
         }
         sign_off(async { Ok(client) }, self.id, self.addr).await;
+    }
+
+    /// Its problems, and its directory while an operator must find that.
+    fn condition(&self) -> impl Fn() -> Condition + use<> {
+        let (id, at_rest, store) = (self.id.clone(), self.at_rest.clone(), self.store.clone());
+        let (blank, is_standalone) = (self.blank.clone(), self.is_standalone);
+        move || {
+            let is_sought = !is_standalone && (blank.is_blank() || store.failure().is_some());
+            let directory = is_sought.then(|| (id.clone(), store.dir().display().to_string()));
+            Condition {
+                problems: at_rest.problems(),
+                directories: directory.into_iter().collect(),
+            }
+        }
     }
 
     /// Ends only if this DataServer is a copy.

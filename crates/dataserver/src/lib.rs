@@ -104,6 +104,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// A rescan takes at most one part in [`RESCAN_SHARE`] of the time.
 const RESCAN_SHARE: u32 = 100;
 
+/// The files beside the blocks whose [checksums](minfs_daemon::checksum) a start verifies.
+pub const SMALL_FILES: [&str; 5] = ["id", "cluster", "former-epochs", "served", "address"];
+
 /// Why a DataServer did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -322,6 +325,7 @@ impl DataServer {
             copies: copy_check,
             is_copy: found_copy,
             served: Served::open(&settings.data_dir),
+            is_standalone: standalone,
             id: id.clone(),
             addr: addr.clone(),
             zone: settings.zone.clone(),
@@ -520,6 +524,9 @@ async fn open(
     let port = settings.listen.port();
     let opened = tokio::task::spawn_blocking(move || {
         let store = BlockStore::open(&dir, reserve)?;
+        for name in SMALL_FILES {
+            minfs_daemon::checksum::verify(&dir.join(name)).inspect(|warning| log::warn!("{warning}"));
+        }
         let owning_cluster = OwningCluster::open(&dir)?;
         let given = given.or_else(|| identity::of_first_release(&dir, port));
         let id = identity::identity(&dir, given.as_deref())?;

@@ -13,7 +13,8 @@ use ipnet::IpNet;
 use minfs_daemon::addresses::{self, Typed, find_servers, parse_listen, parse_server};
 use minfs_daemon::at_rest::{self, AtRest};
 use minfs_daemon::logging::Logging;
-use minfs_daemon::values::{accept_home, months_warning, parse_bytes, parse_duration, parse_id, parse_rate};
+use minfs_daemon::tuning::Tuning;
+use minfs_daemon::values::{accept_home, months_warning, parse_duration, parse_id};
 use minfs_etcd::DATA_SERVERS;
 use minfs_proto::address::HostPort;
 use minfs_security::old_clients::parse_network;
@@ -61,24 +62,9 @@ pub struct Arguments {
     /// Time between two heartbeats to the leader, such as 500ms or 5s
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
     pub heartbeat_interval: Duration,
-    /// Time between two checks for block files that other programs changed
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
-    pub rescan_interval: Duration,
-    /// Bytes per second that the scrub reads to find silent corruption; 0 turns the scrub off
-    #[arg(long, value_name = "BYTES", default_value = "8MiB", value_parser = parse_rate)]
-    pub scrub_rate: u64,
-    /// Minimum time between the starts of two scrubs
-    #[arg(long, value_name = "TIME", default_value = "1day", value_parser = parse_duration)]
-    pub scrub_interval: Duration,
-    /// Disk space to keep free [default: 1GiB, or 5% of a disk under 20GiB]
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
-    pub reserved_space: Option<u64>,
-    /// Maximum number of blocks that are copied from other DataServers at once
-    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
-    pub max_copies: u16,
-    /// Maximum number of concurrent block writes; further ones are refused
-    #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..))]
-    pub max_writes: u16,
+    /// How it uses its disk.
+    #[command(flatten)]
+    pub tuning: Tuning,
     /// The encryption of connections.
     #[command(flatten)]
     pub security: security::Arguments,
@@ -183,6 +169,19 @@ impl Settings {
             stop_timeout: Duration::from_secs(10),
         }
     }
+
+    /// The same with these options.
+    pub fn tuned(self, tuning: Tuning) -> Settings {
+        Settings {
+            rescan_interval: tuning.rescan_interval,
+            scrub_rate: tuning.scrub_rate,
+            scrub_interval: tuning.scrub_interval,
+            reserved_space: tuning.reserved_space,
+            max_copies: tuning.max_copies.into(),
+            max_writes: tuning.max_writes.into(),
+            ..self
+        }
+    }
 }
 
 /// An invalid command line.
@@ -269,14 +268,8 @@ impl Arguments {
             legacy_networks: self.legacy_networks,
             record: self.record,
             heartbeat_interval: self.heartbeat_interval,
-            rescan_interval: self.rescan_interval,
-            scrub_rate: self.scrub_rate,
-            scrub_interval: self.scrub_interval,
-            reserved_space: self.reserved_space,
-            max_copies: self.max_copies.into(),
-            max_writes: self.max_writes.into(),
             monitoring_port: self.monitoring_port,
-            ..Settings::new(self.data_dir, Vec::new())
+            ..Settings::new(self.data_dir, Vec::new()).tuned(self.tuning)
         };
         Ok((settings, logging))
     }

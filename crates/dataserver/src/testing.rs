@@ -339,6 +339,10 @@ impl AdminService for Handler {
         unsupported()
     }
 
+    async fn report_condition(&self, _: Request<ReportConditionRequest>) -> Answer<ReportConditionResponse> {
+        unsupported()
+    }
+
     async fn get_upkeep(&self, _: Request<GetUpkeepRequest>) -> Answer<GetUpkeepResponse> {
         unsupported()
     }

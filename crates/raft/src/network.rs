@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 use futures::{Stream, StreamExt};
 use minfs_proto::metadata::{HEARTBEATS, LEASE};
 use minfs_proto::raft as pb;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::StateReader;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, stream_append_sequential};
 use openraft::raft::{
@@ -74,6 +76,8 @@ pub struct Network {
     confirmations: Confirmations,
     patience: Patience,
     response_timeout: Duration,
+    /// It says whether the cluster requires encryption at rest.
+    state: Option<StateReader>,
 }
 
 /// The time of the last warning about each peer.
@@ -89,12 +93,19 @@ impl Network {
             confirmations: Confirmations::default(),
             patience: Patience::default(),
             response_timeout: RESPONSE_TIMEOUT,
+            state: None,
         }
     }
 
     /// The same, but it asks for no pre-vote while this lasts.
     pub fn with_patience(self, patience: Patience) -> Self {
         Network { patience, ..self }
+    }
+
+    /// The same, but its calls say whether this state requires encryption at rest. A follower with an older state cannot know.
+    pub fn with_rules_of(self, state: StateReader) -> Self {
+        let state = Some(state);
+        Network { state, ..self }
     }
 
     #[cfg(test)]
@@ -161,6 +172,15 @@ impl PeerClient {
         let mut request = Request::new(message);
         call_metadata::stamp(&self.network.identity, self.target, request.metadata_mut())
             .map_err(|e| self.unreachable(e))?;
+        let counters = self
+            .network
+            .state
+            .as_ref()
+            .map(|state| state.read(|view| view.counters()));
+        if counters.is_some_and(|read| read.is_ok_and(|it| it.encryption_required)) {
+            let name = minfs_proto::metadata::ENCRYPTION_REQUIRED;
+            request.metadata_mut().insert(name, 1.into());
+        }
         Ok(request)
     }
 

@@ -14,9 +14,10 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use minfs_daemon::durable;
-use minfs_proto::metadata::{HEARTBEATS, LEASE};
+use minfs_proto::metadata::{ENCRYPTION_REQUIRED, HEARTBEATS, LEASE};
 use minfs_proto::raft as pb;
-use minfs_state::space::{Level, SpaceWatch, mebibytes};
+use minfs_state::encoding::decode_batch;
+use minfs_state::space::{LAST_BYTES, Level, SpaceWatch, mebibytes};
 use openraft::alias::InstantOf;
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -25,6 +26,7 @@ use openraft::raft::{
     TransferLeaderRequest, VoteRequest,
 };
 use pb::raft_service_server::{RaftService, RaftServiceServer};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -44,6 +46,9 @@ const MAX_TERM_JUMP: u64 = 1 << 32;
 /// How long the response to a heartbeat waits for the disk.
 const HEARTBEAT_WAIT: Duration = Duration::from_millis(20);
 
+/// An entry that a full node has refused needs that node if the others have not committed it within this time.
+const NEEDED_AFTER: Duration = Duration::from_millis(900);
+
 /// openraft with MinFS's types.
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -56,6 +61,8 @@ pub struct RaftServer {
     space: SpaceCheck,
     votes_from: Instant,
     patience: Patience,
+    /// `None`: this node keeps the rule of encryption.
+    breaks_rule: Option<(String, mpsc::Sender<String>)>,
 }
 
 impl RaftServer {
@@ -70,6 +77,7 @@ impl RaftServer {
         let space = SpaceCheck {
             raft: raft.clone(),
             space,
+            refused: watch::Sender::default(),
         };
         Ok(RaftServer {
             raft,
@@ -78,6 +86,7 @@ impl RaftServer {
             space,
             votes_from: Instant::now(),
             patience: Patience::default(),
+            breaks_rule: None,
         })
     }
 
@@ -89,6 +98,23 @@ impl RaftServer {
             patience,
             ..self
         }
+    }
+
+    /// For a node without encryption at rest. It takes nothing from a leader that requires it, and sends `why` to `failed` then.
+    pub fn without_encryption(self, why: Option<String>, failed: mpsc::Sender<String>) -> Self {
+        let breaks_rule = why.map(|why| (why, failed));
+        RaftServer { breaks_rule, ..self }
+    }
+
+    /// [`Self::checked`] for a call that brings entries or a snapshot.
+    fn checked_for_data<T>(&self, request: Request<T>) -> Result<T, Status> {
+        let is_required = request.metadata().contains_key(ENCRYPTION_REQUIRED);
+        let message = self.checked(request)?;
+        let Some((why, failed)) = self.breaks_rule.as_ref().filter(|_| is_required) else {
+            return Ok(message);
+        };
+        let _ = failed.try_send(why.clone());
+        Err(Status::failed_precondition(why))
     }
 
     /// The service for the gRPC server on `raft_addr`.
@@ -170,6 +196,8 @@ impl RaftServer {
 struct SpaceCheck {
     raft: Raft,
     space: SpaceWatch,
+    /// The index of the last entry that was refused, and when that first happened.
+    refused: watch::Sender<Option<(u64, Instant)>>,
 }
 
 impl SpaceCheck {
@@ -178,22 +206,44 @@ impl SpaceCheck {
     ///   to read from;
     /// - heartbeats, which have no entries;
     /// - entries that the log has already: by them a new leader finds the end of this log.
+    ///
+    /// While the last bytes last, it also accepts commands that do not make the state larger, and entries that the cluster cannot
+    /// commit without this node. The leader wrote those before it knew of the full disks, and each delete would wait behind them.
     fn check_entries(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Status> {
-        let space = self.space.borrow();
-        let shortage = match space.shortage() {
-            Some(shortage) if space.level == Level::Full => shortage,
-            _ => return Ok(()),
+        let space = self.space.borrow().clone();
+        let Some(shortage) = space.shortage().filter(|_| space.level == Level::Full) else {
+            return Ok(());
         };
         let last = self.raft.metrics().borrow_watched().last_log_index;
-        let new_write = |entry: &Entry| {
-            matches!(entry.payload, EntryPayload::Normal(_)) && Some(entry.log_id.index) > last
+        let new = request
+            .entries
+            .iter()
+            .filter(|entry| Some(entry.log_id.index) > last);
+        let batches = Vec::from_iter(new.filter_map(|entry: &Entry| match &entry.payload {
+            EntryPayload::Normal(batch) => Some((entry.log_id.index, &batch.0[..])),
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        }));
+        let Some(&(first, _)) = batches.first() else {
+            return Ok(());
         };
-        match request.entries.iter().any(new_write) {
-            true => Err(Status::resource_exhausted(format!(
-                "its disk is nearly full: {shortage}"
-            ))),
-            false => Ok(()),
+        let bytes: usize = batches.iter().map(|(_, batch)| batch.len()).sum();
+        let grows = |(_, batch): &(u64, &[u8])| {
+            decode_batch(batch).map_or(true, |commands| commands.iter().any(|it| it.op.grows_state()))
+        };
+        let refused = self.refused.borrow().filter(|(index, _)| *index == first);
+        let since = refused.map_or_else(Instant::now, |(_, since)| since);
+        let is_needed =
+            since.elapsed() >= NEEDED_AFTER && request.leader_commit.is_none_or(|it| it.index < first);
+        if space.takes_deletes()
+            && space.measured.free >= LAST_BYTES / 2 + bytes as u64
+            && (is_needed || !batches.iter().any(grows))
+        {
+            return Ok(());
         }
+        self.refused.send_replace(Some((first, since)));
+        Err(Status::resource_exhausted(format!(
+            "its disk is nearly full: {shortage}"
+        )))
     }
 
     /// Refuses a snapshot that does not fit. It takes its size twice: the received file, and the new state that is made from
@@ -229,7 +279,7 @@ impl RaftService for RaftServer {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         let has_only_heartbeats = request.metadata().contains_key(HEARTBEATS);
-        let messages = self.checked(request)?;
+        let messages = self.checked_for_data(request)?;
         // openraft's stream of requests has no errors. An error ends the stream, and is sent after the responses.
         let failure = Failure::default();
         let (raft, requests) = (
@@ -281,7 +331,7 @@ impl RaftService for RaftServer {
         &self,
         request: Request<Streaming<pb::SnapshotChunk>>,
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
-        let mut chunks = self.checked(request)?;
+        let mut chunks = self.checked_for_data(request)?;
         let first = timeout(CHUNK_TIMEOUT, chunks.message()).await;
         let late = |_| Status::deadline_exceeded("no snapshot header within 30 s");
         let first = first.map_err(late)??.and_then(|chunk| chunk.content);

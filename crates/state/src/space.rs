@@ -5,7 +5,7 @@
 //! second and publishes the status in a [`SpaceWatch`].
 //!
 //! There are two thresholds. Below the upper one the node is *low*: as leader it refuses writes. Below the lower one
-//! it is *full*: it also refuses entries from other leaders. The rest of the disk is reserved for Raft itself (votes,
+//! it is *full*: it also refuses entries from other leaders. Deletes pass both. The rest of the disk is reserved for Raft itself (votes,
 //! elections, memberships), for writes in progress, and for the next snapshot. Without that snapshot the log can never
 //! be purged. See decision 0008.
 //!
@@ -27,7 +27,7 @@ pub type SpaceWatch = watch::Receiver<SpaceStatus>;
 /// Free bytes that a node needs to start: what it writes during the start, and a reserve for its votes.
 pub const START_BYTES: u64 = 4 << 20;
 
-/// Free bytes that the only node of a cluster needs to start, and to take a delete. Nobody else could serve its clients.
+/// Free bytes that a node needs to take a delete, and that the only node of a cluster needs to start.
 pub const LAST_BYTES: u64 = 384 << 10;
 
 /// The free inodes that it needs for that.
@@ -142,6 +142,11 @@ impl SpaceStatus {
     /// Whether so many bytes can be written and a quarter of `database.min_free_space` stays free.
     pub fn fits(&self, bytes: u64) -> bool {
         self.measured.free >= bytes.saturating_add(self.min_free / 4)
+    }
+
+    /// Whether it has the space for commands that do not make the state larger, such as deletes.
+    pub fn takes_deletes(&self) -> bool {
+        self.measured.free >= LAST_BYTES
     }
 
     /// Whether a failed write is explained by a lack of disk space.

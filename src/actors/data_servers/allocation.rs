@@ -23,7 +23,7 @@ use std::time::Instant;
 use minfs_proto::blocks::QUORUM;
 use minfs_proto::ids::ServerId;
 use minfs_proto::refusals;
-use minfs_state::domain::blocks::failure_domains::{FailureDomains, places, spread};
+use minfs_state::domain::blocks::failure_domains::{DISK_ZONE, FailureDomains, places, spread};
 use minfs_state::domain::blocks::placement;
 use minfs_state::domain::command::{AllocationPlan, Refusal};
 use minfs_state::domain::content::inline;
@@ -148,6 +148,7 @@ impl Contacts {
             }
             targets.servers = present;
         }
+        targets.count_devices(servers, settings.replicas.at_least as usize);
         targets
     }
 }
@@ -167,6 +168,27 @@ struct Targets {
 }
 
 impl Targets {
+    /// Directories on one device count as one for `cluster.min_write_replicas`, unless there are too few devices anyway.
+    fn count_devices(&mut self, all: &[DataServer], at_least: usize) {
+        let devices = all
+            .iter()
+            .filter(|known| may_take_later(known))
+            .map(|known| &known.zone);
+        let devices = BTreeSet::from_iter(devices.filter(|zone| zone.starts_with(DISK_ZONE)));
+        if devices.is_empty() {
+            return;
+        }
+        let open = spread(self.servers.iter().map(|(_, place)| *place)).zones;
+        let shares = |server: &ServerId| {
+            all.iter()
+                .any(|it| it.server == *server && devices.contains(&it.zone))
+        };
+        if open < at_least.min(devices.len()) && self.servers.iter().all(|(server, _)| shares(server)) {
+            let mut seen = BTreeSet::new();
+            self.servers.retain(|(_, place)| seen.insert(place.zone));
+        }
+    }
+
     /// Whether so many replicas would lie in more failure domains if no DataServer were full.
     fn are_crowded(&self, replicas: usize) -> bool {
         let open = self.servers.iter().map(|(_, place)| *place);

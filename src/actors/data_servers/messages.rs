@@ -198,6 +198,13 @@ impl DataServerReport {
     pub fn runs(&self) -> bool {
         self.alive && !self.has_left
     }
+
+    /// Whether only a lack of space keeps it from taking blocks.
+    pub fn is_full(&self) -> bool {
+        let works =
+            self.runs() && self.status == ServerStatus::Healthy && self.disk_failure.is_none() && !self.blank;
+        works && !self.takes_blocks && self.own_from.is_some() && self.mode == ServerMode::Normal
+    }
 }
 
 impl From<&DataServerReports> for ReplicaMap {
@@ -206,6 +213,7 @@ impl From<&DataServerReports> for ReplicaMap {
         let places = places(servers.clone().map(|report| (&*report.zone, &*report.addr)));
         let servers = servers.zip(places).map(|(report, place)| ReportedServer {
             takes_shards: report.takes_shards,
+            is_full: report.is_full(),
             is_nearly_full: report.free_space < report.total_capacity / 20,
             server: report.server,
             status: report.status,

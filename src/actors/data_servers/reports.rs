@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use actix::{Context, Handler, MessageResult};
+use minfs_state::domain::blocks::failure_domains::DISK_ZONE;
 use minfs_state::domain::state::{DataServer, ServerMode, ServerStatus};
 use minfs_state::domain::upkeep::block_set::BlockSet;
 
@@ -94,6 +95,17 @@ impl DataServersActor {
     }
 }
 
+/// Directories on one device each report all its space. This divides it among them.
+fn share_devices(reports: &mut [DataServerReport]) {
+    let shares = |report: &DataServerReport| report.alive && report.zone.starts_with(DISK_ZONE);
+    let zones = Vec::from_iter(reports.iter().filter(|it| shares(it)).map(|it| it.zone.clone()));
+    for report in reports.iter_mut().filter(|it| shares(it)) {
+        let count = zones.iter().filter(|zone| **zone == report.zone).count() as u64;
+        report.free_space /= count;
+        report.total_capacity /= count;
+    }
+}
+
 impl Handler<GetDataServerReports> for DataServersActor {
     type Result = MessageResult<GetDataServerReports>;
 
@@ -104,16 +116,16 @@ impl Handler<GetDataServerReports> for DataServersActor {
         let (Some(view), Ok(servers)) = (&self.view, self.servers()) else {
             return MessageResult(DataServerReports::default());
         };
+        let complete = self.is_complete(&servers, view, now);
+        let mut servers = Vec::from_iter(servers.into_iter().map(|known| self.report_of(known, view, now)));
+        share_devices(&mut servers);
         MessageResult(DataServerReports {
-            complete: self.is_complete(&servers, view, now),
+            complete,
             is_recording: !self.assembler_changes.is_empty() || !self.encryption_changes.is_empty(),
             generation: self.generation,
             written_replicas: Some(self.settings.replicas.wanted as usize),
             refused_for_space: self.contacts.borrow().refused_for_space.load(Ordering::Relaxed),
-            servers: servers
-                .into_iter()
-                .map(|known| self.report_of(known, view, now))
-                .collect(),
+            servers,
             conflicts: view.conflicts.current(now, self.settings.heartbeat_timeout),
         })
     }

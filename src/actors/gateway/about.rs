@@ -60,6 +60,7 @@ about! {
     v1::ListSnapshotsRequest: _it => String::new();
     v1::WatchRequest: it => path_of(it.target.as_ref());
     admin::GetNodeStatusRequest: _it => String::new();
+    admin::ReportConditionRequest: _it => String::new();
     admin::VerifyStateRequest: _it => String::new();
     admin::ReadStateRequest: _it => String::new();
     admin::CheckFilesRequest: it => it.path.clone();

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status};
 
 use super::about::About;
 use super::call::Call;
+use super::conditions::Conditions;
 use super::copies::Copies;
 use super::leadership::Leadership;
 use super::leases::Recaller;
@@ -47,6 +48,7 @@ pub(super) struct Backend {
     pub outage: LeaderOutage,
     pub guesses: Guesses,
     pub copies: Copies,
+    pub conditions: Conditions,
     /// `None`: slow requests are not logged.
     slow: Option<Arc<SlowRequests>>,
     /// Becomes true when the server stops.
@@ -82,6 +84,7 @@ impl Backend {
             outage: LeaderOutage::default(),
             guesses: Guesses::default(),
             copies: Copies::default(),
+            conditions: Conditions::default(),
             stopping,
         })
     }

@@ -41,6 +41,7 @@ mod allocations;
 mod backend;
 mod by_policy;
 mod call;
+mod conditions;
 mod contract;
 mod copies;
 mod files;

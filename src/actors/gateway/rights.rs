@@ -68,7 +68,7 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         Rpc::ListSnapshots | Rpc::ListUsers => Rule::User,
         Rpc::ChangeUser | Rpc::AddKey | Rpc::SetPastReplicas => Rule::Change,
         Rpc::GetKey => Rule::Gateway,
-        Rpc::GetNodeStatus | Rpc::GetMetrics | Rpc::GetBlockSizes => Rule::Status,
+        Rpc::GetNodeStatus | Rpc::ReportCondition | Rpc::GetMetrics | Rpc::GetBlockSizes => Rule::Status,
         Rpc::CheckFiles
         | Rpc::GetUpkeep
         | Rpc::GetFaultTolerance

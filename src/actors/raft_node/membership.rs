@@ -287,6 +287,7 @@ impl Membership {
                 && !answer.members.contains(&self.identity.incarnation()),
             space: PeerSpace {
                 shortage: Some(answer.low_on_space).filter(|shortage| !shortage.is_empty()),
+                takes_deletes: answer.takes_deletes,
             },
         })
     }
@@ -405,7 +406,7 @@ impl Membership {
             blank: false,
             excludes_me: false,
             lacks_encryption: self.ports.lacks_encryption.clone(),
-            space: PeerSpace { shortage: None },
+            space: PeerSpace::default(),
         });
         members
     }

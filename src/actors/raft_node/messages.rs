@@ -164,10 +164,12 @@ pub struct SpaceMeasured(pub SpaceStatus);
 pub struct PeerSpaceReports(pub Vec<(NodeId, PeerSpace)>);
 
 /// The disk space of one peer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerSpace {
     /// Describes the shortage, if the peer has too little space.
     pub shortage: Option<String>,
+    /// Whether it takes commands that do not make the state larger in spite of that. Release 0.5.0 does not.
+    pub takes_deletes: bool,
 }
 
 /// Asks for a [`LeadershipChanged`] now and after every change.

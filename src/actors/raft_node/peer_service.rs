@@ -144,6 +144,7 @@ impl PeerService for PeerServer {
             .committed_membership_config
             .clone();
         let counters = self.state.read(|view| view.counters()).unwrap_or_default();
+        let space = self.space.borrow().clone();
         Ok(Response::new(pb::IdentifyResponse {
             name: self.identity.name().to_owned(),
             incarnation: self.identity.incarnation(),
@@ -153,7 +154,8 @@ impl PeerService for PeerServer {
                 .map(|cluster| cluster.to_string())
                 .unwrap_or_default(),
             bootstrap: self.bootstrap,
-            low_on_space: self.space.borrow().shortage().unwrap_or_default(),
+            low_on_space: space.shortage().unwrap_or_default(),
+            takes_deletes: space.takes_deletes(),
             blank: !initialized,
             raft_addr: self.me.raft_addr.clone(),
             grpc_addr: self.me.grpc_addr.clone(),

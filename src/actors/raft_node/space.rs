@@ -8,8 +8,8 @@
 //!   voters has space, since nothing could be committed.
 //! - A voter that did not report for `REPORT_TIMEOUT` counts as one without space, but only if another voter is known
 //!   to be short. Otherwise a lost majority is no question of space.
-//! - The only voter of a cluster still takes commands that do not make the state larger: deletes free the space that its
-//!   DataServer uses on the same disk.
+//! - While a majority has its last bytes, commands that do not make the state larger still pass. Deletes free the space that
+//!   DataServers use on the same disks, and an operator must be able to take a right away.
 //! - When the state has reached its size limit, only commands that make it larger are rejected.
 //!
 //! Invariant: a rejected proposal never was in the log.
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use minfs_raft::types::NodeId;
 use minfs_state::domain::command::Op;
-use minfs_state::space::{LAST_BYTES, Level, SpaceMonitor, SpaceStatus};
+use minfs_state::space::{Level, SpaceMonitor, SpaceStatus};
 use tokio::sync::watch;
 
 use super::RaftNodeActor;
@@ -92,6 +92,8 @@ pub struct ClusterSpace {
 #[derive(Default)]
 struct Voters {
     with_space: usize,
+    /// They are short of space, but have everything that is committed, and take deletes.
+    with_last_bytes: usize,
     /// They have had no time to report yet.
     unknown: usize,
     /// They have space and everything that is committed.
@@ -137,16 +139,19 @@ impl ClusterSpace {
         let voters = raft.members.iter().filter(|member| member.voter).count();
         let majority = voters / 2 + 1;
         let others = self.other_voters(raft, now);
-        let reject = |reason| SpaceDecision::Reject(WriteRejection::of_all(reason));
+        let takes_deletes =
+            self.own.takes_deletes() && 1 + others.with_space + others.with_last_bytes >= majority;
+        let reject = |reason| {
+            SpaceDecision::Reject(WriteRejection {
+                only_growth: takes_deletes,
+                ..WriteRejection::of_all(reason)
+            })
+        };
         match self.own.shortage() {
-            Some(own) if voters == 1 && self.own.measured.free >= LAST_BYTES => {
-                SpaceDecision::Reject(WriteRejection {
-                    reason: format!(
-                        "nothing was changed: the disk is full, only reads and deletes work: {own}"
-                    ),
-                    only_growth: true,
-                })
-            }
+            Some(own) if voters == 1 && takes_deletes => SpaceDecision::Reject(WriteRejection {
+                reason: format!("nothing was changed: the disk is full, only reads and deletes work: {own}"),
+                only_growth: true,
+            }),
             Some(_) if others.with_space >= majority && others.successors > 0 => {
                 SpaceDecision::HandOver { unfit: others.unfit }
             }
@@ -183,12 +188,15 @@ impl ClusterSpace {
             match report.map(|(space, _)| space) {
                 Some(PeerSpace {
                     shortage: Some(shortage),
+                    takes_deletes,
                 }) => {
+                    let is_current = !is_silent && voter.matched >= raft.committed;
+                    voters.with_last_bytes += usize::from(*takes_deletes && is_current);
                     voters.any_short = true;
                     voters.problems.push(format!("{}: {shortage}", voter.name));
                 }
                 _ if is_silent => voters.problems.push(format!("{} does not answer", voter.name)),
-                Some(PeerSpace { shortage: None }) => voters.with_space += 1,
+                Some(PeerSpace { shortage: None, .. }) => voters.with_space += 1,
                 None => voters.unknown += 1,
             }
             let has_space = report.is_some_and(|(space, _)| space.shortage.is_none()) && !is_silent;

@@ -113,6 +113,7 @@ impl FsckState {
 struct PassInput {
     write_lease: Duration,
     erasure_delay: Duration,
+    replication: u32,
     relocations: Relocations,
     /// Whether to look for more replicas to move.
     balances: bool,
@@ -170,6 +171,7 @@ fn compare(
         epoch_from: BlockId(counters.epoch_from),
         policy: Policy {
             erasure: counters.erasure,
+            replication: input.replication,
             now_ms: crate::unix_ms(),
             delay_ms: input.erasure_delay.as_millis() as u64,
         },
@@ -189,6 +191,7 @@ fn compare(
         begun,
         read,
     )?;
+    plan.fit_conversions(replica_map);
     let mut abandoned = ledger.open_writes.end_pass(input.write_lease, begun);
     abandoned.truncate(MAX_ABANDONED);
     let (finished, counts) = (Instant::now(), plan.counts);
@@ -227,6 +230,7 @@ impl SchedulerActor {
         let input = PassInput {
             write_lease: self.settings.write_lease,
             erasure_delay: self.settings.erasure_delay,
+            replication: self.settings.replication,
             relocations: self.fsck.relocations.clone(),
             balances: self.settings.balances && has_rested(self.fsck.balanced, Duration::ZERO, REST),
         };
@@ -448,6 +452,7 @@ mod tests {
         let input = PassInput {
             write_lease: Duration::MAX,
             erasure_delay: Duration::MAX,
+            replication: 3,
             relocations: Relocations::new(),
             balances: false,
         };

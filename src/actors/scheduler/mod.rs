@@ -90,6 +90,8 @@ pub struct SchedulerSettings {
     pub balances: bool,
     /// `scheduler.erasure_delay`: how old a block is before it is coded.
     pub erasure_delay: Duration,
+    /// `cluster.default_replication`: files with this factor are coded.
+    pub replication: u32,
     /// `history.keep`: for how long past entries are kept.
     pub keep_past: Duration,
     /// `history.min_free`: with a smaller share of the DataServers' space free, the oldest past entries expire early.

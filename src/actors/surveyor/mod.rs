@@ -9,6 +9,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,7 @@ use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient, ResponseA
 use futures::future::{LocalBoxFuture, join_all};
 use minfs_state::domain::blocks::failure_domains::host_of;
 use minfs_state::domain::state::ServerMode;
-use minfs_state::domain::upkeep::tolerance::{Backup, Disk, Obstacle, Site, Tolerance, Voter};
+use minfs_state::domain::upkeep::tolerance::{Backup, Defect, Disk, Obstacle, Site, Tolerance, Voter};
 use minfs_state::storage::StateReader;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
@@ -31,17 +32,22 @@ const REST: u32 = 50;
 
 /// Asks which losses the cluster survives. The answer has the age of its survey; `None`: there is none yet, or this node does not
 /// lead.
-#[derive(Clone, Copy, Debug, Message)]
+#[derive(Clone, Debug, Default, Message)]
 #[rtype(result = "Option<(Tolerance, Duration)>")]
 pub struct GetTolerance {
     /// Whether to begin a survey although the last one is recent.
     pub afresh: bool,
     /// How long to wait for the survey and for the MetaServers.
     pub within: Duration,
+    /// See [`Site::directories`].
+    pub directories: BTreeMap<String, String>,
 }
 
-/// Asks whether a MetaServer answers within a time.
-pub type Ping = dyn Fn(MemberStatus, Duration) -> LocalBoxFuture<'static, bool>;
+/// The time between two looks at a MetaServer that is behind.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Asks whether a MetaServer answers within a time, and has disk space.
+pub type Ping = dyn Fn(MemberStatus, Duration) -> LocalBoxFuture<'static, Option<Defect>>;
 
 /// Where the surveyor gets its facts.
 pub struct SurveyorNeighbours {
@@ -101,7 +107,11 @@ impl Handler<GetTolerance> for SurveyorActor {
 
     fn handle(
         &mut self,
-        GetTolerance { afresh, within }: GetTolerance,
+        GetTolerance {
+            afresh,
+            within,
+            directories,
+        }: GetTolerance,
         _: &mut Context<Self>,
     ) -> Self::Result {
         let (asked, reports) = (Instant::now(), self.neighbours.reports.clone());
@@ -129,7 +139,7 @@ impl Handler<GetTolerance> for SurveyorActor {
             let (neighbours, mut last) = (actor.neighbours.clone(), actor.last.subscribe());
             let answer = async move {
                 reports.complete.then_some(())?;
-                let site = neighbours.site(&reports, within).await?;
+                let site = neighbours.site(&reports, within, directories).await?;
                 let surveyed = last.wait_for(|last| last.as_ref().filter(&counts).is_some_and(is_recent));
                 drop(timeout_at((asked + within).into(), surveyed).await);
                 let last = last.borrow();
@@ -145,12 +155,44 @@ impl Handler<GetTolerance> for SurveyorActor {
 }
 
 impl SurveyorNeighbours {
-    async fn site(&self, reports: &DataServerReports, within: Duration) -> Option<Site> {
-        let raft = self.status.clone().send(GetStatus).await.ok()?.raft;
+    /// Whether a member gets the log up to `committed` in time. One whose disk hangs still answers a ping.
+    async fn catches_up(&self, member: &MemberStatus, committed: Option<u64>, until: Instant) -> bool {
+        let mut matched = member.matched;
+        while matched < committed && Instant::now() + CATCH_UP_INTERVAL < until {
+            tokio::time::sleep(CATCH_UP_INTERVAL).await;
+            let status = self.status.clone().send(GetStatus).await;
+            let mut members = status.into_iter().flat_map(|status| status.raft.members);
+            matched = members
+                .find(|it| it.incarnation == member.incarnation)
+                .and_then(|it| it.matched);
+        }
+        matched >= committed
+    }
+
+    async fn site(
+        &self,
+        reports: &DataServerReports,
+        within: Duration,
+        directories: BTreeMap<String, String>,
+    ) -> Option<Site> {
+        let (until, status) = (
+            Instant::now() + within,
+            self.status.clone().send(GetStatus).await.ok()?,
+        );
+        let (raft, shortage) = (status.raft, status.space.shortage());
+        let defect_of = async |member: &MemberStatus| {
+            if member.incarnation == raft.incarnation {
+                return shortage.as_ref().map(|_| Defect::Full);
+            }
+            match (self.ping)(member.clone(), within).await {
+                None if !self.catches_up(member, raft.committed, until).await => Some(Defect::Behind),
+                defect => defect,
+            }
+        };
         let voter = async |member: MemberStatus| Voter {
-            name: member.name.clone(),
+            defect: defect_of(&member).await,
             host: host_of(&member.grpc_addr).into_owned(),
-            answers: member.incarnation == raft.incarnation || (self.ping)(member, within).await,
+            name: member.name,
         };
         let disk = |report: &DataServerReport| Disk {
             server: report.server,
@@ -161,6 +203,7 @@ impl SurveyorNeighbours {
             obstacle: obstacle_of(report),
         };
         Some(Site {
+            directories,
             recovers: self.is_standalone,
             data_servers: reports.listed().map(disk).collect(),
             voters: join_all(

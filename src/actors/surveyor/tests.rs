@@ -56,25 +56,50 @@ async fn each_answer_is_about_the_servers_that_run_now() {
     let (reports, silent) = (Rc::new(RefCell::new(reports)), Rc::new(Cell::new(0)));
     let (reported, is_silent) = (reports.clone(), silent.clone());
     let registry = Probe::new(move |_: &GetDataServerReports| reported.borrow().clone());
-    let raft_node = Probe::new(|_: &GetStatus| -> NodeStatus { node_status((1..=3).map(member).collect()) });
+    let (free, matched) = (Rc::new(Cell::new(1000)), Rc::new(Cell::new(7)));
+    let (own_free, last_matched) = (free.clone(), matched.clone());
+    let raft_node = Probe::new(move |_: &GetStatus| -> NodeStatus {
+        let mut status = node_status((1..=3).map(member).collect());
+        status.space = minfs_state::space::SpaceStatus::with(own_free.get(), 100);
+        status.raft.committed = Some(7);
+        status.raft.members[1].matched = Some(7);
+        status.raft.members[2].matched = Some(last_matched.get());
+        status
+    });
     let surveyor = SurveyorActor::new(SurveyorNeighbours {
         is_standalone: false,
         state: state.reader(),
         reports: registry.recipient(),
         status: raft_node.recipient(),
-        ping: Box::new(move |member, _| Box::pin(std::future::ready(member.incarnation != is_silent.get()))),
+        ping: Box::new(move |member, _| {
+            Box::pin(std::future::ready(
+                (member.incarnation == is_silent.get()).then_some(Defect::Silent),
+            ))
+        }),
         backup: Box::new(|| Backup::Unknown),
     })
     .start();
     let ask = async |afresh| {
-        let within = Duration::from_secs(20);
-        let answer = surveyor.send(GetTolerance { afresh, within }).await.unwrap();
+        // The wait for a MetaServer that is behind takes all the time.
+        let within = Duration::from_millis(if matched.get() == 7 { 20_000 } else { 100 });
+        let question = GetTolerance {
+            afresh,
+            within,
+            ..GetTolerance::default()
+        };
+        let answer = surveyor.send(question).await.unwrap();
         answer.map(|(found, _)| (found.hosts, found.disks))
     };
     assert_eq!(ask(false).await, Some((1, 2)));
     silent.set(3);
     assert_eq!(ask(false).await, Some((0, 0)));
     silent.set(0);
+    free.set(1);
+    assert_eq!(ask(false).await, Some((0, 0)), "the leader's disk is full");
+    free.set(1000);
+    matched.set(6);
+    assert_eq!(ask(false).await, Some((0, 0)), "a follower takes no entries");
+    matched.set(7);
     reports.borrow_mut().servers[0].has_left = true;
     assert_eq!(ask(false).await, Some((1, 1)));
     reports.borrow_mut().servers[1].blocks = [1, 2].into();
@@ -101,6 +126,7 @@ fn pages_without_time_count_each_file_once() {
     }
     let site = Site {
         recovers: false,
+        directories: Default::default(),
         data_servers: Vec::new(),
         voters: Vec::new(),
         replication: 3,

@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, try_join_all};
 use minfs_client::Client;
 use minfs_client::Reason;
 use minfs_client::files::Files;
+use minfs_client::view::Shortage;
 use minfs_proto::admin::{
     LocateBlocksRequest, MAX_LOCATED, MAX_PLACED, PlaceLostBlocksRequest, StoredBlocks,
 };
@@ -41,6 +42,7 @@ impl Place {
             let (client, index) = (files.client(), self.index(manifest).await?);
             let stored = index.entries.iter().filter(|entry| entry.bundle != NO_BUNDLE);
             let lost = place_lost(client, manifest, stored.map(|entry| entry.block).collect()).await?;
+            check_room(client, &lost).await?;
             let (bundles, _) =
                 index.by_bundle(|block| lost.binary_search_by_key(&block, |lost| lost.id).is_ok());
             // What the backup has never had, the cluster still has only if it has lost nothing else.
@@ -82,6 +84,28 @@ async fn place_lost(client: &Client, manifest: &Manifest, mut blocks: Vec<Stored
     }
     blocks.retain(|block| lost.binary_search(&block.id).is_ok());
     Ok(blocks)
+}
+
+/// Fails unless the DataServers have the space for all replicas of the `lost` blocks.
+async fn check_room(client: &Client, lost: &[Stored]) -> Result<()> {
+    let (mut needed, mut content) = (0, 0);
+    for blocks in lost.chunks(MAX_LOCATED) {
+        let request = LocateBlocksRequest {
+            block_ids: blocks.iter().map(|block| block.id).collect(),
+            to_write: true,
+            with_content: false,
+        };
+        for block in client.locate_blocks(request).await? {
+            needed += block.size * block.locations.len() as u64;
+            content += block.size;
+        }
+    }
+    match Shortage::of(&client.upkeep().await?, needed, content) {
+        Some(shortage) => Err(Error::NotMoved(format!(
+            "{shortage}. No block was stored: add space, and repeat the command"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// The blocks as ranges, divided into requests. A run stays in one range, so that it stays one record.

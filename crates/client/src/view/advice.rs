@@ -45,6 +45,8 @@ pub enum Advice {
     ForeignBlocks { blocks: u64 },
     /// So many deletes wait for [`Client::allow_mass_delete`](crate::Client::allow_mass_delete).
     HeldBack { deletes: u64, data_servers: usize },
+    /// A server could not do something, such as use a disk or apply a file, and tries again.
+    Problem { what: String },
 }
 
 impl Advice {
@@ -126,6 +128,7 @@ impl fmt::Display for Advice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&match self {
             Advice::Conflict { description } => format!("CONFLICT: {description}"),
+            Advice::Problem { what } => format!("PROBLEM: {what}"),
             Advice::NotAdmitted { id, address, blocks } => format!(
                 "NOT ADMITTED: DataServer {id} at {address} holds {blocks} blocks of another cluster and gets no new \
                  ones. If the MetaServers have lost their data or use a wrong data directory, stop them and correct \

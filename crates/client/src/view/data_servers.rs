@@ -29,6 +29,9 @@ pub struct DataServer {
     pub used_percent: f64,
     /// What it has reported last. `None`: it is not encrypted.
     pub encryption: Option<Encryption>,
+    /// Its data directory. It is known for the disks of `minfs server`, and for a disk that has failed or is empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
 }
 
 /// The state of a DataServer. If several hold, it is the first of them.
@@ -88,6 +91,7 @@ impl From<&DataServerUpkeep> for DataServer {
                 false => Some(server.disk_failure.clone()).filter(|why| !why.is_empty()),
             },
             encryption: server.encryption.clone(),
+            directory: None,
             blocks: server.blocks,
             block_bytes: server.block_bytes,
             free_bytes: server.free_space,

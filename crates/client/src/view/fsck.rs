@@ -58,6 +58,9 @@ pub struct FileReport {
     pub size: i64,
     /// How many replicas each block should have.
     pub expected_replicas: u32,
+    /// Its scheme of erasure coding, such as `4+2`, if it has coded blocks. These have shards instead of replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheme: Option<String>,
     /// That of its worst block.
     pub state: FileHealth,
     /// The number of affected blocks.
@@ -181,6 +184,7 @@ impl From<&FileProblem> for FileReport {
             inode: file.inode,
             size: file.size,
             expected_replicas: file.expected_replicas,
+            scheme: Some(file.scheme.clone()).filter(|scheme| !scheme.is_empty()),
             state: match file.state() {
                 FileState::FileHealthy => FileHealth::Healthy,
                 FileState::FileUnderReplicated => FileHealth::UnderReplicated,

@@ -48,6 +48,9 @@ pub struct MetaServer {
     /// Why its status is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// Its data directory, if it is a part of `minfs server`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
 }
 
 /// A MetaServer in the list of members.
@@ -139,6 +142,18 @@ impl Statuses {
         self.0.values().flatten()
     }
 
+    /// The problems and the directories that any of them knows.
+    pub(super) fn condition(&self) -> admin::Condition {
+        let mut all = admin::Condition::default();
+        for known in self.answered().filter_map(|status| status.condition.clone()) {
+            all.problems.extend(known.problems);
+            all.directories.extend(known.directories);
+        }
+        all.problems.sort();
+        all.problems.dedup();
+        all
+    }
+
     /// The highest term first, then the leader, then the highest applied index.
     pub(super) fn newest(&self) -> Option<&GetNodeStatusResponse> {
         let leads = |status: &GetNodeStatusResponse| status.role() == Role::Leader;
@@ -218,6 +233,14 @@ impl Statuses {
                 }),
             }
         }
+        let directories = self.condition().directories;
+        for server in &mut servers {
+            server.directory = server
+                .name
+                .as_ref()
+                .and_then(|name| directories.get(name))
+                .cloned();
+        }
         servers.sort_by(|a, b| (&a.name, &a.grpc).cmp(&(&b.name, &b.grpc)));
         servers
     }
@@ -243,6 +266,7 @@ impl Statuses {
             encryption: status.and_then(|status| status.encryption.clone()),
             writes_refused: writes_refused.filter(|why| !why.is_empty()),
             problem: None,
+            directory: None,
         }
     }
 }

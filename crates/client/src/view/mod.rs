@@ -7,6 +7,7 @@
 //! | Does every file have its replicas? | [`check_files`] | [`FileCheck`], with a [`Verdict`] |
 //! | What may fail now? | [`fault_tolerance`] | [`FaultTolerance`] |
 //! | What must an operator do about repairs and deletes? | [`Client::upkeep`], then [`Advice::for_upkeep`] | [`Advice`] |
+//! | Do more replicas fit? | [`Client::upkeep`], then [`Shortage::of`] | [`Shortage`] |
 //! | May these servers be stopped? | [`check_stop`]; first [`ServerGroup::find`] for a host or zone | [`StopRisk`] |
 //!
 //! The calls only gather answers, and change nothing. Pure functions judge the answers. All results can be serialized.
@@ -16,6 +17,7 @@ mod advice;
 mod data_servers;
 mod fsck;
 mod meta_servers;
+mod room;
 mod stop;
 #[cfg(test)]
 mod tests;
@@ -32,6 +34,7 @@ pub use self::fsck::{
     CheckPages, FileCheck, FileHealth, FileReport, IF_BLOCKS_ARE_LOST, Verdict, check_files,
 };
 pub use self::meta_servers::{Member, MemberState, MetaServer, NODE_TIMEOUT, Statuses};
+pub use self::room::Shortage;
 pub use self::stop::{FailureDomain, ServerGroup, StopRisk, check_stop};
 pub use self::tolerance::{FaultTolerance, fault_tolerance};
 use crate::{Client, Error, Result};
@@ -100,7 +103,18 @@ impl ClusterView {
         let (newest, meta_servers) = (statuses.newest(), statuses.meta_servers());
         let cluster_id = newest.map(|status| status.cluster_id.clone());
         let mut advice = upkeep.map(Advice::for_data_servers).unwrap_or_default();
+        let condition = statuses.condition();
+        advice.extend(
+            condition
+                .problems
+                .into_iter()
+                .map(|what| Advice::Problem { what }),
+        );
         advice.extend(Advice::for_security(statuses));
+        let mut data_servers = upkeep.map(DataServer::all);
+        for server in data_servers.iter_mut().flatten() {
+            server.directory = condition.directories.get(&server.id).cloned();
+        }
         ClusterView {
             cluster_id: cluster_id.filter(|id| !id.is_empty()),
             leader: newest.and_then(|status| status.leader.clone()),
@@ -110,7 +124,7 @@ impl ClusterView {
                 Ok(()) => Health::Degraded,
             },
             meta_servers,
-            data_servers: upkeep.map(DataServer::all),
+            data_servers,
             relocations: upkeep.map_or(0, |upkeep| upkeep.relocations),
             encryption_required: upkeep.map(|upkeep| upkeep.encryption_required),
             advice,

@@ -165,6 +165,7 @@ impl Inner {
     pub(super) async fn put(self: &Arc<Self>, blocks: Vec<(BlockId, Content)>) -> io::Result<()> {
         check_room(
             self,
+            blocks.iter().all(|(block, _)| block.shard().is_some()),
             blocks.iter().map(|(_, content)| u64::from(content.length)).sum(),
         )?;
         let put = |(block, content)| (block, Change::Put(content));

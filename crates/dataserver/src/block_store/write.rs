@@ -88,7 +88,7 @@ impl Drop for BlockWriter {
 
 impl BlockWriter {
     pub(super) fn begin(store: Arc<Inner>, block: BlockId, expected: u64) -> io::Result<BlockWriter> {
-        check_room(&store, expected)?;
+        check_room(&store, block.shard().is_some(), expected)?;
         Ok(BlockWriter {
             store,
             block,
@@ -141,7 +141,7 @@ impl BlockWriter {
     /// Writes to the temporary file, with as few system calls as possible.
     fn write(&mut self, pieces: &[Bytes], length: u64) -> io::Result<()> {
         if length > self.next_space_check {
-            check_room(&self.store, SPACE_CHECK_INTERVAL)?;
+            check_room(&self.store, self.block.shard().is_some(), SPACE_CHECK_INTERVAL)?;
             self.next_space_check = length + SPACE_CHECK_INTERVAL;
         }
         pieces.iter().for_each(|piece| self.checksums.add(piece));
@@ -227,10 +227,16 @@ impl Inner {
     }
 }
 
-/// Fails if less than `needed` bytes are free, or if the disk has failed.
-pub(super) fn check_room(store: &Inner, needed: u64) -> io::Result<()> {
+/// Fails if less than `needed` bytes are free for blocks or shards, or if the disk has failed.
+pub(super) fn check_room(store: &Inner, for_shards: bool, needed: u64) -> io::Result<()> {
     store.disk.check()?;
-    let free = space(&store.dir, Some(store.reserve))?.free;
+    // Shards free more space than they take, so a full disk must take some.
+    let reserve = if for_shards {
+        store.reserve / 2
+    } else {
+        store.reserve
+    };
+    let free = space(&store.dir, Some(reserve))?.free;
     match free < needed {
         true => Err(io::Error::new(
             io::ErrorKind::StorageFull,

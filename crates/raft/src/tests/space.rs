@@ -56,6 +56,17 @@ async fn a_follower_with_a_full_disk_refuses_writes_until_there_is_space() {
 }
 
 #[actix_rt::test]
+async fn full_followers_take_an_entry_that_nobody_else_can_commit() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    for follower in cluster.nodes.iter().filter(|n| n.id() != leader.id()) {
+        follower.space.send_replace(SpaceStatus::with(1 << 20, 1 << 30));
+    }
+    leader.write("the leader did not know yet").await;
+    assert_eq!(leader.batches().await, ["the leader did not know yet"]);
+}
+
+#[actix_rt::test]
 async fn a_cluster_with_full_disks_elects_a_leader_and_serves_reads() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;

@@ -289,6 +289,7 @@ impl World {
         let (map, state) = (self.replica_map(), self.state.reader());
         let policy = Policy {
             erasure: self.wanted(),
+            replication: 0,
             now_ms: self.now_ms,
             delay_ms: 0,
         };

@@ -218,9 +218,10 @@ impl Page {
             return Ok(());
         }
         let (mut worst, mut corrupt, mut blocks, mut bad_blocks) = (Health::Healthy, false, 0, 0);
-        let mut described = Vec::new();
+        let (mut described, mut scheme) = (Vec::new(), None);
         let replication = judge_file(view, &self.replica_map, file, |block, index, alike| {
             worst = worst.max(block.health);
+            scheme = scheme.or(block.view.scheme);
             blocks += alike;
             let is_damaged = block.view.servers_with(false).next().is_some();
             corrupt |= is_damaged;
@@ -254,6 +255,7 @@ impl Page {
                 blocks: described,
                 bad_blocks,
                 kept,
+                scheme: scheme.map(|scheme| scheme.to_string()).unwrap_or_default(),
             };
             self.problem_bytes += problem.encoded_len();
             self.answer.problems.push(problem);

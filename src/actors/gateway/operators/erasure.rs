@@ -45,6 +45,7 @@ pub(super) async fn get(
             .map(|it| it.scheme.to_string())
             .unwrap_or_default(),
         replication,
+        default_replication: backend.settings.replication,
         progress: pass.map(|pass| CodingProgress {
             stored_bytes: pass.bytes,
             coded_bytes: pass.counts.coding.coded,
@@ -71,7 +72,10 @@ pub(super) async fn set(
     let scheme = scheme.transpose().map_err(Refusal::invalid_argument)?;
     let reports = reports(backend, call).await?;
     let counters = backend.scanner.state.read(|view| view.counters())?;
-    let replication = backend.settings.replication;
+    // The files of an earlier default stay coded. Those of the present default are coded anyway.
+    let replication = counters
+        .erasure
+        .map_or(backend.settings.replication, |it| it.replication);
     let erasure = scheme.map(|scheme| Erasure { scheme, replication });
     if erasure == counters.erasure {
         return Ok(SetErasureCodingResponse {});
@@ -80,14 +84,14 @@ pub(super) async fn set(
         scheme.filter(|_| redundancy(&reports, scheme, replication, counters.next_block).is_none())
     {
         let (count, width) = (takers(&reports).count(), scheme.width());
-        let full = reports
+        let closed = reports
             .listed()
-            .filter(|it| it.runs() && !it.takes_blocks)
+            .filter(|it| it.runs() && !it.takes_blocks && !it.is_full())
             .count();
         return Err(Refusal::about_servers(match count < width {
             _ if counters.next_block >= CODED_BELOW => "the block numbers of this cluster are too high for erasure coding".to_owned(),
-            true if count + full >= width => format!(
-                "{scheme} needs {width} DataServers with space for shards, and {full} are full or take no blocks: see `minfs cluster`"
+            true if count + closed >= width => format!(
+                "{scheme} needs {width} DataServers, and {closed} take no blocks: see `minfs cluster`"
             ),
             true => format!("{scheme} needs {width} DataServers of this release that take blocks, and there are {count}"),
             false => format!(
@@ -111,7 +115,7 @@ async fn reports(backend: &Backend, call: &Call) -> Result<DataServerReports, Fa
 fn takers(reports: &DataServerReports) -> impl Iterator<Item = &DataServerReport> {
     reports
         .listed()
-        .filter(|it| it.runs() && it.takes_blocks && it.takes_shards)
+        .filter(|it| it.runs() && (it.takes_blocks || it.is_full()) && it.takes_shards)
 }
 
 /// What a block survives in a form. `None`: the DataServers cannot carry it.

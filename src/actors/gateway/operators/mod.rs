@@ -2,6 +2,7 @@
 //! answer what only the leader knows, and `users` is about users and their keys.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use minfs_proto::admin::admin_service_server::AdminService;
 use minfs_proto::admin::{
@@ -55,6 +56,18 @@ impl AdminService for OperatorService {
     ) -> Result<Response<GetNodeStatusResponse>, Status> {
         let (call, _) = self.0.accept(request);
         self.0.respond(&call, node_status(&self.0, &call).await)
+    }
+
+    async fn report_condition(
+        &self,
+        request: Request<admin::ReportConditionRequest>,
+    ) -> Result<Response<admin::ReportConditionResponse>, Status> {
+        let (call, report) = self.0.accept(request);
+        let condition = report.condition.unwrap_or_default();
+        self.0
+            .conditions
+            .record(report.reporter, condition, Instant::now());
+        self.0.respond(&call, Ok(admin::ReportConditionResponse {}))
     }
 
     async fn get_metrics(
@@ -289,7 +302,10 @@ async fn node_status(backend: &Backend, call: &Call) -> Result<GetNodeStatusResp
     let state = &backend.scanner.state;
     let root = state.read(|view| view.directory(InodeId::ROOT))?;
     let old = backend.settings.security.old_clients.clone().unwrap_or_default();
+    let mut condition = backend.conditions.all(Instant::now());
+    condition.problems.extend(backend.settings.at_rest.problems());
     Ok(GetNodeStatusResponse {
+        condition: Some(condition).filter(|it| *it != admin::Condition::default()),
         name: status.name,
         incarnation: raft.incarnation,
         cluster_id: status.cluster_id.unwrap_or_default(),

@@ -96,7 +96,16 @@ pub(super) async fn fault_tolerance(
     const PATIENCE: Duration = Duration::from_secs(2);
     backend.confirm_leadership(call).await?;
     let within = PATIENCE.min(call.deadline.halfway().saturating_duration_since(Instant::now()));
-    let question = GetTolerance { afresh: true, within };
+    let question = GetTolerance {
+        afresh: true,
+        within,
+        directories: backend
+            .conditions
+            .all(Instant::now())
+            .directories
+            .into_iter()
+            .collect(),
+    };
     Ok(
         match ask(
             "the surveyor",

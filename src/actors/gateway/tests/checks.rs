@@ -105,6 +105,7 @@ async fn every_state_of_a_file_is_reported() {
     assert_eq!(answer.counts, Some(counts));
     let at = |servers: &[u32]| servers.iter().map(|n| format!("ds-{n}:8000")).collect();
     let problem = |name: &str, inode, state: FileState, block| FileProblem {
+        scheme: String::new(),
         path: format!("/d/{name}"),
         inode,
         size: 4,

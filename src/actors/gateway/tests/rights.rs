@@ -287,6 +287,9 @@ impl Secured {
                 ..Default::default()
             })),
             Rpc::GetMetrics => ask!(admin.get_metrics(minfs_proto::admin::GetMetricsRequest {})),
+            Rpc::ReportCondition => {
+                ask!(admin.report_condition(minfs_proto::admin::ReportConditionRequest::default()))
+            }
             Rpc::GetFaultTolerance => {
                 ask!(admin.get_fault_tolerance(minfs_proto::admin::GetFaultToleranceRequest {}))
             }

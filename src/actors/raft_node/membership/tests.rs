@@ -28,7 +28,7 @@ fn found(name: &str, incarnation: NodeId) -> FoundPeer {
         blank: false,
         excludes_me: false,
         lacks_encryption: None,
-        space: PeerSpace { shortage: None },
+        space: PeerSpace::default(),
     }
 }
 

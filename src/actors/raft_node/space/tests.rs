@@ -8,6 +8,7 @@ use minfs_raft::types::{Batch, BatchOutcome, Node};
 use minfs_state::domain::command::{Applied, Command, Outcome, UpkeepOp};
 use minfs_state::domain::state::Stamp;
 use minfs_state::encoding::OLDEST_FORMAT;
+use minfs_state::space::LAST_BYTES;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::super::RaftNodeSettings;
@@ -58,7 +59,13 @@ fn low_space() -> SpaceStatus {
 fn reports(spaces: &[(NodeId, bool)]) -> PeerSpaceReports {
     let report = |(id, enough): &(NodeId, bool)| {
         let shortage = (!enough).then(|| "1.0 MiB free".to_owned());
-        (*id, PeerSpace { shortage })
+        (
+            *id,
+            PeerSpace {
+                shortage,
+                takes_deletes: false,
+            },
+        )
     };
     PeerSpaceReports(spaces.iter().map(report).collect())
 }
@@ -104,6 +111,40 @@ fn a_leader_without_space_hands_over_to_a_node_with_space_and_all_committed_entr
     let five = [10, 10, 10, 10, 10];
     let one_is_low = [(2, true), (3, false), (4, true), (5, true)];
     assert_eq!(decision(low_space(), &five, &one_is_low), hand_over(&[3]));
+}
+
+#[test]
+fn deletes_pass_while_a_majority_has_its_last_bytes() {
+    let takes_deletes = |free, matched: &[u64], peers: [bool; 2]| {
+        let (now, mut space) = (
+            Instant::now(),
+            ClusterSpace::new(SpaceStatus::with(free, 1 << 30)),
+        );
+        let report = |(id, takes_deletes)| {
+            let shortage = Some("1.0 MiB free".to_owned());
+            (
+                id,
+                PeerSpace {
+                    shortage,
+                    takes_deletes,
+                },
+            )
+        };
+        space.set_leading(true, now);
+        space.record(PeerSpaceReports((2..).zip(peers).map(report).collect()), now);
+        match space.decide(&view(matched), now) {
+            SpaceDecision::Reject(rejection) => rejection.only_growth,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert!(takes_deletes(LAST_BYTES, &[10, 10, 10], [true, false]));
+    assert!(takes_deletes(2 << 30, &[10, 10, 10], [true, true]));
+    assert!(!takes_deletes(LAST_BYTES - 1, &[10, 10, 10], [true, true]));
+    assert!(!takes_deletes(LAST_BYTES, &[10, 10, 10], [false, false]));
+    assert!(
+        !takes_deletes(LAST_BYTES, &[10, 9, 10], [true, false]),
+        "it cannot catch up"
+    );
 }
 
 #[test]

@@ -34,6 +34,7 @@ fn settings() -> SchedulerSettings {
     let slow = Duration::from_secs(3600);
     SchedulerSettings {
         erasure_delay: Duration::ZERO,
+        replication: 3,
         heartbeat_timeout: slow,
         permanent_down_threshold: slow,
         poll_interval: slow,

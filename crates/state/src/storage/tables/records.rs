@@ -6,18 +6,20 @@
 use std::collections::BTreeMap;
 
 use heed::{Env, WithoutTls};
-use minfs_proto::ids::BlockId;
+use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::state_hash::Record;
 use minfs_proto::state_hash::{StateHash, record_hash};
 
 use super::hashed_txn::HashedTxn;
-use super::{Layout, StateView};
+use super::{COUNTERS, Layout, StateView, decode_counters};
 use crate::domain::state::{Storage, UsedRun};
 use crate::domain::tables::ReadTables;
 use crate::storage::{StorageError, codec};
 
 /// The numbers of two tables: their positions in [`COVERED`](super::COVERED), from 1.
 const RUNS: u8 = 5;
+const SERVERS: u8 = 8;
+const META: u8 = 15;
 const CONTENTS: u8 = 17;
 
 impl StateView<'static> {
@@ -115,6 +117,34 @@ pub fn stored_run((table, key, value): Record<'_>) -> Result<Option<UsedRun>, St
         .then(|| codec::decode_run(key, value))
         .transpose()?;
     Ok(used.filter(|used| used.storage().is_stored()))
+}
+
+/// How an operator has asked for encryption at rest. The later one is stricter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AskedEncryption {
+    /// A DataServer has a key.
+    Key,
+    /// All servers must encrypt.
+    Rule,
+}
+
+/// What this record shows of it.
+///
+/// # Errors
+/// The record cannot be decoded.
+pub fn asked_encryption((table, key, value): Record<'_>) -> Result<Option<AskedEncryption>, StorageError> {
+    Ok(match table {
+        META if key == COUNTERS => decode_counters(Some(value))?
+            .encryption_required
+            .then_some(AskedEncryption::Rule),
+        SERVERS => {
+            let encryption = codec::decode_data_server(ServerId::NONE, value)?.encryption;
+            encryption
+                .filter(|it| !it.key_id.is_empty())
+                .map(|_| AskedEncryption::Key)
+        }
+        _ => None,
+    })
 }
 
 /// If this record is a run, its value with the replication that `replication` makes of the present one.

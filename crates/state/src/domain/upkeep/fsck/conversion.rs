@@ -9,13 +9,15 @@
 //!
 //! Invariant: only the reports say how far a conversion is. So it goes on after any restart, failover or restore.
 
+use std::collections::BTreeMap;
+
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES, Scheme};
 
-use super::{Copy, RunCheck, lowest};
+use super::{Copy, FsckPlan, RunCheck, lowest};
 use crate::domain::state::{BlockRun, Erasure, Storage, UsedRun};
 use crate::domain::upkeep::judge::{Health, Judgement};
-use crate::domain::upkeep::replica_map::{ReportedServer, number_of};
+use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer, number_of};
 
 /// So many consecutive block numbers get the same DataServers, and a run is switched in such parts. With fewer, a copy of the
 /// largest file would take more work than a command may. It divides a region.
@@ -32,6 +34,8 @@ const MIN_RUN_BYTES: u64 = 256 << 10;
 pub struct Policy {
     /// What the operator has set.
     pub erasure: Option<Erasure>,
+    /// `cluster.default_replication`. Files with this factor are coded, and so are those with the factor in `erasure`.
+    pub replication: u32,
     /// The leader's clock, Unix milliseconds.
     pub now_ms: i64,
     /// `scheduler.erasure_delay`, in milliseconds.
@@ -42,6 +46,7 @@ impl Policy {
     /// None are.
     pub const OFF: Policy = Policy {
         erasure: None,
+        replication: 0,
         now_ms: 0,
         delay_ms: 0,
     };
@@ -83,7 +88,7 @@ impl Conversion {
         let run = &used.run;
         let wanted = policy
             .erasure
-            .filter(|it| it.replication == run.replication)
+            .filter(|it| [it.replication, policy.replication].contains(&run.replication))
             .map(|it| it.scheme);
         if wanted == run.scheme {
             return None;
@@ -130,6 +135,25 @@ fn extend(
             servers,
             ..*run
         }),
+    }
+}
+
+impl FsckPlan {
+    /// Keeps the first conversion, and further ones while their DataServers have the space. Otherwise the shards of many blocks
+    /// could fill the disks before those of any block are complete.
+    pub fn fit_conversions(&mut self, replica_map: &ReplicaMap) {
+        let (mut taken, mut is_first) = (BTreeMap::<ServerId, u64>::new(), true);
+        self.conversions.retain(|_, copies| {
+            let mut fits = true;
+            for copy in copies {
+                let shard = copy.block.shard();
+                let sum = taken.entry(copy.to).or_default();
+                *sum += shard.map_or(copy.bytes, |shard| shard.scheme.shard_bytes(copy.bytes));
+                let free = replica_map.server(copy.to).and_then(|it| it.free_space);
+                fits &= free.is_none_or(|free| *sum <= free);
+            }
+            std::mem::take(&mut is_first) || fits
+        });
     }
 }
 
@@ -205,7 +229,14 @@ impl RunCheck<'_> {
                 !targets.is_empty() && matches!(judged.health, Health::Unreported | Health::UnderReplicated);
             return false;
         }
-        conversion.is_busy = true;
+        // On DataServers with little space, a block must give its replicas back before the next one can be coded.
+        let servers = || {
+            targets
+                .iter()
+                .filter_map(|server| self.replica_map.server(*server))
+        };
+        conversion.is_busy |= !servers().any(|it| it.is_full || it.is_nearly_full);
+        let waits_for_space = servers().any(|it| it.is_full);
         let lacks = |(index, to): &(usize, ServerId)| match scheme {
             Some(_) => found[*index] != *to,
             None => !found.contains(to),
@@ -225,7 +256,7 @@ impl RunCheck<'_> {
         if self.plan.conversions.len() > MAX_CONVERSIONS {
             self.plan.conversions.pop_last();
         }
-        true
+        !waits_for_space
     }
 
     /// Switches the blocks of a group, unless others of it are under way.

@@ -43,6 +43,8 @@ pub struct ReportedServer {
     pub takes_blocks: bool,
     /// Whether its release knows shards.
     pub takes_shards: bool,
+    /// Whether only a lack of space keeps it from taking blocks. It still takes shards, which free more space than they take.
+    pub is_full: bool,
     /// Whether the rest of its space should be left to clients.
     pub is_nearly_full: bool,
     /// Free space in bytes; `None`: it does not say how much it has.
@@ -98,6 +100,8 @@ pub struct ReplicaMap {
     draining: Vec<ServerId>,
     /// How many zones and hosts have DataServers that are not down.
     domains: Spread,
+    /// See [`ReplicaMap::room_for_shards`].
+    room_for_shards: [usize; 4],
     /// How many replicas of a new block clients write. `None`: all that its record names.
     pub written_replicas: Option<usize>,
 }
@@ -114,6 +118,7 @@ impl ReplicaMap {
         let count = |key: fn(&ReportedServer) -> u32| counts_of(present.clone().map(key)).len();
         let (zones, hosts) = (count(|it| it.place.zone), count(|it| it.place.host));
         ReplicaMap {
+            room_for_shards: ReplicaMap::room_for_shards(present),
             servers,
             draining,
             domains: Spread { zones, hosts },

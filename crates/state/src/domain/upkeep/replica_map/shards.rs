@@ -27,6 +27,25 @@ impl ReplicaMap {
             && survives(self.domains.hosts, |place| place.host)
     }
 
+    /// Whether there are enough hosts and zones for [`Self::is_spread`] to hold.
+    pub fn can_spread(&self, scheme: Scheme) -> bool {
+        let at = scheme.parity().min(self.room_for_shards.len()) - 1;
+        self.room_for_shards[at] >= scheme.width()
+    }
+
+    /// For each number of parity shards from 1 on: how many shards of a block the `servers` can hold.
+    pub(super) fn room_for_shards<'s>(
+        servers: impl Iterator<Item = &'s ReportedServer> + Clone,
+    ) -> [usize; 4] {
+        let levels: [fn(&ReportedServer) -> u32; 2] = [|it| it.place.zone, |it| it.place.host];
+        let counts = levels.map(|key| counts_of(servers.clone().map(key)));
+        [1, 2, 3, 4].map(|parity| {
+            let several = counts.iter().filter(|counts| counts.len() > 1);
+            let rooms = several.map(|counts| counts.values().map(|count| parity.min(*count)).sum());
+            rooms.min().unwrap_or(usize::MAX)
+        })
+    }
+
     /// How many replicas a coded block must get back before its shards go.
     pub fn replicas_needed(&self, replication: u32) -> usize {
         let stays = |it: &&ReportedServer| it.takes_shards && !it.draining && it.status != ServerStatus::Down;
@@ -39,11 +58,22 @@ impl ReplicaMap {
 
     /// The DataServers for the blocks from `first` on, as shards or with this replication. `None`: too few take them now.
     pub fn choose(&self, scheme: Option<Scheme>, replication: u32, first: BlockId) -> Option<Vec<ServerId>> {
-        let takes = |it: &&ReportedServer| {
+        let among = |has_room| self.choose_among(has_room, scheme, replication, first);
+        match scheme {
+            None => among(|it| it.takes_blocks && !it.is_nearly_full),
             // Shards free more space than they take.
-            let has_room = scheme.is_some() || !it.is_nearly_full;
-            it.runs() && it.takes_blocks && it.takes_shards && it.may_hold(first) && has_room
-        };
+            Some(_) => among(|it| it.takes_blocks).or_else(|| among(|it| it.takes_blocks || it.is_full)),
+        }
+    }
+
+    fn choose_among(
+        &self,
+        has_room: fn(&ReportedServer) -> bool,
+        scheme: Option<Scheme>,
+        replication: u32,
+        first: BlockId,
+    ) -> Option<Vec<ServerId>> {
+        let takes = |it: &&ReportedServer| it.runs() && it.takes_shards && it.may_hold(first) && has_room(it);
         let mut rest = Vec::from_iter(self.servers.iter().filter(takes));
         // Rendezvous hashing: a DataServer that comes or goes changes few choices.
         rest.sort_by_cached_key(|it| xxh3_64_with_seed(&first.0.to_le_bytes(), it.server.0.into()));

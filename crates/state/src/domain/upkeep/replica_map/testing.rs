@@ -8,6 +8,7 @@ use super::*;
 pub fn holds(server: u32, good: &[u64], corrupt: &[u64]) -> ReportedServer {
     ReportedServer {
         takes_shards: true,
+        is_full: false,
         is_nearly_full: false,
         server: ServerId(server),
         status: ServerStatus::Healthy,

@@ -9,6 +9,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_proto::ids::ServerId;
+use minfs_proto::shards::Scheme;
 
 use super::judge::{Health, Judgement};
 use super::replica_map::ReplicaMap;
@@ -41,6 +42,8 @@ impl Level {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     Placement,
+    /// No placement would help: too few domains can take its shards.
+    Scheme(Scheme),
     ReplicationOfOne,
     MissingReplicas,
 }
@@ -76,6 +79,9 @@ impl Exposure {
         }
         let cause = match block.view.wanted {
             _ if block.health == Health::UnderReplicated => Cause::MissingReplicas,
+            _ if let Some(scheme) = block.view.scheme.filter(|it| !replica_map.can_spread(*it)) => {
+                Cause::Scheme(scheme)
+            }
             1 => Cause::ReplicationOfOne,
             _ => Cause::Placement,
         };
@@ -124,6 +130,8 @@ pub struct Site {
     pub backup: Backup,
     /// Whether it is a `minfs server`, which goes on with one of two MetaServers.
     pub recovers: bool,
+    /// The data directories that are known, by the names of their servers.
+    pub directories: BTreeMap<String, String>,
 }
 
 /// A DataServer.
@@ -175,8 +183,25 @@ pub struct Voter {
     pub name: String,
     /// Its host.
     pub host: String,
-    /// Whether it answers the leader.
-    pub answers: bool,
+    /// Why it could not keep the cluster running now. `None`: it could.
+    pub defect: Option<Defect>,
+}
+
+/// Why a MetaServer does not count for a majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    /// It does not answer the leader.
+    Silent,
+    /// Its disk has too little space.
+    Full,
+    /// It lacks committed changes, and does not get them quickly.
+    Behind,
+}
+
+impl Voter {
+    fn works(&self) -> bool {
+        self.defect.is_none()
+    }
 }
 
 /// Where a backup with content is.
@@ -193,20 +218,20 @@ pub enum Backup {
 }
 
 impl Site {
-    /// How many of the voters that answer a majority can do without.
+    /// How many of the voters that work a majority can do without.
     fn spare_voters(&self) -> usize {
-        let answering = self.voters.iter().filter(|voter| voter.answers).count();
+        let working = self.voters.iter().filter(|voter| voter.works()).count();
         match self.voters.len() {
-            2 if self.recovers && self.has_one_host() => answering.saturating_sub(1),
-            all => answering.saturating_sub(all / 2 + 1),
+            2 if self.recovers && self.has_one_host() => working.saturating_sub(1),
+            all => working.saturating_sub(all / 2 + 1),
         }
     }
 
-    /// The domains with their numbers of voters that answer, the largest first. A MetaServer is in the zones of the DataServers
+    /// The domains with their numbers of voters that work, the largest first. A MetaServer is in the zones of the DataServers
     /// on its host. Without such a DataServer it may be in any zone.
     fn voters_by(&self, level: Level) -> Vec<(usize, &str)> {
         let mut counts = BTreeMap::<&str, usize>::new();
-        for voter in self.voters.iter().filter(|voter| voter.answers) {
+        for voter in self.voters.iter().filter(|voter| voter.works()) {
             let zones = self.domains(Level::Zone, |disk| disk.host == voter.host);
             let domains = match level {
                 Level::Zone if zones.is_empty() => self.domains(level, |_| true),
@@ -243,7 +268,7 @@ impl Site {
                 |voter: &&Voter| self.domains(Level::Zone, |disk| disk.host == voter.host) == [*zone].into();
             self.voters
                 .iter()
-                .filter(|voter| voter.answers)
+                .filter(|voter| voter.works())
                 .filter(is_inside)
                 .count()
                 > self.spare_voters()
@@ -253,7 +278,9 @@ impl Site {
 
     /// How many domains the files can lose. Without any block, the answer is for the next one.
     fn files_bear(&self, files: &Exposure, level: Level) -> usize {
-        let of_next = || self.domains(level, |disk| disk.runs).len().min(self.replication);
+        let takes =
+            |disk: &Disk| disk.runs && !matches!(disk.obstacle, Some(Obstacle::Full | Obstacle::NoDisk));
+        let of_next = || self.domains(level, takes).len().min(self.replication);
         match files.unreadable {
             0 => files.fewest[level as usize]
                 .unwrap_or_else(of_next)

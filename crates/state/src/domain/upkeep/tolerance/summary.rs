@@ -1,7 +1,10 @@
 //! A [`Tolerance`] in words: what the cluster survives, what it does not, and what to do.
 
-use super::{Backup, Cause, Disk, Exposure, Level, Obstacle, Site, Tolerance};
+use super::{Backup, Cause, Defect, Disk, Exposure, Level, Obstacle, Site, Tolerance};
 use crate::domain::blocks::failure_domains::DISK_ZONE;
+
+/// What brings the servers of a disk of `minfs server` back.
+const REPLACE_DISK: &str = "mount its disk, or run `minfs replace-disk` for a new one";
 
 pub(super) fn line(tolerance: &Tolerance, site: &Site, files: &Exposure) -> String {
     let mut sentences = Vec::new();
@@ -118,7 +121,16 @@ fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
             let replicas = site.data_servers.len().min(3);
             format!("raise the replication factor with `minfs replicas --set {replicas} /`")
         }
-        (_, Some(other)) if !others.any(|other| other.runs && other.obstacle.is_none()) => remedy(other),
+        (_, Some(other)) if !others.any(|other| other.runs && other.obstacle.is_none()) => {
+            remedy(site, other)
+        }
+        (Cause::Scheme(scheme), _) => format!(
+            "erasure coding with {scheme} does not fit these hosts and zones, so add some, or choose a scheme that \
+             `minfs erasure` lists"
+        ),
+        (Cause::MissingReplicas, _) if site.recovers => {
+            "bring back the disks that `minfs cluster` shows as not used, or wait for the repair".to_owned()
+        }
         (Cause::MissingReplicas, _) => {
             "start the DataServers that are down, or wait for the repair".to_owned()
         }
@@ -130,10 +142,13 @@ fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
         0 => String::new(),
         more => format!(", and others with {}", count(more, &format!("more {kind}"))),
     };
-    let name = if name.is_empty() {
-        "(unnamed)"
-    } else {
-        name.trim_start_matches(DISK_ZONE)
+    let name = match name
+        .strip_prefix(DISK_ZONE)
+        .or((level == Level::Disk).then_some(name))
+    {
+        Some(name) => format!("{name}{}", directory_of(site, &disk.id)),
+        None if name.is_empty() => "(unnamed)".to_owned(),
+        None => name.to_owned(),
     };
     Some(format!(
         "{} would be lost with {kind} {name}{more}: {advice}",
@@ -141,14 +156,23 @@ fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
     ))
 }
 
+/// Words for behind the name of a server, if its directory is known.
+fn directory_of(site: &Site, server: &str) -> String {
+    let directory = site.directories.get(server);
+    directory.map(|it| format!(" ({it})")).unwrap_or_default()
+}
+
 /// What lets a DataServer take blocks again.
 fn remedy(
+    site: &Site,
     Disk {
         id, host, obstacle, ..
     }: &Disk,
 ) -> String {
+    let server = format!("DataServer {id} on {host}{}", directory_of(site, id));
     let why = match obstacle {
-        None => return format!("start DataServer {id} on {host}"),
+        None if site.recovers => format!("is away; {REPLACE_DISK}"),
+        None => return format!("start {server}"),
         Some(Obstacle::NoDisk) => "has no working disk; mount or replace it".to_owned(),
         Some(Obstacle::NotAdmitted) => "is not admitted; see `minfs cluster`".to_owned(),
         Some(Obstacle::Drained) => {
@@ -159,7 +183,7 @@ fn remedy(
         }
         Some(Obstacle::Full) => "is full; free space there, or add a disk".to_owned(),
     };
-    format!("DataServer {id} on {host} {why}")
+    format!("{server} {why}")
 }
 
 /// The loss of one host or zone that the MetaServers do not survive. On a single host, that of one MetaServer.
@@ -170,14 +194,28 @@ fn majority_at_risk(site: &Site) -> Option<String> {
             only.name, only.host
         ));
     }
-    let (level, kind) = if site.has_one_host() {
-        (Level::Disk, "MetaServer")
+    let level = if site.has_one_host() {
+        Level::Disk
     } else {
-        (Level::Host, "host")
+        Level::Host
     };
-    let advice = |places: &str| match site.voters.iter().find(|voter| !voter.answers) {
-        Some(silent) => format!("start MetaServer {}", silent.name),
-        None => format!("run three MetaServers {places}"),
+    let named = |name: &str| format!("{name}{}", directory_of(site, name));
+    let mut defects = site
+        .voters
+        .iter()
+        .filter_map(|voter| Some((voter.defect?, named(&voter.name))));
+    let remedy = defects.next().map(|(defect, name)| match defect {
+        Defect::Silent if site.recovers => format!("MetaServer {name} is away; {REPLACE_DISK}"),
+        Defect::Silent => format!("start MetaServer {name}"),
+        Defect::Full => format!("the disk of MetaServer {name} is full; free space there"),
+        Defect::Behind => {
+            format!("MetaServer {name} lacks recent changes; if it does not catch up, check its disk")
+        }
+    });
+    let advice = |places: &str| {
+        remedy
+            .clone()
+            .unwrap_or_else(|| format!("run three MetaServers {places}"))
     };
     if site.majority_bears(level) > 0 {
         let (zone, advice) = (site.zone_of_majority()?, advice("in three zones"));
@@ -186,10 +224,19 @@ fn majority_at_risk(site: &Site) -> Option<String> {
             "The MetaServers would have no majority without zone {zone}: {advice}"
         ));
     }
-    let ((voters, name), advice) = (*site.voters_by(level).first()?, advice("on three hosts"));
+    let advice = advice("on three hosts");
+    let Some(&(voters, name)) = site.voters_by(level).first() else {
+        return Some(format!("No MetaServer can take changes: {advice}"));
+    };
     Some(match voters == site.voters.len() {
         true => format!("All files would be lost with host {name}, which has all MetaServers: {advice}"),
-        false => format!("The MetaServers would have no majority without {kind} {name}: {advice}"),
+        false if level == Level::Host => {
+            format!("The MetaServers would have no majority without host {name}: {advice}")
+        }
+        false => format!(
+            "The MetaServers would have no majority without MetaServer {}: {advice}",
+            named(name)
+        ),
     })
 }
 

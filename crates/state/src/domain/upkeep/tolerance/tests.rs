@@ -75,13 +75,14 @@ impl World {
                 false => (it.runs() && !it.takes_blocks).then_some(Obstacle::Full),
             },
         };
-        let voter = |(&(host, answers), number)| Voter {
+        let voter = |(&(host, answers), number): (&(u32, bool), u32)| Voter {
             name: format!("m{number}"),
             host: format!("h{host}"),
-            answers,
+            defect: (!answers).then_some(Defect::Silent),
         };
         let site = Site {
             recovers,
+            directories: BTreeMap::new(),
             data_servers: self.servers.iter().map(disk).collect(),
             voters: self.voters.iter().zip(1..).map(voter).collect(),
             replication: 3,

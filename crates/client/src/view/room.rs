@@ -1,0 +1,91 @@
+//! Whether more replicas fit on the DataServers.
+
+use std::fmt;
+
+use minfs_proto::admin::GetUpkeepResponse;
+
+/// Space that is needed, and is not there. Both numbers count all replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Shortage {
+    /// In bytes.
+    pub needed: u64,
+    /// In bytes.
+    pub missing: u64,
+}
+
+impl Shortage {
+    /// What is missing for `needed` more bytes, if the DataServers then hold `content` bytes of different blocks. No DataServer has
+    /// two replicas of a block, so the space of a large disk beyond `content` does not help. `None`: they fit.
+    pub fn of(upkeep: &GetUpkeepResponse, needed: u64, content: u64) -> Option<Shortage> {
+        let servers = upkeep.data_servers.iter();
+        let takers = servers.filter(|it| it.alive && !it.draining && !it.not_admitted);
+        let rooms = takers.map(|it| match it.total_capacity {
+            // It does not say how much space it has, or its disk has failed.
+            0 if it.disk_failure.is_empty() => content,
+            _ => it.free_space.min(content),
+        });
+        let missing = rooms.fold(needed, u64::saturating_sub);
+        (missing > 0).then_some(Shortage { needed, missing })
+    }
+
+    /// The same for `replicas` replicas of all blocks, also those of the history and of snapshots. Blocks keep their shards.
+    /// `None` also while the leader has not checked the blocks.
+    pub fn of_all(upkeep: &GetUpkeepResponse, replicas: u32, coded_bytes: u64) -> Option<Shortage> {
+        let content = upkeep.stored_bytes?.saturating_sub(coded_bytes);
+        let servers = upkeep.data_servers.iter().filter(|it| it.alive && !it.draining);
+        let wanted = content.saturating_mul(u64::from(replicas).min(servers.clone().count() as u64));
+        let held = servers.clone().map(|it| it.block_bytes.min(content));
+        let needed = held.fold(wanted, u64::saturating_sub);
+        let rooms = servers.map(|it| match it.total_capacity {
+            0 => content,
+            _ => it.free_space.min(content.saturating_sub(it.block_bytes)),
+        });
+        let missing = rooms.fold(needed, u64::saturating_sub);
+        (missing > 0).then_some(Shortage { needed, missing })
+    }
+}
+
+impl fmt::Display for Shortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (needed, missing) = (self.needed.div_ceil(1 << 20), self.missing.div_ceil(1 << 20));
+        write!(
+            f,
+            "the DataServers need {needed} MiB more, with the history, and {missing} MiB of that are missing"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use minfs_proto::admin::DataServerUpkeep;
+
+    use super::*;
+
+    /// Each DataServer with its free space and the size of its blocks.
+    fn upkeep(stored: u64, servers: &[(u64, u64)]) -> GetUpkeepResponse {
+        let server = |&(free_space, block_bytes): &(u64, u64)| DataServerUpkeep {
+            alive: true,
+            total_capacity: 1 << 40,
+            free_space,
+            block_bytes,
+            ..DataServerUpkeep::default()
+        };
+        GetUpkeepResponse {
+            stored_bytes: Some(stored),
+            data_servers: servers.iter().map(server).collect(),
+            ..GetUpkeepResponse::default()
+        }
+    }
+
+    #[test]
+    fn a_large_disk_does_not_make_up_for_a_small_one() {
+        let missing = |shortage: Option<Shortage>| shortage.map(|it| it.missing);
+        let uneven = upkeep(100, &[(0, 100), (1000, 0), (30, 0)]);
+        assert_eq!(missing(Shortage::of_all(&uneven, 2, 0)), None);
+        assert_eq!(missing(Shortage::of_all(&uneven, 3, 0)), Some(70));
+        assert_eq!(missing(Shortage::of_all(&uneven, 5, 0)), Some(70));
+        assert_eq!(missing(Shortage::of(&uneven, 130, 100)), None);
+        assert_eq!(missing(Shortage::of(&uneven, 300, 100)), Some(170));
+    }
+}

@@ -1,0 +1,82 @@
+//! What other servers have told this MetaServer about their problems and directories. It is kept only in memory, and briefly.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use minfs_proto::admin::Condition;
+use tokio::sync::watch;
+
+/// How long a report counts.
+const LASTS: Duration = Duration::from_secs(10);
+
+/// The most reporters, the most problems and directories of one, and the most characters of each.
+const MAX_REPORTERS: usize = 1024;
+const MAX_ENTRIES: usize = 128;
+const MAX_CHARS: usize = 1000;
+
+/// The last report of each reporter.
+#[derive(Default)]
+pub(super) struct Conditions(watch::Sender<BTreeMap<u64, (Instant, Condition)>>);
+
+impl Conditions {
+    pub fn record(
+        &self,
+        reporter: u64,
+        Condition {
+            problems,
+            directories,
+        }: Condition,
+        now: Instant,
+    ) {
+        let short = |text: String| String::from_iter(text.chars().take(MAX_CHARS));
+        let directories = directories.into_iter().take(MAX_ENTRIES);
+        let condition = Condition {
+            problems: problems.into_iter().take(MAX_ENTRIES).map(short).collect(),
+            directories: directories.map(|(name, dir)| (short(name), short(dir))).collect(),
+        };
+        self.0.send_modify(|all| {
+            all.retain(|other, (at, _)| *other != reporter && now < *at + LASTS);
+            if all.len() < MAX_REPORTERS {
+                all.insert(reporter, (now, condition));
+            }
+        });
+    }
+
+    /// All current reports in one. It has no more entries than one report may have.
+    pub fn all(&self, now: Instant) -> Condition {
+        let reports = self.0.borrow();
+        let current = || {
+            reports
+                .values()
+                .filter(|(at, _)| now < *at + LASTS)
+                .map(|(_, it)| it)
+        };
+        let directories = current().flat_map(|it| it.directories.clone());
+        Condition {
+            problems: current()
+                .flat_map(|it| it.problems.clone())
+                .take(MAX_ENTRIES)
+                .collect(),
+            directories: directories.take(MAX_ENTRIES).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_replaces_the_last_one_of_its_reporter_and_expires() {
+        let (conditions, now) = (Conditions::default(), Instant::now());
+        let with = |problem: &str| Condition {
+            problems: vec![problem.to_owned()],
+            ..Condition::default()
+        };
+        conditions.record(1, with("old"), now);
+        conditions.record(2, with("other"), now);
+        conditions.record(1, with("new"), now + LASTS / 2);
+        assert_eq!(conditions.all(now + LASTS / 2).problems, ["new", "other"]);
+        assert_eq!(conditions.all(now + LASTS).problems, ["new"]);
+    }
+}
