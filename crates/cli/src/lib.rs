@@ -32,11 +32,10 @@ use serde_json::json;
 
 pub use self::arguments::Arguments;
 use self::arguments::{Command, parse_words};
-pub use self::commands::apply::Setup;
 pub use self::commands::server::{GROWN, NEW_DISK, ServerArguments};
+pub use self::commands::startup::Startup;
 use self::commands::{mount, profile, security};
 use self::session::Session;
-pub use self::shared::door::Integrations;
 pub use self::shared::environment::Environment;
 pub use self::shared::failure::{Exit, Failure};
 use self::shared::failure::{print_failure, wait_for_signal};

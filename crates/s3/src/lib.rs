@@ -110,7 +110,9 @@ pub struct Extras {
     /// The providers whose tokens get temporary keys.
     pub sign_on: Option<Arc<minfs_sign_on::SignOn>>,
     /// Where events can go.
-    pub webhooks: Webhooks,
+    pub webhooks: Arc<Webhooks>,
+    /// What its start could not do, for the metrics.
+    pub problems: minfs_daemon::problems::Problems,
 }
 
 /// The same as [`serve`], with `extras`.
@@ -145,7 +147,8 @@ pub fn serve_with(
         trusted_proxies: extras.trusted_proxies,
         allows_sse_c: extras.allows_sse_c,
         sign_on: extras.sign_on,
-        webhooks: Arc::new(extras.webhooks),
+        webhooks: extras.webhooks,
+        problems: extras.problems,
     };
     Box::pin(async move {
         let lifecycle = tokio::spawn(store::lifecycle::run(gateway.store.own_session()));

@@ -56,7 +56,46 @@ pub struct Step {
     pub operations: Vec<Operation>,
 }
 
-/// `NoncurrentDays` as `noncurrent_days`, and so on: the stored form has the names of s3s.
+/// The truth value of a word of YAML, such as `yes` or `off`.
+pub fn truth(word: &str) -> Option<bool> {
+    match word.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "y" | "on" => Some(true),
+        "false" | "no" | "n" | "off" => Some(false),
+        _ => None,
+    }
+}
+
+/// For a place that expects truth values. Anything else stays, and is refused later.
+fn as_truth(value: &Value) -> Value {
+    match value {
+        Value::String(word) => truth(word).map_or_else(|| value.clone(), Value::from),
+        Value::Array(all) => all.iter().map(as_truth).collect(),
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(name, value)| (name.clone(), as_truth(value)))
+            .collect(),
+        other => other.clone(),
+    }
+}
+
+/// A policy as it is stored. Only the operators `Bool` and `Null` expect truth values.
+fn stored_policy(typed: &Value) -> Value {
+    let field = |(name, value): (&String, &Value)| {
+        let value = match name.rsplit(':').next() {
+            Some("Bool" | "BoolIfExists" | "Null") if value.is_object() => as_truth(value),
+            _ if name == "Sid" && (value.is_number() || value.is_boolean()) => value.to_string().into(),
+            _ => stored_policy(value),
+        };
+        (name.clone(), value)
+    };
+    match typed {
+        Value::Object(fields) => fields.iter().map(field).collect(),
+        Value::Array(all) => all.iter().map(stored_policy).collect(),
+        other => other.clone(),
+    }
+}
+
+/// `NoncurrentDays` as `noncurrent_days`, and so on: the stored form has the names of s3s. Each value gets the type of its field.
 fn in_stored_form(value: &Value) -> Value {
     let field = |(name, value): (&String, &Value)| {
         let mut stored = String::new();
@@ -64,7 +103,17 @@ fn in_stored_form(value: &Value) -> Value {
             stored.extend((letter.is_uppercase() && before.is_lowercase()).then_some('_'));
             stored.push(letter.to_ascii_lowercase());
         }
+        let is_number =
+            stored.contains("days") || stored.starts_with("object_size") || stored.starts_with("newer_");
         let value = match (stored.as_str(), value) {
+            (_, Value::String(text)) if is_number => text
+                .trim()
+                .parse::<i64>()
+                .map_or_else(|_| value.clone(), Value::from),
+            ("expired_object_delete_marker", _) => as_truth(value),
+            ("id" | "prefix" | "key" | "value", Value::Bool(_) | Value::Number(_)) => {
+                value.to_string().into()
+            }
             ("date", Value::String(day)) if !day.contains('T') => format!("{day}T00:00:00Z").into(),
             _ => in_stored_form(value),
         };
@@ -146,13 +195,23 @@ impl Present<'_> {
         })
     }
 
-    fn policy(&self, wanted: Option<&Value>) -> Result<Option<Step>, String> {
+    /// The step that sets or removes the policy, unless the bucket has that one.
+    ///
+    /// # Errors
+    /// It is not valid, or the bucket cannot get it.
+    pub fn policy(&self, typed: Option<&Value>) -> Result<Option<Step>, String> {
+        let wanted = typed.map(stored_policy);
+        let wanted = wanted.as_ref();
         let mut stored = Stored::of(&self.node.access)
             .ok_or("its access settings cannot be read; is a restore under way?")?;
         let old = stored
             .policy
             .as_deref()
             .map(|text| serde_json::from_str::<Value>(text).unwrap_or_default());
+        // A user whom it names may have been deleted since. And release 0.5.0 has stored `"false"` as it was typed.
+        if old.as_ref().map(stored_policy).as_ref() == wanted {
+            return Ok(None);
+        }
         stored.policy = wanted.map(Value::to_string);
         let mut what = "remove the policy";
         if let Some(text) = &stored.policy {
@@ -160,7 +219,7 @@ impl Present<'_> {
             if let Some(name) = policy.users().find(|name| !(self.is_user)(name)) {
                 return Err(format!("the principal {name} is no user"));
             }
-            if policy.is_public() && stored.block().block_public_policy && old.as_ref() != wanted {
+            if policy.is_public() && stored.block().block_public_policy {
                 return Err(
                     "it is public, and the public access block of the bucket has BlockPublicPolicy"
                         .to_owned(),
@@ -172,7 +231,7 @@ impl Present<'_> {
                 "set the policy"
             };
         }
-        Ok((old.as_ref() != wanted).then(|| Step {
+        Ok(Some(Step {
             what: what.to_owned(),
             prunes: wanted.is_none(),
             operations: vec![access::configuration(self.path, &stored)],
@@ -202,7 +261,7 @@ impl Present<'_> {
 }
 
 impl Wanted {
-    /// The steps, in their order.
+    /// The steps, in their order, without that of the [policy](Present::policy).
     ///
     /// # Errors
     /// A setting is not valid, or the bucket cannot get it. The message begins with its name.
@@ -252,11 +311,6 @@ impl Wanted {
             false => "lifecycle rules",
         };
         steps.extend(present.attribute(what, LIFECYCLE, lifecycle, self.lifecycle.is_some()));
-        steps.extend(
-            present
-                .policy(self.policy.as_ref())
-                .map_err(|why| format!("policy: {why}"))?,
-        );
         steps.extend(
             present
                 .notifications(self.notifications.as_ref())

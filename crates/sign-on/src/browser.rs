@@ -166,9 +166,8 @@ impl SignOn {
     async fn redeem(&self, attempt: &Attempt, code: &str) -> Result<Claims> {
         let (provider, client_id, redirect_uri) = self.for_people(&attempt.provider)?;
         let known = provider.known(None).await?;
-        let mut request = provider
-            .http
-            .post(provider.endpoint("token_endpoint", known.token_endpoint.as_ref())?);
+        let http = provider.http.client().map_err(|why| provider.failed(why))?;
+        let mut request = http.post(provider.endpoint("token_endpoint", known.token_endpoint.as_ref())?);
         let secret = provider
             .client_secret
             .as_ref()
@@ -213,8 +212,7 @@ impl SignOn {
             access_token.filter(|_| provider.asks_userinfo),
             known.userinfo_endpoint.as_ref(),
         ) {
-            let request = provider
-                .http
+            let request = http
                 .get(provider.endpoint("userinfo_endpoint", url)?)
                 .bearer_auth(token);
             let mut more: Claims = provider

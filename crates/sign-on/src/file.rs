@@ -41,25 +41,47 @@ struct Entry {
 }
 
 pub(crate) fn read(path: &Path) -> Result<SignOn, String> {
-    let File {
-        console_url,
-        providers: entries,
-    } = yaml::read(path)?;
+    let (
+        File {
+            console_url,
+            providers: entries,
+        },
+        document,
+    ) = yaml::read(path)?;
     let failed = |why: String| format!("{}: {why}", path.display());
     let console_url = console_url.map(|text| match outbound::url(&text) {
         Ok(url) if url.query().or(url.fragment()).is_none() => {
             Ok(format!("{}/", url.as_str().trim_end_matches('/')))
         }
-        Ok(_) | Err(_) => Err(failed(
-            "console_url must be a URL such as https://files.example.com/".to_owned(),
-        )),
+        Ok(_) | Err(_) => Err(failed(document.with_line(
+            "console_url",
+            "console_url must be a URL such as https://files.example.com/",
+        ))),
     });
     let mut providers = Vec::<Provider>::new();
     for (name, entry) in entries {
-        let new =
-            provider(path, &name, entry).map_err(|why| failed(format!("the provider {name:?}: {why}")))?;
+        let field = format!("providers.{name}");
+        let in_field = |field: &str, why: String| {
+            failed(format!(
+                "the provider {name:?}: {}",
+                document.with_line(field, &why)
+            ))
+        };
+        for (index, rule) in entry.rules.iter().enumerate() {
+            let in_rule = |why| {
+                in_field(
+                    &format!("{field}.rules[{index}]"),
+                    format!("rule {}: {why}", index + 1),
+                )
+            };
+            rule.check().map_err(in_rule)?;
+        }
+        let new = provider(path, &name, entry).map_err(|why| in_field(&field, why))?;
         if let Some(other) = providers.iter().find(|other| other.issuer == new.issuer) {
-            return Err(failed(format!("{} and {name} have the same issuer", other.name)));
+            return Err(in_field(
+                &field,
+                format!("{} and {name} have the same issuer", other.name),
+            ));
         }
         providers.push(new);
     }
@@ -88,9 +110,6 @@ fn provider(path: &Path, name: &str, entry: Entry) -> Result<Provider, String> {
     if entry.rules.is_empty() {
         return Err("it has no rules, so nobody could sign in".to_owned());
     }
-    for (index, rule) in entry.rules.iter().enumerate() {
-        rule.check().map_err(|why| format!("rule {}: {why}", index + 1))?;
-    }
     let (secret_file, secret_variable) = (
         entry.client_secret_file.as_deref(),
         entry.client_secret_env.as_deref(),
@@ -113,7 +132,7 @@ fn provider(path: &Path, name: &str, entry: Entry) -> Result<Provider, String> {
         token: Secret::of(path, "token", entry.token_file.as_deref(), None)?,
         rules: entry.rules,
         asks_userinfo: entry.userinfo != Some(false),
-        http: outbound::client(&url, ca_file.as_deref(), TIMEOUT)?,
+        http: outbound::Http::new(&url, ca_file, TIMEOUT),
         url,
         known: Default::default(),
         fetches: Default::default(),

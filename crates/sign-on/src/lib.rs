@@ -104,6 +104,18 @@ impl SignOn {
         file::read(file)
     }
 
+    /// The secrets and the files of CAs that cannot be read now. Nobody can sign on with these providers meanwhile.
+    pub fn problems(&self) -> Vec<String> {
+        let problem = |provider: &Provider| {
+            let mut secrets = [&provider.client_secret, &provider.token].into_iter().flatten();
+            let why = secrets
+                .find_map(|it| it.read().err())
+                .or(provider.http.client().err())?;
+            Some(format!("the provider {} cannot be asked: {why}", provider.name))
+        };
+        self.providers.iter().filter_map(problem).collect()
+    }
+
     /// `AssumeRoleWithWebIdentity`. `role` chooses among the users that the rules give the token.
     pub fn assume<'a>(
         &'a self,

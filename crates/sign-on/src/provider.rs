@@ -42,7 +42,7 @@ pub(crate) struct Provider {
     /// Kubernetes shows its keys only to who has one.
     pub(crate) token: Option<Secret>,
     pub(crate) rules: Vec<Rule>,
-    pub(crate) http: reqwest::Client,
+    pub(crate) http: outbound::Http,
     pub(crate) known: Mutex<Option<(Instant, Arc<Known>)>>,
     /// It is held during a fetch.
     pub(crate) fetches: tokio::sync::Mutex<Fetches>,
@@ -139,7 +139,8 @@ impl Provider {
             .map(Secret::read)
             .transpose()
             .map_err(|why| self.failed(why))?;
-        let get = |url: &str| token.iter().fold(self.http.get(url), RequestBuilder::bearer_auth);
+        let http = self.http.client().map_err(|why| self.failed(why))?;
+        let get = |url: &str| token.iter().fold(http.get(url), RequestBuilder::bearer_auth);
         let discovery = format!(
             "{}/.well-known/openid-configuration",
             self.issuer.trim_end_matches('/')

@@ -121,7 +121,8 @@ async fn show(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
 /// Copy the data directory of a stopped server into a new, encrypted one
 ///
 /// It compares the copy, and then disables OLD, so that only NEW can start. It deletes nothing: the plaintext stays on the old
-/// disk until you wipe that. If it is interrupted, run it again. It also moves an encrypted directory to another disk.
+/// disk until you wipe that. If it is interrupted, run it again. It also moves an encrypted directory to another disk, and
+/// one off a disk that is full or read-only.
 #[derive(Debug, Args)]
 pub(crate) struct Encrypt {
     /// The data directory of `minfs server`, `metaserver` or `dataserver`
@@ -141,22 +142,26 @@ impl Encrypt {
         let converted =
             tokio::task::spawn_blocking(move || at_rest::convert(&old, &new, &self.encryption_key_file))
                 .await;
-        let warnings = converted.unwrap_or_else(|died| Err(std::io::Error::other(died).into()));
-        let warnings = warnings.map_err(|error| match error {
+        let converted = converted.unwrap_or_else(|died| Err(std::io::Error::other(died).into()));
+        let converted = converted.map_err(|error| match error {
             at_rest::Error::Key(why) => Error::FailedPrecondition(why).into(),
             at_rest::Error::Disk(source) => Failure::Local {
                 path: self.old.clone(),
                 source,
             },
         })?;
-        for warning in warnings {
+        for warning in converted.warnings {
             out.remark(printable(&format!("warning: {warning}")));
         }
         let (old, new) = (self.old.to_string_lossy(), self.new.to_string_lossy());
-        let line = format!(
-            "{new} has the data now: start the server there, with the key. {old} is disabled, and still has them: wipe it."
-        );
-        out.result(&json!({"old": old, "new": new}), printable(&line));
+        let state = match converted.is_old_disabled {
+            true => "is disabled, and still has them",
+            false => "could not be disabled, because its disk takes no write. Never start it again",
+        };
+        let line =
+            format!("{new} has the data now: start the server there, with the key. {old} {state}: wipe it.");
+        let document = json!({"old": old, "new": new, "old_disabled": converted.is_old_disabled});
+        out.result(&document, printable(&line));
         Ok(Exit::Ok)
     }
 }

@@ -1,9 +1,10 @@
 //! `erasure`: shows and sets the scheme of erasure coding.
 
 use std::io::{self, IsTerminal, Write};
+use std::time::{Duration, Instant};
 
 use clap::Args;
-use minfs_client::view::fault_tolerance;
+use minfs_client::view::{Shortage, fault_tolerance};
 use minfs_client::{Client, Error};
 use minfs_proto::admin::{CodingProgress, GetErasureCodingResponse, Redundancy};
 use minfs_proto::shards::Scheme;
@@ -22,7 +23,7 @@ pub(crate) struct Erasure {
     /// Data and parity shards, such as 4+2; or off, which brings the replicas back
     #[arg(value_name = "SCHEME", value_parser = parse)]
     scheme: Option<Wanted>,
-    /// Do not ask when the scheme survives less than the replicas, or when these do not fit
+    /// Do not ask when the scheme survives less than the replicas, or when space is missing
     #[arg(short, long, requires = "scheme")]
     yes: bool,
 }
@@ -51,8 +52,15 @@ impl Erasure {
             return show(client, out, &status).await;
         };
         let name = scheme.map(|scheme| scheme.to_string()).unwrap_or_default();
-        if let Some(warning) = warning(&status, &name).filter(|_| !self.yes && name != status.scheme) {
-            confirm(warning).await?;
+        if !self.yes && name != status.scheme {
+            let warnings = [
+                survives_less(&status, &name),
+                lacks_space(client, &status, scheme).await?,
+            ];
+            let warnings = Vec::from_iter(warnings.into_iter().flatten());
+            if !warnings.is_empty() {
+                confirm(warnings.join(". And ")).await?;
+            }
         }
         client.set_erasure_coding(scheme).await?;
         let mut lines = vec![match status.schemes.iter().find(|known| known.scheme == name) {
@@ -74,22 +82,67 @@ impl Erasure {
             );
         }
         lines.extend(of_meta_servers(client).await.filter(|_| scheme.is_some()));
-        lines.push("Files follow in the background: `minfs erasure` shows how far they are.".to_owned());
+        lines.push(match name == status.scheme {
+            true => "It was so already: nothing was changed.".to_owned(),
+            false => "Files follow in the background: `minfs erasure` shows how far they are.".to_owned(),
+        });
         out.result(&json!({"scheme": scheme.map(|_| name)}), lines.join("\n"));
         Ok(Exit::Ok)
     }
 }
 
-/// What speaks against the scheme `name`, or against replicas if it is empty.
-fn warning(status: &GetErasureCodingResponse, name: &str) -> Option<String> {
-    if name.is_empty() {
-        let progress = status.progress?;
-        let more = progress.replaced_bytes.saturating_sub(progress.shard_bytes);
-        return (more > status.free_bytes).then(|| {
-            let (more, free) = (human(more), human(status.free_bytes));
-            format!("the replicas need {more} more, and {free} are free: the disks would be nearly full, and some files stay coded")
-        });
+/// Says so if the coded blocks do not fit in their next form: as shards of `scheme`, or as replicas.
+async fn lacks_space(
+    client: &Client,
+    status: &GetErasureCodingResponse,
+    scheme: Option<Scheme>,
+) -> Result<Option<String>, Error> {
+    if status.scheme.is_empty() {
+        return Ok(None);
     }
+    let (mut progress, begun) = (status.progress, Instant::now());
+    while progress.is_none() && begun.elapsed() < client.timeout() {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        progress = client.erasure_coding().await?.progress;
+    }
+    let Some(CodingProgress {
+        coded_bytes,
+        shard_bytes,
+        replaced_bytes,
+        ..
+    }) = progress
+    else {
+        return Ok(Some(
+            "the leader is still checking the blocks, so it is not known whether there is enough space"
+                .to_owned(),
+        ));
+    };
+    let mut upkeep = client.upkeep().await?;
+    let (next, content) = match scheme {
+        Some(scheme) => (
+            coded_bytes / scheme.data() as u64 * scheme.width() as u64,
+            u64::MAX,
+        ),
+        None => {
+            // Replicas come back only while a twentieth of the disk is free.
+            for server in &mut upkeep.data_servers {
+                server.free_space = server.free_space.saturating_sub(server.total_capacity / 20);
+            }
+            let servers = upkeep.data_servers.iter().filter(|it| it.alive).count().max(1) as u64;
+            (
+                replaced_bytes.min(coded_bytes.saturating_mul(servers)),
+                coded_bytes.saturating_sub(shard_bytes / servers),
+            )
+        }
+    };
+    let shortage = Shortage::of(&upkeep, next.saturating_sub(shard_bytes), content);
+    Ok(shortage.map(|shortage| {
+        format!("{shortage}: the disks would be nearly full, and some files keep their shards")
+    }))
+}
+
+/// Says so if the scheme `name` survives less than the replicas.
+fn survives_less(status: &GetErasureCodingResponse, name: &str) -> Option<String> {
     let (replicas, new) = (
         status.replicas.as_ref()?,
         status.schemes.iter().find(|known| known.scheme == name)?,
@@ -151,14 +204,26 @@ async fn show(client: &Client, out: &mut Output, status: &GetErasureCodingRespon
         out.document(&document);
         return Ok(Exit::Ok);
     }
+    // Release 0.5.0 does not say it.
+    let default = Some(status.default_replication)
+        .filter(|it| *it > 0)
+        .unwrap_or(status.replication);
     out.line(match &*status.scheme {
         "" => "scheme    off".to_owned(),
+        scheme if default != status.replication => format!(
+            "scheme    {}, for files with {} or {default} replicas",
+            printable(scheme),
+            status.replication
+        ),
         scheme => format!(
             "scheme    {}, for files with {}",
             printable(scheme),
-            count(status.replication, "replica")
+            count(default, "replica")
         ),
     });
+    if !status.scheme.is_empty() && status.schemes.iter().all(|known| known.scheme != status.scheme) {
+        out.line("warning   it does not fit the DataServers that run, so new files keep their replicas: start or add some, or choose another scheme");
+    }
     match &status.progress {
         None => out.line("progress  not known yet: the leader is checking the blocks"),
         Some(progress) => print_progress(out, progress),
@@ -168,7 +233,7 @@ async fn show(client: &Client, out: &mut Output, status: &GetErasureCodingRespon
     for form in status.replicas.iter().chain(&status.schemes) {
         let (name, space) = match form.scheme.parse::<Scheme>() {
             Ok(scheme) => (scheme.to_string(), scheme.width() as f64 / scheme.data() as f64),
-            Err(_) => ("off".to_owned(), status.replication.into()),
+            Err(_) => ("off".to_owned(), default.into()),
         };
         rows.push([
             name,
@@ -188,7 +253,13 @@ async fn show(client: &Client, out: &mut Output, status: &GetErasureCodingRespon
     Ok(Exit::Ok)
 }
 
-fn saved(progress: &CodingProgress) -> u64 {
+/// How much content is erasure-coded, if any is and the user may know it.
+pub(crate) async fn coded(client: &Client) -> Option<CodingProgress> {
+    let progress = client.erasure_coding().await.ok()?.progress;
+    progress.filter(|progress| progress.coded_bytes > 0)
+}
+
+pub(crate) fn saved(progress: &CodingProgress) -> u64 {
     progress.replaced_bytes.saturating_sub(progress.shard_bytes)
 }
 

@@ -182,6 +182,14 @@ impl InitCluster {
             && rustix::process::geteuid().is_root()
             && Path::new("/run/systemd/system").exists();
         print(out, dir, &plan.hosts, installs);
+        let (further, disks) = (plan.hosts.len() - 1, plan.disks.len().max(1));
+        if let Some(line) = plan
+            .former
+            .as_ref()
+            .and_then(|it| it.about_erasure(further, disks))
+        {
+            out.remark(line);
+        }
         if installs {
             let script = whole.join(&plan.hosts[0].id).join("install.sh");
             let ended = Command::new(&script).stdout(io::stderr()).status();

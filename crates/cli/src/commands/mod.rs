@@ -36,6 +36,7 @@ pub(crate) mod s3;
 pub(crate) mod security;
 pub(crate) mod server;
 pub(crate) mod share;
+pub(crate) mod startup;
 pub(crate) mod stat;
 pub(crate) mod transfer;
 pub(crate) mod usage;

@@ -4,13 +4,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use minfs_client::Client;
+use minfs_client::proto::admin::Condition;
 use minfs_daemon::{addresses, monitoring};
 use minfs_s3::{Extras, Settings, serve_with};
 use minfs_security::Mode;
 use serde_json::json;
 
-use crate::commands::apply::Setup;
-use crate::shared::door::{self, ADMINISTRATOR, Buckets, GatewayFiles, Integrations, Proxies};
+use crate::commands::startup::Startup;
+use crate::shared::door::{self, ADMINISTRATOR, Buckets, GatewayFiles, Proxies};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::Output;
 
@@ -53,8 +54,7 @@ pub(crate) struct S3 {
 impl S3 {
     pub(crate) async fn run(self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let security = client.options().tls.mode();
-        let Integrations { sign_on, webhooks } = self.files.read().map_err(Failure::Usage)?;
-        let setup = Setup::of_gateway(&self.files, &self.root).map_err(Failure::Usage)?;
+        let mut startup = Startup::read(&self.files, &self.buckets, &self.root).map_err(Failure::Usage)?;
         self.files.providers.check(client)?;
         let keys = door::keys(client, "gateway")?;
         let (listener, address) = door::listen(&self.listen, addresses::S3).await?;
@@ -78,10 +78,19 @@ impl S3 {
         } else {
             client.acting_for(ADMINISTRATOR)
         };
-        minfs_s3::make_buckets(&maker, &self.root, &self.buckets.names()).await?;
-        if let Some(setup) = setup {
-            setup.apply(&maker, &webhooks).await?;
-        }
+        let say = |line: &str| log::warn!("{line}");
+        startup.run(&maker, say).await?;
+        let problems = startup.problems.clone();
+        let condition = || Condition {
+            problems: Vec::from_iter(
+                problems
+                    .all()
+                    .iter()
+                    .map(|it| format!("the gateway at {address}: {it}")),
+            ),
+            ..Condition::default()
+        };
+        let reporting = client.start_reporting(condition).await;
         let mut settings = Settings {
             record: record.clone(),
             root: self.root,
@@ -99,10 +108,15 @@ impl S3 {
             monitoring,
             trusted_proxies: self.proxies.trusted_proxy,
             allows_sse_c: self.proxies.allow_sse_c,
-            sign_on,
-            webhooks,
+            sign_on: startup.sign_on.clone(),
+            webhooks: startup.webhooks.clone(),
+            problems: startup.problems.clone(),
         };
-        serve_with(listener, extras, client.clone(), keys, settings, stop).await;
+        tokio::select! {
+            () = serve_with(listener, extras, client.clone(), keys, settings, stop) => {}
+            never = startup.keep_trying(&maker, say) => match never {},
+            never = reporting => match never {},
+        }
         record.flush();
         Ok(Exit::Ok)
     }

@@ -10,8 +10,8 @@ use clap::Args;
 use minfs_client::Error;
 use serde_json::json;
 
-use crate::commands::apply::Setup;
-use crate::shared::door::{Buckets, GatewayFiles, Integrations, Proxies};
+use crate::commands::startup::Startup;
+use crate::shared::door::{Buckets, GatewayFiles, Proxies};
 use crate::shared::endpoint::Endpoint;
 use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::output::{Output, printable};
@@ -96,6 +96,15 @@ pub struct ServerArguments {
     /// The file with the key of that backup [default: MINFS_BACKUP_KEY_FILE]
     #[arg(long, value_name = "FILE", requires = "restore")]
     pub key_file: Option<PathBuf>,
+    /// Restore the backup of an encrypted site although this server does not encrypt
+    #[arg(long, requires = "restore")]
+    pub without_encryption: bool,
+    /// With two disks: let the one that is there serve, although the missing one may have newer files and rights
+    #[arg(long)]
+    pub alone: bool,
+    /// How each DataServer uses its disk.
+    #[command(flatten)]
+    pub tuning: minfs_daemon::tuning::Tuning,
 }
 
 impl ServerArguments {
@@ -141,20 +150,12 @@ impl ServerArguments {
     ///
     /// # Errors
     /// The message names the file and the option.
-    pub fn files(&self) -> Result<(Integrations, Option<Setup>), String> {
-        let integrations = self.files.read()?;
+    pub fn startup(&self) -> Result<Startup, String> {
+        let startup = Startup::read(&self.files, &self.buckets, "/")?;
         if self.console.as_deref() != Some("off") {
-            integrations
-                .sign_on
-                .iter()
-                .try_for_each(|it| it.check_console())?;
+            startup.sign_on.iter().try_for_each(|it| it.check_console())?;
         }
-        Ok((integrations, Setup::of_gateway(&self.files, "/")?))
-    }
-
-    /// The buckets to make at the start.
-    pub fn buckets(&self) -> Vec<&str> {
-        self.buckets.names()
+        Ok(startup)
     }
 }
 
@@ -225,6 +226,8 @@ pub(crate) struct ReplaceDisk {
 impl ReplaceDisk {
     pub(crate) fn run(&self, out: &mut Output) -> Result<Exit, Failure> {
         let (dir, failed) = (&self.dir, |error| local_failure(&self.dir, error));
+        let whole = std::path::absolute(dir).map_err(failed)?;
+        minfs_daemon::mounts::check_mounted(&whole).map_err(Error::FailedPrecondition)?;
         minfs_daemon::durable::create_dir_all(dir).map_err(failed)?;
         for entry in fs::read_dir(dir).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use minfs_client::files::{Files, TransferOptions};
+use minfs_client::proto::shards::Scheme;
 use minfs_client::proto::v1::RetentionMode;
 use minfs_client::{Client, Kind, Moment, Node};
 use minfs_s3::Described;
@@ -37,8 +39,12 @@ impl Stat {
         let clean = clean(&self.path)?;
         let entry = Entry::new(clean, node.clone(), client.moment());
         let since = out.style().time(Moment::of_change(node.version).unix_ms());
+        let scheme = scheme_of(&client, &self.path, &node).await;
         if out.json() {
             let mut document = json!(entry);
+            if let Some(scheme) = scheme {
+                document["erasure"] = json!(scheme.to_string());
+            }
             document["since"] = json!(since);
             // A number of this size is rounded by many JSON readers.
             document["version"] = json!(node.version.to_string());
@@ -57,13 +63,26 @@ impl Stat {
             }
             out.document(&document);
         } else {
-            print_stat(out, &entry, &node, &since, self.at.is_given());
+            print_stat(out, &entry, &node, &since, self.at.is_given(), scheme);
         }
         Ok(Exit::Ok)
     }
 }
 
-fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: bool) {
+/// The scheme of the first erasure-coded block among the first ones of a file. `None` also if the user may not read the file.
+async fn scheme_of(client: &Client, path: &str, node: &Node) -> Option<Scheme> {
+    (node.kind() == Kind::File && node.size > 0).then_some(())?;
+    let files = Files::new(client.clone(), TransferOptions::default());
+    let opened = files.open_paged(path).await.ok()?;
+    let extents = opened.blocks().iter().flat_map(|block| &block.extents);
+    let mut blocks = opened
+        .blocks()
+        .iter()
+        .chain(extents.filter_map(|it| it.stored.as_ref()));
+    blocks.find_map(|block| Scheme::from_number(block.shards.as_ref()?.scheme))
+}
+
+fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: bool, scheme: Option<Scheme>) {
     let modified = out.style().time(entry.mtime_ms);
     let lock = lock(node, |ms| out.style().time(ms));
     let mut field = |name: &str, value: String| {
@@ -102,6 +121,13 @@ fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: b
     );
     field("owner", Accounts::read().owner(entry.uid, entry.gid));
     field("since", since.to_owned());
+    if let Some(scheme) = scheme {
+        let (data, parity) = (scheme.data(), scheme.parity());
+        field(
+            "erasure",
+            format!("{scheme}: {data} data shards and {parity} parity for each block"),
+        );
+    }
     if !entry.md5.is_empty() {
         field("md5", entry.md5.clone());
     }

@@ -6,6 +6,7 @@ use minfs_client::{Client, Error, Kind, Moment, Quota};
 use minfs_daemon::values::parse_bytes;
 use serde_json::json;
 
+use crate::commands::erasure;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::glob;
 use crate::shared::moment::At;
@@ -126,8 +127,9 @@ impl Df {
         // Only the leader's last check of all blocks knows how much the past has.
         let stored = client.upkeep().await.ok().and_then(|upkeep| upkeep.stored_bytes);
         let only_past = stored.map(|stored| stored.saturating_sub(root.size));
+        let coded = erasure::coded(client).await;
         if out.json() {
-            out.document(&json!({
+            let mut document = json!({
                 "capacity": capacity,
                 "used": used,
                 "free": free,
@@ -136,7 +138,11 @@ impl Df {
                 "past_since": time(horizon),
                 "snapshots": past.snapshots.len(),
                 "snapshots_holding_space": past.holding_space,
-            }));
+            });
+            if let Some(coded) = &coded {
+                document["coded"] = json!({"bytes": coded.coded_bytes, "shard_bytes": coded.shard_bytes, "saved_bytes": erasure::saved(coded)});
+            }
+            out.document(&document);
             return Ok(Exit::Ok);
         }
         let servers = info.data_server.len();
@@ -167,7 +173,15 @@ impl Df {
                 "in deleted and older versions, at the last check of all blocks",
             ],
         ];
-        let rows: Vec<[String; 3]> = rows.iter().map(|row| row.map(str::to_owned)).collect();
+        let mut rows: Vec<[String; 3]> = rows.iter().map(|row| row.map(str::to_owned)).collect();
+        rows.extend(coded.map(|coded| {
+            let (shards, saved) = (
+                self.units.show(coded.shard_bytes),
+                self.units.show(erasure::saved(&coded)),
+            );
+            let about = format!("of both are erasure-coded, in {shards} of shards; that saves {saved}");
+            ["coded".to_owned(), self.units.show(coded.coded_bytes), about]
+        }));
         out.table(&rows);
         if let Some(held) = refusals::held_by(&past.holding_space) {
             out.line(printable(&held));

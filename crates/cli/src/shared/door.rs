@@ -12,7 +12,6 @@ use minfs_client::keys::{AccessKey, ClusterKeys, MINIO_VARIABLES, OneKey, VARIAB
 use minfs_daemon::addresses::{parse_listen, split_list};
 use minfs_daemon::listener::bind_named;
 use minfs_daemon::record::{self, Recorder};
-use minfs_s3::Webhooks;
 use minfs_security::Mode;
 use minfs_security::old_clients::parse_network;
 use minfs_sign_on::SignOn;
@@ -130,37 +129,13 @@ pub(crate) struct GatewayFiles {
     pub(crate) providers: Providers,
     /// A YAML file with the webhooks to which buckets can send events
     #[arg(long, value_name = "FILE", env = "MINFS_WEBHOOKS", hide_env_values = true)]
-    webhooks: Option<OsString>,
+    pub(crate) webhooks: Option<OsString>,
     /// Make users and buckets match this file at the start, as `minfs apply` does
     #[arg(long, value_name = "FILE", env = "MINFS_APPLY", hide_env_values = true)]
     pub(crate) apply: Option<OsString>,
     /// With --apply: also remove the users, grants, keys and settings that it does not name
     #[arg(long, requires = "apply")]
     pub(crate) prune: bool,
-}
-
-/// What they say.
-#[derive(Debug)]
-pub struct Integrations {
-    /// `--sign-on`
-    pub sign_on: Option<Arc<SignOn>>,
-    /// `--webhooks`
-    pub webhooks: Webhooks,
-}
-
-impl GatewayFiles {
-    pub(crate) fn read(&self) -> Result<Integrations, String> {
-        let webhooks = named(self.webhooks.as_ref())
-            .as_deref()
-            .map(Webhooks::read)
-            .transpose();
-        Ok(Integrations {
-            sign_on: self.providers.read()?,
-            webhooks: webhooks
-                .map_err(|why| format!("{why} (--webhooks)"))?
-                .unwrap_or_default(),
-        })
-    }
 }
 
 /// The buckets that a gateway makes at its start.

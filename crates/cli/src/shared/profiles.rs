@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use config::{Config, File, FileFormat};
 use minfs_daemon::values::parse_id;
+use minfs_daemon::yaml::Document;
 use minfs_input::{home, text_file};
 use serde::{Deserialize, Serialize};
 
@@ -74,8 +74,9 @@ impl Profile {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             text => text.map_err(|error| local_failure(path, error))?,
         };
-        let parsed = Config::builder().add_source(File::from_str(&text, FileFormat::Yaml));
-        let parsed = parsed.build().and_then(Config::try_deserialize::<Self>);
+        let parsed = Document::new(&text)
+            .parse::<Option<Self>>()
+            .map(Option::unwrap_or_default);
         let mut profile = parsed.map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
         // A profile works from every directory, and moves with the files beside it.
         let dir = path.parent().unwrap_or(path);

@@ -16,6 +16,7 @@ fn damaged_cluster() -> (Cluster, Server) {
     let cluster = Cluster::default();
     let server = cluster.serve();
     let problem = |path: &str, state: FileState, block: BlockProblem| FileProblem {
+        scheme: String::new(),
         path: path.into(),
         inode: 7,
         size: 5_000_000,

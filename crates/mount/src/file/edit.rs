@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use fuser::{Errno, FallocateFlags};
 use minfs_client::proto::v1::write_range::Source;
 use minfs_client::proto::v1::{ExpectedBlock, SharedBytes, Write, WriteRange};
-use minfs_client::{Error, Operation};
+use minfs_client::{Error, Operation, sse_c};
 
 use super::{File, OpenFile, Placement};
 use crate::attributes::now;
 use crate::errno::Result;
 use crate::fs::Fs;
+use crate::metadata::Changes;
 
 /// The most bytes of one `copy_file_range`. Its answer has 32 bits.
 const MAX_COPY: u64 = 2 << 30;
@@ -135,6 +136,18 @@ impl OpenFile {
                 .state()
                 .kernel
                 .grow(offset + (at - range.start), Instant::now());
+        }
+        // A file of more than one call ends with a call at such an offset.
+        let is_whole = offset == range.start && offset.is_multiple_of(MAX_COPY) && at == size && at > offset;
+        if is_whole
+            && self.file.state().attr(self.file.number).size == size
+            && let Some(attributes) = sse_c::of_copy(&source.file.node(), &self.file.node())
+        {
+            let changes = Changes {
+                attributes,
+                ..Changes::default()
+            };
+            fs.set_inode(pid, self.file.number, changes).await?;
         }
         Ok(at - range.start)
     }

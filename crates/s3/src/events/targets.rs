@@ -58,7 +58,7 @@ pub(crate) struct Target {
     /// Names, or their beginnings with `*`.
     buckets: Vec<String>,
     token: Option<Secret>,
-    http: reqwest::Client,
+    http: outbound::Http,
     sent: AtomicU64,
     failed: AtomicU64,
     /// When events were last lost, in Unix seconds.
@@ -73,16 +73,28 @@ impl Webhooks {
     /// # Errors
     /// The message names the file and the target.
     pub fn read(path: &Path) -> Result<Self, String> {
+        let (File { targets }, document) = yaml::read(path)?;
         let target = |(name, entry): (String, Entry)| {
-            Target::new(path, &name, entry)
-                .map_err(|why| format!("{}: the target {name:?}: {why}", path.display()))
+            Target::new(path, &name, entry).map_err(|why| {
+                let why = document.with_line(&format!("targets.{name}"), &why);
+                format!("{}: the target {name:?}: {why}", path.display())
+            })
         };
-        yaml::read::<File>(path)?
-            .targets
+        targets
             .into_iter()
             .map(target)
             .collect::<Result<_, _>>()
             .map(Self)
+    }
+
+    /// The tokens and the files of CAs that cannot be read now. The events of these targets wait.
+    pub fn problems(&self) -> Vec<String> {
+        let problem = |target: &Target| {
+            let token = target.token.as_ref().and_then(|token| token.read().err());
+            let why = token.or(target.http.client().err())?;
+            Some(format!("the webhook {} gets no events: {why}", target.name))
+        };
+        self.0.iter().filter_map(problem).collect()
     }
 
     pub(crate) fn all(&self) -> &[Target] {
@@ -148,7 +160,7 @@ impl Target {
                 entry.token_file.as_deref(),
                 entry.token_env.as_deref(),
             )?,
-            http: outbound::client(&url, ca_file.as_deref(), TIMEOUT)?,
+            http: outbound::Http::new(&url, ca_file, TIMEOUT),
             url,
             buckets: entry.buckets,
             sent: AtomicU64::new(0),
@@ -214,6 +226,7 @@ impl Target {
     async fn post(&self, message: bytes::Bytes) -> Result<(), String> {
         let mut request = self
             .http
+            .client()?
             .post(self.url.clone())
             .header("content-type", "application/json");
         if let Some(token) = self.token.as_ref().map(Secret::read).transpose()? {

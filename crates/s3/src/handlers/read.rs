@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures::stream::BoxStream;
-use futures::{Stream, TryStreamExt};
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt, TryStreamExt};
 use http::{HeaderMap, HeaderValue, Uri, header};
 use minfs_client::files::{TransferError, time_of};
 use s3s::dto::*;
@@ -30,7 +30,7 @@ use crate::store::sealed::CustomerKey;
 use crate::store::settings::Versioning;
 use crate::store::uploads::part_number;
 
-/// Smaller objects are read before the answer begins, so an error is still an answer.
+/// Smaller objects are read whole before the answer begins.
 const SMALL: u64 = 256 << 10;
 
 /// The part of an object that a request wants. `None`: all of it.
@@ -353,8 +353,11 @@ fn parts_of(object: &Object, after: PartNumberMarker, most: i32) -> Option<GetOb
 async fn content_of(call: &Call, object: &Object, part: Range<u64>) -> S3Result<StreamingBlob> {
     let length = part.end - part.start;
     if length > SMALL {
+        // Once the answer has begun, a failure can only cut it off. A client that asks for the rest then gets the error.
+        let mut rest = object.read(part);
+        let first = rest.try_next().await.map_err(StoreError::from)?;
         return Ok(StreamingBlob::new(Outgoing {
-            stream: SyncWrapper::new(object.read(part)),
+            stream: SyncWrapper::new(stream::iter(first.map(Ok)).chain(rest).boxed()),
             left: length,
             _memory: call.memory.clone(),
         }));

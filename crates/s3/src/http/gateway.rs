@@ -34,6 +34,7 @@ pub(crate) struct Gateway {
     pub(crate) allows_sse_c: bool,
     pub(crate) sign_on: Option<Arc<minfs_sign_on::SignOn>>,
     pub(crate) webhooks: Arc<Webhooks>,
+    pub(crate) problems: minfs_daemon::problems::Problems,
 }
 
 impl Gateway {

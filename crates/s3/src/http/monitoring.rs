@@ -124,6 +124,7 @@ impl Monitored for Monitor {
         let (mut registry, tls) = (registry(), &self.gateway.tls);
         self.requests.register(&mut registry);
         self.gateway.webhooks.register(&mut registry);
+        self.gateway.problems.register(&mut registry);
         let (received, sent) = self.connections.traffic(PORT);
         let help = "Bytes from S3 clients, with headers and without TLS";
         registry.register_with_unit("s3_received", help, Unit::Bytes, ConstCounter::new(received));

@@ -193,7 +193,8 @@ impl OfContent {
             Some(crc32c) => node.crc32c == Some(crc32c),
             None => self.mtime_ms == Some(node.mtime_ms),
         };
-        is_same && self.size == node.size
+        // A copy in a mount has neither, and other ciphertext would not be found authentic.
+        (is_same || self.sealed.is_some()) && self.size == node.size
     }
 }
 

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use minfs_client::grants::Grants;
 use minfs_client::keys::{TemporaryKey, is_origin};
-use minfs_client::proto::limits::{MAX_GROUPS, check_key_id, check_secret, check_user_name};
+use minfs_client::proto::limits::{MAX_GROUPS, MAX_KEYS, check_key_id, check_secret, check_user_name};
 use minfs_client::proto::path::CleanPath;
 use minfs_client::{NewKey, Quota};
-use minfs_daemon::yaml::{self, Secret, or_empty};
-use minfs_s3::setup::{Notification, Wanted};
+use minfs_daemon::yaml::{self, Document, Secret, or_empty};
+use minfs_s3::setup::{Notification, Wanted, truth};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -68,8 +68,9 @@ struct DirectoryEntry {
 
 /// What a file asks for.
 #[derive(Debug)]
-pub struct Setup {
+pub(crate) struct Setup {
     pub(super) file: PathBuf,
+    pub(super) document: Document,
     pub(super) prune: bool,
     pub(super) users: Vec<User>,
     /// By their paths, so each comes before those below it.
@@ -83,10 +84,14 @@ pub(super) struct User {
     pub(super) groups: Option<Vec<u32>>,
     pub(super) grants: Grants,
     pub(super) keys: Vec<NewKey>,
+    /// The ids of the keys whose secrets cannot be read now, with the reasons.
+    pub(super) unreadable: Vec<(String, String)>,
 }
 
 #[derive(Debug)]
 pub(super) struct Directory {
+    /// Its entry in the file, such as `buckets.photos`.
+    pub(super) field: String,
     /// `None`: the file does not name it. `Some(None)`: it says `none`.
     bytes: Option<Option<u64>>,
     files: Option<Option<u64>>,
@@ -100,6 +105,7 @@ impl Directory {
                 .transpose()
         };
         Ok(Directory {
+            field: String::new(),
             bytes: read("quota", bytes)?,
             files: read("quota_files", files)?,
             bucket,
@@ -126,47 +132,53 @@ impl Setup {
 
     /// Reads a file whose buckets are the directories below `root`. An error names the file, and the line or the entry.
     pub(super) fn read(path: &Path, root: &str, prune: bool) -> Result<Self, String> {
-        let File {
-            users,
-            buckets,
-            directories,
-        } = yaml::read(path)?;
-        let in_entry = |kind: &str, name: &str| {
-            let entry = format!("{}: the {kind} {name:?}", path.display());
-            move |why: String| format!("{entry}: {why}")
+        let (
+            File {
+                users,
+                buckets,
+                directories,
+            },
+            document,
+        ) = yaml::read(path)?;
+        let in_entry = |kind: &str, section: &str, name: &str, why: String| {
+            let why = document.with_line(&format!("{section}.{name}"), &why);
+            format!("{}: the {kind} {name:?}: {why}", path.display())
         };
         let mut setup = Setup {
+            document: document.clone(),
             file: path.to_owned(),
             prune,
             users: Vec::new(),
             directories: BTreeMap::new(),
         };
         for (name, entry) in users {
-            let user = user(path, &name, entry.unwrap_or_default()).map_err(in_entry("user", &name))?;
+            let user = user(path, &name, entry.unwrap_or_default())
+                .map_err(|why| in_entry("user", "users", &name, why))?;
             setup.users.push(user);
         }
         // An automatic uid is above all others.
         setup.users.sort_by_key(|user| user.uid.is_none());
         for (name, entry) in buckets {
             let added = bucket(path, &name, entry.unwrap_or_default())
-                .and_then(|it| setup.add(&format!("{root}/{name}"), it));
-            added.map_err(in_entry("bucket", &name))?;
+                .and_then(|it| setup.add(&format!("{root}/{name}"), format!("buckets.{name}"), it));
+            added.map_err(|why| in_entry("bucket", "buckets", &name, why))?;
         }
         for (name, entry) in directories {
             let DirectoryEntry { quota, quota_files } = entry.unwrap_or_default();
-            let added = Directory::new(quota, quota_files, None).and_then(|it| setup.add(&name, it));
-            added.map_err(in_entry("directory", &name))?;
+            let added = Directory::new(quota, quota_files, None)
+                .and_then(|it| setup.add(&name, format!("directories.{name}"), it));
+            added.map_err(|why| in_entry("directory", "directories", &name, why))?;
         }
         Ok(setup)
     }
 
-    fn add(&mut self, path: &str, directory: Directory) -> Result<(), String> {
+    fn add(&mut self, path: &str, field: String, directory: Directory) -> Result<(), String> {
         let clean = CleanPath::parse(path)
             .ok()
             .filter(|_| path.starts_with('/'))
             .ok_or("it is no absolute path")?;
         self.directories
-            .insert(clean.to_string(), directory)
+            .insert(clean.to_string(), Directory { field, ..directory })
             .map_or(Ok(()), |_| Err("it is there twice".to_owned()))
     }
 }
@@ -185,30 +197,39 @@ fn user(
     if groups.as_ref().is_some_and(|groups| groups.len() > MAX_GROUPS) {
         return Err(format!("it can have {MAX_GROUPS} groups"));
     }
-    let key = |(id, entry): (String, Option<KeyEntry>)| {
+    if keys.len() > MAX_KEYS {
+        return Err(format!("it can have {MAX_KEYS} keys"));
+    }
+    let (mut readable, mut unreadable) = (Vec::new(), Vec::new());
+    for (id, entry) in keys {
         check_key_id(&id)?;
         let KeyEntry {
             secret_file,
             secret_env,
         } = entry.unwrap_or_default();
-        let read = || {
-            if is_origin(&id) || TemporaryKey::parse(&id).is_some() {
-                return Err("such ids are for single sign-on".to_owned());
-            }
-            let place = Secret::of(path, "secret", secret_file.as_deref(), secret_env.as_deref())?;
-            let secret = place.ok_or("it needs secret_file or secret_env")?.read()?;
-            check_secret(&secret).map(|()| secret)
-        };
-        let secret = read().map_err(|why| format!("the key {id}: {why}"))?;
-        Ok::<_, String>(NewKey { id, secret })
-    };
-    let keys = keys.into_iter().map(key).collect::<Result<_, _>>()?;
+        let in_key = |why: String| format!("keys: {id}: {why}");
+        if is_origin(&id) || TemporaryKey::parse(&id).is_some() {
+            return Err(in_key("such ids are for single sign-on".to_owned()));
+        }
+        let place =
+            Secret::of(path, "secret", secret_file.as_deref(), secret_env.as_deref()).map_err(in_key)?;
+        let place = place.ok_or_else(|| in_key("it needs secret_file or secret_env".to_owned()))?;
+        match place
+            .read()
+            .and_then(|secret| check_secret(&secret).map(|()| secret))
+            .map_err(in_key)
+        {
+            Ok(secret) => readable.push(NewKey { id, secret }),
+            Err(why) => unreadable.push((id, why)),
+        }
+    }
     Ok(User {
         name: name.to_owned(),
         uid,
         groups,
         grants,
-        keys,
+        keys: readable,
+        unreadable,
     })
 }
 
@@ -221,7 +242,7 @@ fn bucket(path: &Path, name: &str, entry: BucketEntry) -> Result<Directory, Stri
     }
     let document = |name: &str, inline: Option<Value>, file: Option<PathBuf>| match (inline, file) {
         (Some(_), Some(_)) => Err(format!("{name} and {name}_file exclude each other")),
-        (None, Some(file)) => yaml::read(&yaml::beside(path, &file)).map(Some),
+        (None, Some(file)) => yaml::read(&yaml::beside(path, &file)).map(|(value, _)| Some(value)),
         (Some(Value::String(text)), None) => {
             let read = serde_json::from_str(&text).map(Some);
             read.map_err(|why| format!("{name} is no JSON ({why}). A file is named in {name}_file"))
@@ -231,9 +252,9 @@ fn bucket(path: &Path, name: &str, entry: BucketEntry) -> Result<Directory, Stri
     let versioning = entry
         .versioning
         .map(|word| match word.to_ascii_lowercase().as_str() {
-            "true" | "yes" | "on" | "enabled" => Ok(true),
-            "false" | "no" | "off" | "suspended" => Ok(false),
-            _ => Err(format!("versioning is true or false, and not {word:?}")),
+            "enabled" => Ok(true),
+            "suspended" => Ok(false),
+            _ => truth(&word).ok_or(format!("versioning is true or false, and not {word:?}")),
         });
     let wanted = Wanted {
         versioning: versioning.transpose()?,

@@ -1,28 +1,27 @@
 //! `apply`: makes users and buckets match a file. `file` reads it, and `users` compares its users.
 //!
+//! `plan` finds the steps. The command makes none if any entry is refused. A server that starts makes all that it can.
+//!
 //! Invariants: the whole plan is checked before its first step. No step deletes a file or a directory. A bucket gets all its
 //! settings in one change. So an interrupted run is finished by the next one.
 
 mod file;
+mod plan;
 mod users;
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
-use futures::future::BoxFuture;
 use minfs_client::proto::admin::user_change::Change;
-use minfs_client::proto::admin::{Right, User};
-use minfs_client::proto::v1::{Create, Require, SetRules};
-use minfs_client::{Client, Error, Kind, NewKey, Node, Operation, Quota, Reason};
+use minfs_client::proto::v1::{Create, Require};
+use minfs_client::{Client, Error, Kind, NewKey, Operation, Reason};
 use minfs_s3::Webhooks;
-use minfs_s3::setup::Present;
 use serde_json::json;
 
-use self::file::Directory;
-pub use self::file::Setup;
+pub(crate) use self::file::Setup;
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::{Output, human, parent_of, printable};
+use crate::shared::output::{Output, parent_of, printable};
 
 /// How often a server plans again because others apply the same file at the same time.
 const TRIES: usize = 20;
@@ -51,6 +50,8 @@ struct Step {
     what: String,
     /// It removes something that the file does not name.
     prunes: bool,
+    /// It may take a right away. A server makes it also if the rest of its entry is refused.
+    closes: bool,
     action: Action,
 }
 
@@ -70,24 +71,36 @@ enum Action {
 }
 
 /// What is to be done, and what `--prune` would do, too.
+#[derive(Default)]
 struct Plan {
     steps: Vec<Step>,
     kept: Vec<Step>,
+    refused: Pending,
+    /// A bucket exists, and its policy is among what is refused.
+    leaves_open: bool,
 }
 
 impl Apply {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let setup = Setup::read(&self.file, &self.root, self.prune).map_err(Failure::Usage)?;
-        let Plan { steps, kept } = setup.plan(client, None).await?;
+        let Plan {
+            steps, kept, refused, ..
+        } = setup.plan(client, None).await?;
+        match refused.into_iter().next() {
+            Some((_, Failure::Usage(why))) => {
+                return Err(Failure::Usage(format!("{why}; nothing was changed")));
+            }
+            Some((_, failure)) => return Err(failure),
+            None => {}
+        }
         let is_json = out.json();
-        let mut show = |step: &Step| {
-            if !is_json {
+        for steps in steps.chunk_by(is_same_directory) {
+            if !self.dry_run {
+                carry_out(client, steps).await?;
+            }
+            for step in steps.iter().filter(|_| !is_json) {
                 out.line(printable(&format!("{}: {}", step.subject, step.what)));
             }
-        };
-        match self.dry_run {
-            true => steps.iter().for_each(show),
-            false => carry_out(client, &steps, &mut show).await?,
         }
         let list = |steps: &[Step]| {
             Vec::from_iter(
@@ -115,213 +128,94 @@ impl Apply {
     }
 }
 
+/// The entries of a file that a server could not apply, such as `user anna`, each with the reason.
+pub(crate) type Pending = Vec<(String, Failure)>;
+
 impl Setup {
-    /// Applies it at the start of a server, and logs each change.
-    pub fn apply<'a>(
-        &'a self,
-        client: &'a Client,
-        webhooks: &'a Webhooks,
-    ) -> BoxFuture<'a, Result<(), Failure>> {
-        Box::pin(async move {
-            let mut log = |step: &Step| {
-                log::info!(
-                    "{}",
-                    printable(&format!(
-                        "{}: {}: {}",
-                        self.file.display(),
-                        step.subject,
-                        step.what
-                    ))
-                )
-            };
-            let mut tries = 1;
-            loop {
-                let applied = async {
-                    carry_out(client, &self.plan(client, Some(webhooks)).await?.steps, &mut log).await
-                };
-                let is_race = |error: &Error| {
-                    matches!(
-                        error.reason(),
-                        Some(Reason::AlreadyExists | Reason::NotFound | Reason::ConditionFailed)
-                    )
-                };
-                match applied.await {
-                    Err(Failure::Client(error)) if tries < TRIES && is_race(&error) => tries += 1,
-                    applied => return applied,
-                }
-                // Whoever was faster goes on alone.
-                tokio::time::sleep(Duration::from_millis(100 * tries as u64)).await;
-            }
-        })
-    }
-
-    fn refused(&self, subject: &str, why: &str) -> Failure {
-        Failure::Usage(format!(
-            "{}: {subject}: {why}; nothing was changed",
-            self.file.display()
-        ))
-    }
-
-    async fn plan(&self, client: &Client, webhooks: Option<&Webhooks>) -> Result<Plan, Failure> {
-        let (client, prune) = (&client.linearizable(), self.prune);
-        let (mut present, began) = (client.users().await?, Instant::now());
-        // A new cluster has no users in its first moment.
-        while present.is_empty() && began.elapsed() < client.options().timeout {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            present = client.users().await?;
-        }
-        // Whoever does not administer / gets only itself from the servers. Others must be seen to be compared.
-        let administers = |user: &User| {
-            user.grants
-                .iter()
-                .any(|it| it.path == "/" && it.right() == Right::Administer)
-        };
-        if !present.iter().any(administers) {
-            return Err(Error::Denied("to apply a file, a user must administer /".to_owned()).into());
-        }
-        let mut steps = users::plan(client, self, &present, prune).await?;
-        let goes = |step: &Step, name: &str| {
-            prune && matches!(&step.action, Action::User(user, Change::Delete(_)) if user == name)
-        };
-        let staying = present
-            .iter()
-            .map(|it| &it.name)
-            .filter(|name| !steps.iter().any(|step| goes(step, name)));
-        let names = Vec::from_iter(staying.chain(self.users.iter().map(|it| &it.name)).cloned());
-        let now = client.last_change("/").await?.number();
-        for (path, wanted) in &self.directories {
-            let found = client.find(path).await?;
-            let (is_user, missing) = (|name: &str| names.iter().any(|it| it == name), Node::default());
-            let present = Present {
-                path,
-                node: found.as_ref().unwrap_or(&missing),
-                is_user: &is_user,
-                webhooks,
-                now,
-            };
-            steps.append(&mut self.of_directory(wanted, present, found.is_some())?);
-        }
-        let (mut steps, kept): (Vec<_>, Vec<_>) = steps.into_iter().partition(|step| prune || !step.prunes);
-        sort(&mut steps);
-        for steps in steps.chunk_by(is_same_directory) {
-            self.try_out(client, steps).await?;
-        }
-        Ok(Plan { steps, kept })
-    }
-
-    fn of_directory(
+    /// Applies what it can for a server, and logs each change. With `only`, it leaves the other entries alone: they were applied,
+    /// and an operator or a later file may have changed them since.
+    ///
+    /// # Errors
+    /// The MetaServers do not answer, or a right or a policy stays that the file takes away.
+    pub(crate) async fn apply(
         &self,
-        wanted: &Directory,
-        present: Present<'_>,
-        exists: bool,
-    ) -> Result<Vec<Step>, Failure> {
-        let Present { path, node, .. } = present;
-        let subject = match wanted.bucket {
-            Some(_) => format!("bucket {}", crate::shared::output::name_of(path)),
-            None => format!("directory {path}"),
-        };
-        if exists && node.kind() != Kind::Directory {
-            return Err(self.refused(&subject, "a file or a link has its name"));
-        }
-        let (target, mut steps) = (Some(path.into()), Vec::new());
-        let mut add = |what: String, prunes, operations| {
-            let action = Action::Directory {
-                path: path.to_owned(),
-                version: exists.then_some(node.version),
-                operations,
-            };
-            steps.push(Step {
-                subject: subject.clone(),
-                what,
-                prunes,
-                action,
-            });
-        };
-        if !exists {
-            let create = Create {
-                target: target.clone(),
-                kind: Kind::Directory.into(),
-                ..Create::default()
-            };
-            add("create".to_owned(), false, vec![Operation::Create(create)]);
-        }
-        let old = node.quota.unwrap_or_default();
-        for (from, to, prunes) in [
-            (old, wanted.quota(old), false),
-            (wanted.quota(old), wanted.quota(Quota::default()), true),
-        ] {
-            let (bytes, files) = (
-                to.bytes.map_or("any size".to_owned(), human),
-                to.files.map_or("any number of".to_owned(), |it| it.to_string()),
-            );
-            let set = Operation::SetRules(SetRules {
-                target: target.clone(),
-                quota: Some(to),
-                keeps_versions: None,
-            });
-            if from != to {
-                add(
-                    format!("set the quota to {bytes}, {files} files"),
-                    prunes,
-                    vec![set],
-                );
+        client: &Client,
+        webhooks: &Webhooks,
+        only: Option<&Pending>,
+    ) -> Result<Pending, Failure> {
+        let mut tries = 1;
+        loop {
+            match self.apply_once(client, webhooks, only, tries < TRIES).await {
+                Err(Failure::Client(error)) if tries < TRIES && is_race(&error) => tries += 1,
+                applied => return applied,
             }
+            // Whoever was faster goes on alone.
+            tokio::time::sleep(Duration::from_millis(100 * tries as u64)).await;
         }
-        let settings = wanted
-            .bucket
-            .as_ref()
-            .map_or(Ok(Vec::new()), |bucket| bucket.steps(present));
-        for step in settings.map_err(|why| self.refused(&subject, &why))? {
-            add(step.what, step.prunes, step.operations);
-        }
-        Ok(steps)
     }
 
-    /// Asks the servers whether they allow the steps of a directory. They take all back, because the last one is refused.
-    async fn try_out(&self, client: &Client, steps: &[Step]) -> Result<(), Failure> {
-        let Some(Step {
-            subject,
-            action: Action::Directory { path, .. },
+    async fn apply_once(
+        &self,
+        client: &Client,
+        webhooks: &Webhooks,
+        only: Option<&Pending>,
+        gives_way: bool,
+    ) -> Result<Pending, Failure> {
+        let Plan {
+            mut steps,
+            mut refused,
+            leaves_open,
             ..
-        }) = steps.first()
-        else {
-            return Ok(());
-        };
-        let mut operations = operations_of(client, steps).await?;
-        operations.push(Operation::Require(Require {
-            target: Some(path.as_str().into()),
-            version: 1,
-        }));
-        match client.change_all(operations).await {
-            Err(error)
-                if matches!(
-                    error.reason(),
-                    Some(Reason::ConditionFailed | Reason::AlreadyExists)
-                ) =>
-            {
-                Ok(())
-            }
-            Err(error) if error.is_user_mistake() && !matches!(error, Error::Denied(_)) => {
-                Err(self.refused(subject, &error.to_string()))
-            }
-            tried => Ok(tried.map(drop)?),
+        } = self.plan(client, Some(webhooks)).await?;
+        if leaves_open {
+            let all = Vec::from_iter(refused.iter().map(|(_, why)| why.to_string()));
+            return Err(Failure::Usage(format!(
+                "{}. A bucket would keep its old policy",
+                all.join("; ")
+            )));
         }
+        let is_due = |subject: &String| only.is_none_or(|only| only.iter().any(|(due, _)| due == subject));
+        steps.retain(|step| is_due(&step.subject));
+        refused.retain(|(subject, _)| is_due(subject));
+        let file = self.file.display();
+        for steps in steps.chunk_by(is_same_directory) {
+            let subject = &steps[0].subject;
+            match carry_out(client, steps).await {
+                Ok(()) => {}
+                Err(error)
+                    if is_away(&error)
+                        || gives_way && is_race(&error)
+                        || steps.iter().any(|it| it.closes) =>
+                {
+                    return Err(error.into());
+                }
+                Err(error) => {
+                    refused.push((
+                        subject.clone(),
+                        Failure::Usage(format!("{file}: {subject}: {error}")),
+                    ));
+                    continue;
+                }
+            }
+            for step in steps {
+                log::info!("{}", printable(&format!("{file}: {subject}: {}", step.what)));
+            }
+        }
+        Ok(refused)
     }
 }
 
-/// Old keys and users go first, so that they get no new right. Policies change before grants. A user who gets a grant loses its
-/// other grants afterwards, so that a right which moves to another path is never missing.
-fn sort(steps: &mut [Step]) {
-    let is_grant = |step: &&Step| matches!(step.action, Action::User(_, Change::Grant(_)));
-    let granted = Vec::from_iter(steps.iter().filter(is_grant).map(|step| step.subject.clone()));
-    steps.sort_by_key(|step| match &step.action {
-        Action::User(_, Change::Add(_) | Change::Delete(_) | Change::DeleteKey(_)) => 0,
-        Action::User(_, Change::Revoke(_)) if !granted.contains(&step.subject) => 0,
-        Action::Key { replaces: true, .. } => 1,
-        Action::Directory { .. } => 2,
-        Action::User(..) => 3,
-        Action::Key { .. } => 4,
-    });
+/// Whether somebody else has changed the cluster since the plan.
+fn is_race(error: &Error) -> bool {
+    matches!(
+        error.reason(),
+        Some(Reason::AlreadyExists | Reason::NotFound | Reason::ConditionFailed)
+    )
+}
+
+/// Whether each further request would wait in vain, too.
+fn is_away(error: &Error) -> bool {
+    matches!(error, Error::Unavailable(_) | Error::OutcomeUnknown(_))
 }
 
 fn is_same_directory(one: &Step, other: &Step) -> bool {
@@ -364,26 +258,22 @@ async fn operations_of(client: &Client, steps: &[Step]) -> Result<Vec<Operation>
     Ok(all)
 }
 
-async fn carry_out(
-    client: &Client,
-    steps: &[Step],
-    done: &mut (dyn FnMut(&Step) + Send),
-) -> Result<(), Failure> {
+/// Makes one step, or the steps of one directory.
+async fn carry_out(client: &Client, steps: &[Step]) -> Result<(), Error> {
     let client = &client.linearizable();
-    for steps in steps.chunk_by(is_same_directory) {
-        match &steps[0].action {
-            Action::User(name, change) => client.change_user(name, change.clone()).await?,
-            Action::Key { user, key, replaces } => {
-                if *replaces {
-                    client
-                        .change_user(user, Change::DeleteKey(key.id.clone()))
-                        .await?;
-                }
-                client.import_key(user, key).await?;
+    match &steps[0].action {
+        Action::User(name, change) => client.change_user(name, change.clone()).await,
+        Action::Key { user, key, replaces } => {
+            if *replaces {
+                client
+                    .change_user(user, Change::DeleteKey(key.id.clone()))
+                    .await?;
             }
-            Action::Directory { .. } => drop(client.change_all(operations_of(client, steps).await?).await?),
+            client.import_key(user, key).await
         }
-        steps.iter().for_each(&mut *done);
+        Action::Directory { .. } => client
+            .change_all(operations_of(client, steps).await?)
+            .await
+            .map(drop),
     }
-    Ok(())
 }

@@ -2,6 +2,8 @@
 //!
 //! Invariant: whoever applies the file can go on to its end. What takes something away never hits that user.
 
+use std::time::Duration;
+
 use minfs_client::keys::is_origin;
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Grant, NewUser, Right, User};
@@ -9,7 +11,7 @@ use minfs_client::proto::limits::{MAX_GRANTS, MAX_KEYS};
 use minfs_client::{Client, Error, NewKey, Options, Source, Token, grants};
 
 use super::file::{self, Setup};
-use super::{Action, Step};
+use super::{Action, Plan, Step};
 use crate::shared::door::ADMINISTRATOR;
 use crate::shared::failure::Failure;
 
@@ -26,17 +28,37 @@ fn step(user: &str, change: Change, prunes: bool) -> Step {
         subject: format!("user {user}"),
         what,
         prunes,
+        closes: prunes,
         action: Action::User(user.to_owned(), change),
     }
 }
 
+/// How long the MetaServers may take to decrypt a key.
+const DECRYPTS_WITHIN: Duration = Duration::from_secs(5);
+
 /// Whether a stored key has this secret. Only a gateway can read it; anybody can try a token that is made with it.
-async fn has_secret(client: &Client, user: &str, key: &NewKey) -> Result<bool, Error> {
+///
+/// `is_lost` becomes true if no MetaServer can decrypt it: their `secrets.key` was replaced, so all keys must be stored again.
+async fn has_secret(client: &Client, user: &str, key: &NewKey, is_lost: &mut bool) -> Result<bool, Error> {
+    if *is_lost {
+        return Ok(false);
+    }
+    let compared = compare(&client.with_timeout(DECRYPTS_WITHIN), user, key).await;
+    *is_lost = matches!(compared, Err(Error::Unavailable(_))) && client.users().await.is_ok();
+    compared.or_else(|error| is_lost.then_some(false).ok_or(error))
+}
+
+async fn compare(client: &Client, user: &str, key: &NewKey) -> Result<bool, Error> {
     if client.options().token.is_none() && is_gateway(client) {
-        return Ok(client.key(&key.id).await?.secret == key.secret);
+        return match client.key(&key.id).await {
+            // The servers give no key that they cannot decrypt.
+            Err(Error::NotFound(_)) => Ok(false),
+            stored => Ok(stored?.secret == key.secret),
+        };
     }
     let options = Options {
         token: Some(Token::new(user, &key.id, &key.secret)),
+        timeout: client.timeout(),
         ..client.options().clone()
     };
     match Client::connect(Source::Servers(client.addresses()), options)
@@ -67,61 +89,85 @@ pub(super) fn is_protected(client: &Client, name: &str) -> bool {
     name == ADMINISTRATOR || own.as_deref() == Some(name)
 }
 
+/// Adds the steps for the users to `plan`. Of a user that it refuses, only the steps that take something away stay.
 pub(super) async fn plan(
     client: &Client,
     setup: &Setup,
     present: &[User],
-    prune: bool,
-) -> Result<Vec<Step>, Failure> {
-    let mut steps = Vec::new();
-    for wanted in &setup.users {
-        let refused = |why: String| setup.refused(&format!("user {}", wanted.name), &why);
-        let others = setup
-            .users
-            .iter()
-            .filter(|it| it.name != wanted.name)
-            .flat_map(|it| it.keys.iter().map(|key| (&it.name, &key.id)));
-        let stored = present
-            .iter()
-            .filter(|it| it.name != wanted.name)
-            .flat_map(|it| it.keys.iter().map(|key| (&it.name, &key.id)));
-        if let Some((owner, id)) = others
-            .chain(stored)
-            .find(|(_, id)| wanted.keys.iter().any(|key| key.id == **id))
-        {
-            return Err(refused(format!("{owner} has the key {id}, too")));
-        }
-        let found = present.iter().find(|user| user.name == wanted.name);
-        let mut own = of_user(client, wanted, found).await?;
-        check(client, wanted, found, &mut own, prune).map_err(refused)?;
-        steps.append(&mut own);
-    }
-    if steps.iter().any(|step| matches!(step.action, Action::Key { .. })) {
-        // No user has this name. Before the servers see that, they find out whether they can store a secret.
-        let probe = NewKey {
-            id: "probe".to_owned(),
-            secret: "-".repeat(32),
-        };
-        match client.import_key("-", &probe).await {
-            Ok(()) | Err(Error::NotFound(_)) => (),
-            Err(error) if error.is_user_mistake() => {
-                return Err(setup.refused(
-                    "keys",
-                    &format!("they need a secured cluster or `minfs server` ({error})"),
-                ));
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    let is_named = |user: &&User| setup.users.iter().any(|it| it.name == user.name);
-    let others = present.iter().filter(|user| {
+    plan: &mut Plan,
+) -> Result<(), Failure> {
+    let is_named = |user: &User| setup.users.iter().any(|it| it.name == user.name);
+    let is_other = |user: &&User| {
         !is_named(user) && !minfs_sign_on::is_person(user) && !is_protected(client, &user.name)
-    });
-    steps.extend(others.map(|user| step(&user.name, Change::Delete(true), true)));
-    Ok(steps)
+    };
+    let in_use = client.options().token.as_ref().map(Token::key);
+    let (mut is_lost, mut stores_keys) = (false, None);
+    for wanted in &setup.users {
+        let found = present.iter().find(|user| user.name == wanted.name);
+        let mut own = of_user(client, wanted, found, &mut is_lost).await?;
+        let mut checked = check(client, wanted, found, &mut own, setup.prune);
+        for NewKey { id, .. } in &wanted.keys {
+            let mut in_file = setup.users.iter().filter(|it| it.name != wanted.name);
+            let twin = in_file.find(|it| it.keys.iter().any(|key| key.id == *id));
+            let mut others = present.iter().filter(|it| it.name != wanted.name);
+            let holder = others.find(|it| it.keys.iter().any(|key| key.id == *id));
+            let can_lose_it = |holder: &User| in_use != Some(id) && (is_named(holder) || is_other(&holder));
+            checked = checked.and(match (twin, holder) {
+                (Some(twin), _) => Err(format!("{} has the key {id}, too", twin.name)),
+                // The key moves, as when a user is renamed. Its holder loses it first.
+                (None, Some(holder)) if can_lose_it(holder) && setup.prune => Ok(()),
+                (None, Some(holder)) if can_lose_it(holder) => Err(format!(
+                    "{} has the key {id}, too: --prune takes it from there",
+                    holder.name
+                )),
+                (None, Some(holder)) => Err(format!("{} has the key {id}, too", holder.name)),
+                (None, None) => Ok(()),
+            });
+        }
+        if own.iter().any(|step| matches!(step.action, Action::Key { .. })) {
+            if stores_keys.is_none() {
+                stores_keys = Some(can_store_keys(client).await?);
+            }
+            checked = checked.and(stores_keys.clone().unwrap_or(Ok(())));
+        }
+        let (subject, field) = (format!("user {}", wanted.name), format!("users.{}", wanted.name));
+        if checked.is_err() {
+            own.retain(|step| step.closes && !is_protected(client, &wanted.name));
+        }
+        for why in wanted.unreadable.iter().map(|(_, why)| why).chain(&checked.err()) {
+            plan.refused
+                .push((subject.clone(), setup.refusal(&subject, &field, why)));
+        }
+        plan.steps.append(&mut own);
+    }
+    let others = present.iter().filter(is_other);
+    plan.steps
+        .extend(others.map(|user| step(&user.name, Change::Delete(true), true)));
+    Ok(())
 }
 
-async fn of_user(client: &Client, wanted: &file::User, found: Option<&User>) -> Result<Vec<Step>, Error> {
+/// The inner result says why the servers cannot store a secret.
+async fn can_store_keys(client: &Client) -> Result<Result<(), String>, Error> {
+    // No user has this name. Before the servers see that, they find out whether they can store a secret.
+    let probe = NewKey {
+        id: "probe".to_owned(),
+        secret: "-".repeat(32),
+    };
+    match client.import_key("-", &probe).await {
+        Ok(()) | Err(Error::NotFound(_)) => Ok(Ok(())),
+        Err(error) if error.is_user_mistake() => Ok(Err(format!(
+            "keys: they need a secured cluster or `minfs server` ({error})"
+        ))),
+        Err(error) => Err(error),
+    }
+}
+
+async fn of_user(
+    client: &Client,
+    wanted: &file::User,
+    found: Option<&User>,
+    is_lost: &mut bool,
+) -> Result<Vec<Step>, Error> {
     let (name, nobody) = (wanted.name.as_str(), User::default());
     let new = NewUser {
         uid: wanted.uid,
@@ -129,10 +175,16 @@ async fn of_user(client: &Client, wanted: &file::User, found: Option<&User>) -> 
     };
     let mut steps = Vec::from_iter(found.is_none().then(|| step(name, Change::Add(new), false)));
     let user = found.unwrap_or(&nobody);
-    steps.extend(wanted.grants.grants(user).map(|change| step(name, change, false)));
+    steps.extend(wanted.grants.grants(user).map(|change| {
+        let is_higher = |old: &Grant| matches!(&change, Change::Grant(new) if old.path == new.path && old.right() > new.right());
+        Step {
+            closes: user.grants.iter().any(is_higher),
+            ..step(name, change, false)
+        }
+    }));
     for key in &wanted.keys {
         let exists = user.keys.iter().any(|it| it.id == key.id);
-        if !exists || !has_secret(client, name, key).await? {
+        if !exists || !has_secret(client, name, key, is_lost).await? {
             steps.push(Step {
                 subject: format!("user {name}"),
                 what: format!(
@@ -141,6 +193,7 @@ async fn of_user(client: &Client, wanted: &file::User, found: Option<&User>) -> 
                     key.id
                 ),
                 prunes: false,
+                closes: exists,
                 action: Action::Key {
                     user: name.to_owned(),
                     key: key.clone(),
@@ -150,10 +203,15 @@ async fn of_user(client: &Client, wanted: &file::User, found: Option<&User>) -> 
         }
     }
     steps.extend(wanted.grants.revokes(user).map(|change| step(name, change, true)));
+    let named = wanted
+        .keys
+        .iter()
+        .map(|key| &key.id)
+        .chain(wanted.unreadable.iter().map(|(id, _)| id));
     let others = user
         .keys
         .iter()
-        .filter(|it| !is_origin(&it.id) && wanted.keys.iter().all(|key| key.id != it.id));
+        .filter(|it| !is_origin(&it.id) && named.clone().all(|id| *id != it.id));
     steps.extend(others.map(|key| step(name, Change::DeleteKey(key.id.clone()), true)));
     Ok(steps)
 }
@@ -166,11 +224,7 @@ fn check(
     steps: &mut Vec<Step>,
     prune: bool,
 ) -> Result<(), String> {
-    let Some(user) = found else {
-        return (wanted.keys.len() <= MAX_KEYS)
-            .then_some(())
-            .ok_or(format!("it can have {MAX_KEYS} keys"));
-    };
+    let Some(user) = found else { return Ok(()) };
     if wanted.uid.is_some_and(|uid| uid != user.uid)
         || wanted
             .groups
@@ -194,6 +248,7 @@ fn check(
     let (mut grants, mut keys) = (user.grants.len(), user.keys.len());
     for step in steps.iter() {
         match &step.action {
+            Action::User(_, Change::DeleteKey(_)) if prune => keys -= 1,
             Action::User(_, Change::Grant(Grant { path, right })) => {
                 if is_protected && path == "/" && *right != i32::from(Right::Administer) {
                     return Err("it must go on administering /".to_owned());

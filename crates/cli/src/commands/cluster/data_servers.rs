@@ -26,7 +26,8 @@ fn state(server: &DataServer) -> String {
 }
 
 pub(crate) fn document(server: &DataServer) -> Value {
-    let shown = "id address zone alive disk_failure blocks block_bytes free_bytes used_percent encryption";
+    let shown =
+        "id address zone alive disk_failure blocks block_bytes free_bytes used_percent encryption directory";
     let mut document = fields(server, shown);
     document["state"] = json!(state(server));
     document
@@ -46,6 +47,11 @@ pub(crate) fn print(out: &mut Output, servers: &[DataServer], moving: u64) {
         "FREE",
         "USED",
         "ENCRYPTION",
+        if servers.iter().any(|it| it.directory.is_some()) {
+            "DIRECTORY"
+        } else {
+            ""
+        },
     ];
     let mut rows = vec![header.map(str::to_owned)];
     rows.extend(servers.iter().map(|server| {
@@ -62,6 +68,7 @@ pub(crate) fn print(out: &mut Output, servers: &[DataServer], moving: u64) {
             known(human(server.free_bytes)),
             known(format!("{:.1}%", server.used_percent)),
             printable(&encryption_in_words(server.encryption.as_ref())),
+            printable(server.directory.as_deref().unwrap_or_default()),
         ]
     }));
     out.table(&rows);

@@ -75,7 +75,7 @@ impl Cluster {
             Health::Unavailable(error) => (exit_of(&error), Some(Failure::from(error))),
         };
         if out.json() {
-            let shown = "name role grpc raft term applied incarnation voter reachable free_space writes_refused problem encryption";
+            let shown = "name role grpc raft term applied incarnation voter reachable free_space writes_refused problem encryption directory";
             let mut document = json!({
                 "cluster_id": view.cluster_id,
                 "leader": view.leader,
@@ -129,6 +129,9 @@ fn print_nodes(out: &mut Output, nodes: &[MetaServer]) {
         let mut reachable = if node.reachable { "yes" } else { "no" }.to_owned();
         if let Some(problem) = node.problem.as_ref().or(node.writes_refused.as_ref()) {
             reachable += &format!(": {problem}");
+        }
+        if let Some(directory) = &node.directory {
+            reachable += &format!(" (in {directory})");
         }
         rows.push([
             node.name.clone().map_or_else(unknown, |name| printable(&name)),

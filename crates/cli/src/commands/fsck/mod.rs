@@ -91,6 +91,12 @@ impl Fsck {
             }
             print_data_servers(out, &upkeep.data_servers);
             print_upkeep(out, &upkeep);
+            if let Some(coded) = crate::commands::erasure::coded(client).await {
+                let (bytes, shards) = (coded.coded_bytes, coded.shard_bytes);
+                out.line(format!(
+                    "erasure-coded in the whole cluster: {bytes} bytes, in {shards} bytes of shards"
+                ));
+            }
         }
         Ok(match verdict {
             Verdict::Healthy | Verdict::Unreported => Exit::Ok,
@@ -133,11 +139,11 @@ fn print_files(out: &mut Output, result: &FileCheck) {
         (counts.healthy, "healthy"),
         (
             counts.under_replicated,
-            "under-replicated: can be read; the cluster creates the missing replicas",
+            "under-replicated: can be read; the cluster creates the missing replicas or shards",
         ),
         (
             counts.missing,
-            "missing: a block has no good replica on a running DataServer; start the DataServers that are down",
+            "missing: a block has no good replica, or too few shards, on running DataServers; start the DataServers that are down",
         ),
         (
             counts.over_replicated,
@@ -176,16 +182,19 @@ fn print_files(out: &mut Output, result: &FileCheck) {
 }
 
 fn print_problem(out: &mut Output, problem: &FileReport) {
+    let (wanted, what) = match &problem.scheme {
+        Some(scheme) => (scheme.clone(), "shard"),
+        None => (problem.expected_replicas.to_string(), "replica"),
+    };
     out.line(printable(&format!(
-        "{}: {} ({} bytes, {} replicas wanted, {} blocks affected)",
+        "{}: {} ({} bytes, {wanted} {what}s wanted, {} blocks affected)",
         label(problem),
         word(problem.state),
         problem.size,
-        problem.expected_replicas,
         problem.bad_blocks
     )));
     for block in &problem.blocks {
-        out.line(printable(&block_line(block)));
+        out.line(printable(&block_line(block, what)));
     }
     let not_described = problem.bad_blocks.saturating_sub(problem.blocks.len() as u64);
     if not_described > 0 {
@@ -193,10 +202,10 @@ fn print_problem(out: &mut Output, problem: &FileReport) {
     }
 }
 
-fn block_line(block: &BlockProblem) -> String {
+fn block_line(block: &BlockProblem, what: &str) -> String {
     let mut line = format!("    block {} (number {})", block.block_id, block.index);
     match block.live.as_slice() {
-        [] => line += ": no good replica",
+        [] => line += &format!(": no good {what}"),
         live => line += &format!(": good on {}", live.join(" ")),
     }
     for (what, addresses) in [

@@ -6,9 +6,11 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use config::{Config, File, FileFormat};
 use minfs_client::Error;
 use minfs_daemon::addresses;
+use minfs_daemon::yaml::Document;
+use minfs_proto::ids::BlockId;
+use minfs_proto::shards::Scheme;
 use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
 use minfs_security::Role;
 use serde_json::{Map, Value};
@@ -134,6 +136,26 @@ impl Former {
         })
     }
 
+    /// Says whether the scheme of its erasure-coded files fits, if it has any. Each of the `further` hosts has so many `disks`.
+    pub fn about_erasure(&self, further: usize, disks: usize) -> Option<String> {
+        let scheme = self
+            .disks
+            .iter()
+            .find_map(|(dir, _)| scheme_in(&dir.join("blocks/blocks")))?;
+        let room = self.disks.len().min(scheme.parity()) + further * disks.min(scheme.parity());
+        Some(match room >= scheme.width() {
+            true => {
+                format!("Erasure coding with {scheme} fits these hosts: the shards move there by themselves.")
+            }
+            false => format!(
+                "warning: erasure coding with {scheme} does not fit these hosts, because one of them would have more than {} of the \
+                 {} shards of a block. Coded files do not survive the loss of a host until you choose a scheme that `minfs erasure` lists",
+                scheme.parity(),
+                scheme.width()
+            ),
+        })
+    }
+
     /// The MetaServers that run on the first host at first: the name, the directory, and the distance from the usual ports.
     pub fn running(&self) -> impl Iterator<Item = (&str, &Path, u16)> {
         let running = self
@@ -251,13 +273,27 @@ impl Former {
     }
 }
 
+/// The scheme of the first shard among the block files in `dir`. The server may be stopped, so it cannot be asked.
+fn scheme_in(dir: &Path) -> Option<Scheme> {
+    const MAX_FILES: usize = 100_000;
+    let below = |dir: PathBuf| {
+        std::fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+    };
+    let mut files = below(dir.to_owned())
+        .flat_map(below)
+        .flat_map(below)
+        .take(MAX_FILES);
+    files.find_map(|file| Some(BlockId(file.file_stem()?.to_str()?.parse().ok()?).shard()?.scheme))
+}
+
 fn settings_of(home: &Path) -> Result<Map<String, Value>, Failure> {
     let yaml = text(&home.join("config.yaml"))?.unwrap_or_default();
     let yaml = yaml.replace("${config_dir}", &home.to_string_lossy());
-    let parsed = Config::builder()
-        .add_source(File::from_str(&yaml, FileFormat::Yaml))
-        .build();
-    let parsed = parsed.and_then(Config::try_deserialize::<Map<String, Value>>);
+    let parsed = Document::new(&yaml).parse::<Map<String, Value>>();
     let mut settings = parsed.map_err(|error| unfit(home, &format!("config.yaml: {error}")))?;
     settings.retain(|section, _| !REPLACED.contains(&section.as_str()));
     let factor = settings.entry("cluster").or_insert(Map::new().into())["default_replication"].as_u64();

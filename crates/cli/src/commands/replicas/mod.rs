@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use clap::Args;
 use futures::{StreamExt, TryStreamExt};
 use minfs_client::proto::v1::SetReplicas;
+use minfs_client::view::Shortage;
 use minfs_client::{Client, Error, Kind, Operation, Reason};
 use minfs_proto::dfs::{BlockReplicationInfo, GetReplicationInfoResponse, ReplicationStatus};
 use serde_json::{Value, json};
@@ -14,6 +15,7 @@ use serde_json::{Value, json};
 use crate::shared::batch::Batch;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, join, printable, table};
+use crate::shared::paths::clean;
 use crate::shared::paths::target;
 use crate::shared::tree::Tree;
 use crate::shared::walk;
@@ -91,6 +93,18 @@ async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Re
     // The servers refuse a factor of 0.
     if replicas > 0 {
         lowering::verify(client, out, path, replicas).await?;
+    }
+    // Only for the root does the leader know how much the history has.
+    if clean(path)? == "/"
+        && let Ok(upkeep) = client.upkeep().await
+    {
+        let coded = super::erasure::coded(client).await.unwrap_or_default();
+        if let Some(shortage) = Shortage::of_all(&upkeep, replicas, coded.coded_bytes) {
+            let why = format!(
+                "for {replicas} replicas, {shortage}. Nothing was changed: add space, or name directories"
+            );
+            return Err(Error::FailedPrecondition(why).into());
+        }
     }
     let mut batch = Batch::new(client, out, "changed");
     let set = |path: &str| {

@@ -1,0 +1,272 @@
+//! Compares a file with the cluster, and checks the steps without making any.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use minfs_client::proto::admin::user_change::Change;
+use minfs_client::proto::admin::{Right, User};
+use minfs_client::proto::v1::{Create, Require, SetRules};
+use minfs_client::{Client, Error, Kind, Node, Operation, Quota, Reason};
+use minfs_s3::Webhooks;
+use minfs_s3::setup::Present;
+
+use super::file::{Directory, Setup};
+use super::{Action, Plan, Step, is_away, operations_of, users};
+use crate::shared::failure::Failure;
+use crate::shared::output::{human, name_of, parent_of};
+
+impl Setup {
+    /// Says why an entry cannot be applied. `field` is its name in the file.
+    pub(super) fn refusal(&self, subject: &str, field: &str, why: &str) -> Failure {
+        let why = self.document.with_line(field, why);
+        Failure::Usage(format!("{}: {subject}: {why}", self.file.display()))
+    }
+
+    pub(super) async fn plan(&self, client: &Client, webhooks: Option<&Webhooks>) -> Result<Plan, Failure> {
+        let (client, prune) = (&client.linearizable(), self.prune);
+        let (mut present, began) = (client.users().await?, Instant::now());
+        // A new cluster has no users in its first moment.
+        while present.is_empty() && began.elapsed() < client.options().timeout {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            present = client.users().await?;
+        }
+        // Whoever does not administer / gets only itself from the servers. Others must be seen to be compared.
+        let administers = |user: &User| {
+            user.grants
+                .iter()
+                .any(|it| it.path == "/" && it.right() == Right::Administer)
+        };
+        if !present.iter().any(administers) {
+            return Err(Error::Denied("to apply a file, a user must administer /".to_owned()).into());
+        }
+        let mut plan = Plan::default();
+        users::plan(client, self, &present, &mut plan).await?;
+        let goes = |step: &Step, name: &str| {
+            prune && matches!(&step.action, Action::User(user, Change::Delete(_)) if user == name)
+        };
+        let staying = present
+            .iter()
+            .map(|it| &it.name)
+            .filter(|name| !plan.steps.iter().any(|step| goes(step, name)));
+        let names = Vec::from_iter(staying.chain(self.users.iter().map(|it| &it.name)).cloned());
+        let (now, mut room) = (client.last_change("/").await?.number(), Room::default());
+        for (path, wanted) in &self.directories {
+            let found = client.find(path).await?;
+            let (is_user, missing) = (|name: &str| names.iter().any(|it| it == name), Node::default());
+            let present = Present {
+                path,
+                node: found.as_ref().unwrap_or(&missing),
+                is_user: &is_user,
+                webhooks,
+                now,
+            };
+            let subject = match wanted.bucket {
+                Some(_) => format!("bucket {}", name_of(path)),
+                None => format!("directory {path}"),
+            };
+            let refuse = |why: &str| self.refusal(&subject, &wanted.field, why);
+            if found.as_ref().is_some_and(|node| node.kind() != Kind::Directory) {
+                plan.refused
+                    .push((subject.clone(), refuse("a file or a link has its name")));
+                continue;
+            }
+            let (steps, mut refused) = of_directory(&subject, wanted, present, found.is_some(), prune);
+            let (mut steps, kept): (Vec<_>, Vec<_>) =
+                steps.into_iter().partition(|step| prune || !step.prunes);
+            plan.kept.extend(kept);
+            if refused.is_ok() && found.is_none() {
+                refused = room.take(client, self, path).await?.map_err(|why| (why, false));
+            }
+            let refused = match refused {
+                Ok(()) => match try_out(client, &steps).await {
+                    Ok(()) => None,
+                    Err(error) if is_away(&error) => return Err(error.into()),
+                    Err(error) if error.is_user_mistake() && !matches!(error, Error::Denied(_)) => {
+                        Some(refuse(&error.to_string()))
+                    }
+                    Err(error) => Some(error.into()),
+                },
+                Err((why, leaves_open)) => {
+                    plan.leaves_open |= leaves_open;
+                    Some(refuse(&why))
+                }
+            };
+            if let Some(why) = refused {
+                steps.retain(|step| step.closes);
+                plan.refused.push((subject, why));
+            }
+            plan.steps.append(&mut steps);
+        }
+        let (steps, kept): (_, Vec<_>) = plan.steps.into_iter().partition(|step| prune || !step.prunes);
+        plan.steps = steps;
+        plan.kept.splice(..0, kept);
+        sort(&mut plan.steps);
+        Ok(plan)
+    }
+}
+
+/// How many more names fit below directories, when those that are planned so far are made. `None`: any number.
+#[derive(Default)]
+struct Room {
+    left: BTreeMap<String, Option<u64>>,
+    missing: BTreeSet<String>,
+    planned: BTreeSet<String>,
+}
+
+impl Room {
+    /// Counts a missing directory, and the missing ones above it. The inner result names a quota that has no room for them.
+    async fn take(
+        &mut self,
+        client: &Client,
+        setup: &Setup,
+        path: &str,
+    ) -> Result<Result<(), String>, Error> {
+        let (mut new, mut at, mut taken) = (vec![path.to_owned()], path, Vec::new());
+        while at != "/" {
+            at = parent_of(at);
+            if !self.left.contains_key(at) {
+                let found = client.find(at).await?;
+                self.missing.extend(found.is_none().then(|| at.to_owned()));
+                let node = found.unwrap_or_default();
+                let old = node.quota.unwrap_or_default();
+                let wanted = setup.directories.get(at);
+                let quota = wanted.map_or(old, |it| {
+                    it.quota(if setup.prune { Quota::default() } else { old })
+                });
+                let left = quota
+                    .files
+                    .map(|most| most.saturating_sub(node.files + node.version_files));
+                self.left.insert(at.to_owned(), left);
+            }
+            taken.push((at, new.len() as u64));
+            new.extend(
+                self.missing
+                    .get(at)
+                    .filter(|at| !self.planned.contains(*at))
+                    .cloned(),
+            );
+        }
+        if let Some((full, _)) = taken
+            .iter()
+            .find(|(at, count)| self.left[*at].is_some_and(|left| left < *count))
+        {
+            return Ok(Err(format!(
+                "the quota of {full} has no room for it: raise its quota_files, or delete files"
+            )));
+        }
+        for (at, count) in taken {
+            self.left
+                .entry(at.to_owned())
+                .and_modify(|left| *left = left.map(|left| left - count));
+        }
+        self.planned.extend(new);
+        Ok(Ok(()))
+    }
+}
+
+/// The steps for a directory, and why some are missing. With `true`, a bucket keeps a policy that the file replaces.
+fn of_directory(
+    subject: &str,
+    wanted: &Directory,
+    present: Present<'_>,
+    exists: bool,
+    prune: bool,
+) -> (Vec<Step>, Result<(), (String, bool)>) {
+    let Present { path, node, .. } = present;
+    let (target, mut steps) = (Some(path.into()), Vec::new());
+    let step = |what: String, prunes, operations| Step {
+        subject: subject.to_owned(),
+        what,
+        prunes,
+        closes: false,
+        action: Action::Directory {
+            path: path.to_owned(),
+            version: exists.then_some(node.version),
+            operations,
+        },
+    };
+    let mut add = |what, prunes, operations| steps.push(step(what, prunes, operations));
+    if !exists {
+        let create = Create {
+            target: target.clone(),
+            kind: Kind::Directory.into(),
+            ..Create::default()
+        };
+        add("create".to_owned(), false, vec![Operation::Create(create)]);
+    }
+    let old = node.quota.unwrap_or_default();
+    for (from, to, prunes) in [
+        (old, wanted.quota(old), false),
+        (wanted.quota(old), wanted.quota(Quota::default()), true),
+    ] {
+        let (bytes, files) = (
+            to.bytes.map_or("any size".to_owned(), human),
+            to.files.map_or("any number of".to_owned(), |it| it.to_string()),
+        );
+        let set = Operation::SetRules(SetRules {
+            target: target.clone(),
+            quota: Some(to),
+            keeps_versions: None,
+        });
+        if from != to {
+            add(
+                format!("set the quota to {bytes}, {files} files"),
+                prunes,
+                vec![set],
+            );
+        }
+    }
+    let Some(bucket) = &wanted.bucket else {
+        return (steps, Ok(()));
+    };
+    let settings = bucket.steps(present).map(|all| {
+        steps.extend(all.into_iter().map(|it| step(it.what, it.prunes, it.operations)));
+    });
+    let policy = present.policy(bucket.policy.as_ref()).map(|policy| {
+        steps.extend(policy.map(|it| Step {
+            closes: exists,
+            ..step(it.what, it.prunes, it.operations)
+        }));
+    });
+    let leaves_open = exists && (prune || bucket.policy.is_some());
+    let refused = policy.map_err(|why| (format!("policy: {why}"), leaves_open));
+    (steps, refused.and(settings.map_err(|why| (why, false))))
+}
+
+/// Asks the servers whether they allow the steps of a directory. They take all back, because the last one is refused.
+async fn try_out(client: &Client, steps: &[Step]) -> Result<(), Error> {
+    let Some(Action::Directory { path, .. }) = steps.first().map(|step| &step.action) else {
+        return Ok(());
+    };
+    let mut operations = operations_of(client, steps).await?;
+    operations.push(Operation::Require(Require {
+        target: Some(path.as_str().into()),
+        version: 1,
+    }));
+    match client.change_all(operations).await {
+        Err(error)
+            if matches!(
+                error.reason(),
+                Some(Reason::ConditionFailed | Reason::AlreadyExists)
+            ) =>
+        {
+            Ok(())
+        }
+        tried => tried.map(drop),
+    }
+}
+
+/// Old keys and users go first, so that they get no new right. Policies change before grants. A user who gets a grant loses its
+/// other grants afterwards, so that a right which moves to another path is never missing.
+fn sort(steps: &mut [Step]) {
+    let is_grant = |step: &&Step| matches!(step.action, Action::User(_, Change::Grant(_)));
+    let granted = Vec::from_iter(steps.iter().filter(is_grant).map(|step| step.subject.clone()));
+    steps.sort_by_key(|step| match &step.action {
+        Action::User(_, Change::Add(_) | Change::Delete(_) | Change::DeleteKey(_)) => 0,
+        Action::User(_, Change::Revoke(_)) if !granted.contains(&step.subject) => 0,
+        Action::Key { replaces: true, .. } => 1,
+        Action::Directory { .. } => 2,
+        Action::User(..) => 3,
+        Action::Key { .. } => 4,
+    });
+}
