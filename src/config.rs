@@ -305,12 +305,14 @@ pub enum ConfigError {
         message: String,
     },
     /// Invalid keys or values.
-    #[error("the configuration {} is refused: {}", path.display(), Problems(problems))]
+    #[error("the configuration {} is refused: {}", path.display(), Problems(problems, lines))]
     Refused {
         /// The file.
         path: PathBuf,
         /// All problems, sorted by key.
         problems: Vec<Problem>,
+        /// The line of each, if its key is in the file.
+        lines: Vec<Option<usize>>,
     },
     /// This node is not one of `raft.peers`.
     #[error("raft.peers: no peer has the id `{id}` (the ids are {}); give --port or --node-id to name one of them", known.join(", "))]
@@ -338,14 +340,18 @@ impl fmt::Display for Problem {
 }
 
 /// Shows a single problem on the same line, and several problems on one line each.
-struct Problems<'a>(&'a [Problem]);
+struct Problems<'a>(&'a [Problem], &'a [Option<usize>]);
 
 impl fmt::Display for Problems<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            [only] => write!(f, "{only}"),
-            many => many.iter().try_for_each(|problem| write!(f, "\n  {problem}")),
-        }
+        let before = if self.0.len() == 1 { "" } else { "\n  " };
+        self.0
+            .iter()
+            .zip(self.1)
+            .try_for_each(|(problem, line)| match line {
+                Some(line) => write!(f, "{before}{problem} (line {line})"),
+                None => write!(f, "{before}{problem}"),
+            })
     }
 }
 
@@ -434,9 +440,10 @@ impl Config {
                 path: path.to_owned(),
                 message,
             },
-            read::ParseError::Problems(problems) => ConfigError::Refused {
+            read::ParseError::Problems(problems, lines) => ConfigError::Refused {
                 path: path.to_owned(),
                 problems,
+                lines,
             },
         })
     }

@@ -104,13 +104,16 @@ impl Monitored for Monitor {
             if let Some(status) = &*self.backups.borrow() {
                 backups(&mut registry, status);
             }
-            let (afresh, within) = (false, ANSWER_TIMEOUT / 2);
+            let question = GetTolerance {
+                within: ANSWER_TIMEOUT / 2,
+                ..GetTolerance::default()
+            };
             let (status, reports, orders, upkeep, tolerance) = tokio::join!(
                 ask(&self.get_status, GetStatus),
                 ask(&self.get_reports, GetDataServerReports),
                 ask(&self.get_orders, GetOrders),
                 ask(&self.get_upkeep, GetUpkeepStatus),
-                ask(&self.get_tolerance, GetTolerance { afresh, within }),
+                ask(&self.get_tolerance, question),
             );
             if let Some((tolerance, _)) = tolerance.flatten() {
                 fault_tolerance(&mut registry, &tolerance);

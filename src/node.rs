@@ -178,7 +178,14 @@ impl Node {
         subscribe_to_leadership(&actors, unverified, failed.clone());
         let moves = Moves::default();
         let told = moves.subscribe();
-        let peer_server = serve_peers(&core, &actors.raft_node, moves, listeners.raft, bootstrap)?;
+        let peer_server = serve_peers(
+            &core,
+            &actors.raft_node,
+            moves,
+            listeners.raft,
+            bootstrap,
+            failed.clone(),
+        )?;
         let connections = core.connections.clone();
         let monitoring = actix::spawn(async move {
             if let Some(listener) = listeners.monitoring {
@@ -372,12 +379,20 @@ fn serve_peers(
     moves: Moves,
     listener: TcpListener,
     bootstrap: bool,
+    failed: mpsc::Sender<String>,
 ) -> Result<JoinHandle<()>, NodeError> {
     let (identity, raft) = (&core.identity, &core.raft);
     let snapshots = snapshot_dir(&core.settings.data_dir);
     let raft_server = RaftServer::new(raft.clone(), identity.clone(), &snapshots, core.space.subscribe())
         .map_err(|error| core.data_error(error))?
-        .voting_from(core.lease.ends, core.patience.clone());
+        .voting_from(core.lease.ends, core.patience.clone())
+        .without_encryption(
+            core.settings
+                .lacks_encryption()
+                .as_deref()
+                .map(encryption::broken),
+            failed,
+        );
     let peer_server = PeerServer::service(
         identity.clone(),
         (core.settings.peer.clone(), bootstrap),

@@ -65,12 +65,14 @@ pub fn main() -> ExitCode {
             yes,
             key_file,
             keep_dataservers,
+            without_encryption,
             backup,
         }) => match settings_for("restore", opened(node)) {
             Some(settings) => {
                 let options = RestoreOptions {
                     key_file,
                     keeps_data_servers: keep_dataservers,
+                    without_encryption,
                 };
                 (
                     "restore",

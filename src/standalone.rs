@@ -19,10 +19,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use minfs_cli::ServerArguments;
+use minfs_cli::{ServerArguments, Startup};
 use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::{self, Logging};
 use minfs_daemon::private;
+use minfs_daemon::tuning::Tuning;
 use minfs_dataserver::DataServer;
 use minfs_security::accounts::Owner;
 use tokio::runtime::Builder;
@@ -162,25 +163,31 @@ async fn serve(
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
     arguments.endpoint()?;
-    if !arguments.as_disk {
-        // A wrong file must not leave a half-made directory.
-        arguments.files()?;
+    let (paths, encryption) = (arguments.directories()?, &arguments.encryption);
+    if let ([path], true) = (&*paths, arguments.as_disk) {
+        return disks::serve_one((path, encryption), is_ready, stop).await;
     }
-    let paths = arguments.directories()?;
-    let encryption = &arguments.encryption;
+    // A wrong file must not leave a half-made directory.
+    let startup = arguments.startup()?;
+    Restore::check_encryption(arguments, &paths).await?;
     match &*paths {
-        [path] if arguments.as_disk => disks::serve_one((path, encryption), is_ready, stop).await,
         // The second one to start must not touch the settings.
-        [path] if !encryption.unlock(path)?.join(directory::LABEL).exists() => {
-            serve_single(arguments, Directory::lock(path, encryption)?, is_ready, stop).await
+        [path] if disks::is_single(path, encryption).await? => {
+            serve_single(
+                (arguments, startup),
+                Directory::lock(path, encryption)?,
+                is_ready,
+                stop,
+            )
+            .await
         }
-        _ => disks::serve(arguments, paths, is_ready, stop).await,
+        _ => disks::serve((arguments, startup), paths, is_ready, stop).await,
     }
 }
 
 /// Makes nothing in a directory that lacks a part.
 async fn serve_single(
-    arguments: &ServerArguments,
+    (arguments, startup): (&ServerArguments, Startup),
     dir: Directory,
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
@@ -192,7 +199,7 @@ async fn serve_single(
     let credentials = Credentials::of(environment, &dir.path)?;
     let address = &settings.peer.grpc_addr;
     let _reserved = ports::reserve_for_servers(address)?;
-    let doors = Doors::listen(arguments, &settings, credentials).await?;
+    let doors = Doors::listen((arguments, startup), &settings, credentials).await?;
     if let Some(restore) = &restore {
         restore.make_state(&dir, &settings).await?;
     }
@@ -207,7 +214,7 @@ async fn serve_single(
     let mut data_server = tokio::select! {
         biased;
         why = meta_server.failed() => return Err(why.into()),
-        started = start_data_server(&dir, &servers) => started?,
+        started = start_data_server(&dir, &servers, arguments.tuning) => started?,
     };
     dir.record_parts()?;
     Reserve::of(&dir.path).refill()?;
@@ -218,6 +225,13 @@ async fn serve_single(
     let store = data_server.store().clone();
     let is_full = servers.check_disk(&store, false).await?;
 
+    let names = [settings.name.clone(), data_server.id().to_owned()];
+    let directories = || {
+        names
+            .iter()
+            .map(|name| (name.clone(), dir.top.display().to_string()))
+            .collect()
+    };
     let client = client.with_local(data_server.shortcut());
     let until = async {
         tokio::select! {
@@ -231,20 +245,22 @@ async fn serve_single(
     };
     let data = std::slice::from_ref(&dir.top);
     // After a failure nothing more is written, so there is no clean stop.
-    let unmounted = doors.serve((&client, address), data, is_ready, until).await?;
+    let unmounted = doors
+        .serve((&client, address), (data, directories), is_ready, until)
+        .await?;
     data_server.stop().await;
     meta_server.stop().await;
     unmounted
 }
 
 /// Starts the DataServer when the state is complete and fits its directory. Returns when it takes blocks.
-async fn start_data_server(dir: &Directory, servers: &Servers<'_>) -> Result<DataServer> {
+async fn start_data_server(dir: &Directory, servers: &Servers<'_>, tuning: Tuning) -> Result<DataServer> {
     servers.wait_for_meta_server().await?;
     dir.check_blocks(&servers.state)?;
     servers.check_keys()?;
     servers.accept_older_state(dir).await?;
     let meta_server = &servers.settings.peer.grpc_addr;
-    let settings = data_server_settings(dir, meta_server, vec![meta_server.clone()]);
+    let settings = data_server_settings(dir, meta_server, vec![meta_server.clone()]).tuned(tuning);
     let port = settings.listen.port();
     servers
         .record_address(&dir.data_server_id()?, format!("localhost:{port}"))

@@ -95,6 +95,9 @@ pub enum Command {
         /// The DataServers are not lost, although the backup holds content: keep their records, and the replication factors
         #[arg(long)]
         keep_dataservers: bool,
+        /// Restore the backup of an encrypted site although this server does not encrypt
+        #[arg(long)]
+        without_encryption: bool,
         /// A directory or s3://bucket/path for its newest backup, or with /NAME at the end for this one
         backup: String,
     },

@@ -14,6 +14,7 @@ use config::{File, FileFormat, Value, ValueKind};
 use ipnet::IpNet;
 use minfs_daemon::addresses::{META_SERVER, RAFT};
 use minfs_daemon::values::months_warning;
+use minfs_daemon::yaml::Document;
 use minfs_security::old_clients::parse_network;
 
 use super::values::{display, node_id, path, peer_addr, read_mode, text};
@@ -116,14 +117,15 @@ pub(super) fn known_keys() -> Vec<&'static str> {
 pub(super) enum ParseError {
     /// It is not YAML.
     Yaml(String),
-    /// It has invalid keys or values, sorted by key.
-    Problems(Vec<Problem>),
+    /// It has invalid keys or values, sorted by key. The second list has their lines.
+    Problems(Vec<Problem>, Vec<Option<usize>>),
 }
 
 /// Reads and validates a configuration.
 pub(super) fn config(text: &str) -> Result<Loaded, ParseError> {
+    let document = Document::new(text);
     let table: Table = config::Config::builder()
-        .add_source(File::from_str(text, FileFormat::Yaml))
+        .add_source(File::from_str(document.text(), FileFormat::Yaml))
         .build()
         .and_then(config::Config::try_deserialize)
         .map_err(|error| ParseError::Yaml(error.to_string()))?;
@@ -136,7 +138,11 @@ pub(super) fn config(text: &str) -> Result<Loaded, ParseError> {
     } = diagnostics;
     if !problems.is_empty() {
         problems.sort_by(|a, b| a.key.cmp(&b.key));
-        return Err(ParseError::Problems(problems));
+        let lines = problems
+            .iter()
+            .map(|problem| document.line(&problem.key))
+            .collect();
+        return Err(ParseError::Problems(problems, lines));
     }
     obsolete.sort();
     if !obsolete.is_empty() {

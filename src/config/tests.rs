@@ -455,7 +455,8 @@ fn invalid_values_are_refused_with_the_key() {
         ),
         ("logging.level", "inof", "logging.level: `inof` is not a level"),
         ("logging.level", "\"info,x=y\"", "logging.level: "),
-        ("logging.file", "5", "logging.file: must be text, is `5`"),
+        ("logging.file", "[5]", "logging.file: must be text, is a list"),
+        ("logging.file", "false", "must be a path or empty, is `false`"),
         (
             "reads",
             "stale",
@@ -487,7 +488,11 @@ fn invalid_values_are_refused_with_the_key() {
             "maybe",
             "security.tls: must be off, optional or required, is `maybe`",
         ),
-        ("security.tls", "true", "security.tls: must be text, is `true`"),
+        (
+            "security.tls",
+            "true",
+            "security.tls: must be off, optional or required, is `true`",
+        ),
         ("etcd", "5", "etcd: must hold keys, is `5`"),
         ("etcd", "[5]", "etcd: must hold keys, is a list"),
         ("raft.peers", "5", "raft.peers: must be a list, is `5`"),
@@ -507,6 +512,14 @@ fn values_have_the_forms_that_people_and_templates_write() {
     let home = std::env::home_dir().unwrap().display().to_string();
     for (key, typed, meant) in [
         ("server.grpc_port", "'9091'", "9091"),
+        ("server.grpc_port", "0x2383", "9091"),
+        ("security.legacy_user", "007", "'007'"),
+        ("security.legacy_user", "True", "'True'"),
+        (
+            "security.legacy_data_servers",
+            "[7, 1.10, 1e3]",
+            "['7', '1.10', '1e3']",
+        ),
         ("server.grpc_threads", "'2'", "2"),
         ("monitoring.port", "'0'", "0"),
         ("history.min_free", "'0.25'", "0.25"),

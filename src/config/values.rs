@@ -55,7 +55,7 @@ pub(super) fn number<T: TryFrom<u64>>(range: RangeInclusive<u64>) -> impl Fn(&Va
 pub(super) fn bytes(range: RangeInclusive<u64>) -> impl Fn(&Value) -> Result<u64, String> {
     move |value| {
         let number = match &value.kind {
-            ValueKind::String(text) => parse_bytes(text),
+            ValueKind::String(text) if whole_number(text).is_none() => parse_bytes(text),
             _ => integer(value),
         };
         check_range(number?, &range)
@@ -65,7 +65,9 @@ pub(super) fn bytes(range: RangeInclusive<u64>) -> impl Fn(&Value) -> Result<u64
 /// Bytes per second.
 pub(super) fn rate(value: &Value) -> Result<u64, String> {
     match &value.kind {
-        ValueKind::String(text) => check_range(parse_rate(text)?, &(0..=1 << 47)),
+        ValueKind::String(text) if whole_number(text).is_none() => {
+            check_range(parse_rate(text)?, &(0..=1 << 47))
+        }
         _ => bytes(0..=1 << 47)(value),
     }
 }
@@ -79,12 +81,21 @@ pub(super) fn map_size(value: &Value) -> Result<u64, String> {
     }
 }
 
+/// A whole number in one of the forms of YAML.
+fn whole_number(text: &str) -> Option<i64> {
+    match text.trim().split_at_checked(2) {
+        Some(("0x", digits)) => i64::from_str_radix(digits, 16).ok(),
+        Some(("0o", digits)) => i64::from_str_radix(digits, 8).ok(),
+        Some(_) | None => text.trim().parse().ok(),
+    }
+}
+
 /// The value, with a number in quotes as a number. Templates and converters quote everything.
 fn unquoted(value: &Value) -> ValueKind {
     let ValueKind::String(text) = &value.kind else {
         return value.kind.clone();
     };
-    let whole = text.trim().parse().map(ValueKind::I64).ok();
+    let whole = whole_number(text).map(ValueKind::I64);
     let number = whole.or_else(|| text.trim().parse().map(ValueKind::Float).ok());
     number.unwrap_or_else(|| value.kind.clone())
 }
@@ -141,6 +152,8 @@ pub(super) fn text(value: &Value) -> Result<String, String> {
             Err("has a character in another encoding: save the file as UTF-8".into())
         }
         ValueKind::String(text) => Ok(text.clone()),
+        // These were typed exactly so: all other words have got quotes.
+        ValueKind::I64(_) | ValueKind::Boolean(_) => Ok(value.kind.to_string()),
         _ => Err(format!("must be text, is {}", display(value))),
     }
 }
@@ -152,6 +165,8 @@ pub(super) fn path(value: &Value) -> Result<PathBuf, String> {
 /// A path. Empty or null: `None`.
 pub(super) fn path_or_none(value: &Value) -> Result<Option<PathBuf>, String> {
     match &value.kind {
+        // Nobody means a file of this name.
+        ValueKind::Boolean(_) => Err(format!("must be a path or empty, is {}", display(value))),
         ValueKind::Nil => Ok(None),
         ValueKind::String(path) if path.is_empty() => Ok(None),
         _ => path(value).map(Some),
@@ -162,6 +177,7 @@ pub(super) fn path_or_none(value: &Value) -> Result<Option<PathBuf>, String> {
 pub(super) fn backups_place(value: &Value) -> Result<Option<String>, String> {
     match &value.kind {
         ValueKind::Nil => Ok(None),
+        ValueKind::Boolean(_) => Err(format!("must be a place or empty, is {}", display(value))),
         ValueKind::String(place) if place.is_empty() => Ok(None),
         ValueKind::String(place) if place.contains("://") && !place.starts_with("s3://") => {
             Err(format!("must be a directory or s3://bucket/path, is {place}"))
@@ -171,10 +187,10 @@ pub(super) fn backups_place(value: &Value) -> Result<Option<String>, String> {
 }
 
 pub(super) fn tls_mode(value: &Value) -> Result<Mode, String> {
-    match value.kind {
-        // YAML reads an unquoted `off` as false.
-        ValueKind::Boolean(false) => Ok(Mode::Off),
-        _ => text(value)?.parse(),
+    match boolean(value) {
+        // Converters between YAML and JSON write `off` as false.
+        Ok(false) => Ok(Mode::Off),
+        Ok(true) | Err(_) => text(value)?.parse(),
     }
 }
 
@@ -219,17 +235,9 @@ pub(super) fn node_id(value: &Value) -> Result<String, String> {
     parse_id(&text(value)?)
 }
 
-/// An address. YAML reads a port alone as a number.
-fn address(value: &Value) -> Result<String, String> {
-    match value.kind {
-        ValueKind::I64(port) => Ok(port.to_string()),
-        _ => text(value),
-    }
-}
-
 /// An address to which others connect, as `host:port`.
 pub(super) fn peer_addr(value: &Value, default_port: u16) -> Result<String, String> {
-    let addr = parse_server(&address(value)?, default_port)?;
+    let addr = parse_server(&text(value)?, default_port)?;
     match HostPort::split(&addr).filter(HostPort::is_unspecified) {
         Some(address) => Err(format!(
             "`{addr}`: others reach this node here, so name a host and not {}",
@@ -241,7 +249,7 @@ pub(super) fn peer_addr(value: &Value, default_port: u16) -> Result<String, Stri
 
 /// An address of etcd. Its library needs to see the scheme.
 pub(super) fn endpoint(value: &Value) -> Result<String, String> {
-    let typed = address(value)?;
+    let typed = text(value)?;
     let scheme = match Typed::parse(&typed)?.is_https {
         true => "https://",
         false if typed.starts_with("http://") => "http://",

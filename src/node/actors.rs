@@ -30,7 +30,7 @@ use crate::config::Config;
 use crate::connections::{self, Threads};
 use crate::delivery::deliver;
 use crate::domain::blocks::placement::Replicas;
-use crate::domain::upkeep::tolerance::Backup;
+use crate::domain::upkeep::tolerance::{Backup, Defect};
 use crate::monitoring::Monitor;
 
 /// How often the leader's upkeep checks for work that cannot wait for the next pass.
@@ -202,6 +202,7 @@ fn start_scheduler(
     let config = &core.settings.config;
     let settings = SchedulerSettings {
         erasure_delay: config.scheduler.erasure_delay,
+        replication: config.cluster.default_replication,
         heartbeat_timeout: config.cluster.heartbeat_timeout,
         permanent_down_threshold: config.cluster.permanent_down_threshold,
         poll_interval: UPKEEP_POLL_INTERVAL,
@@ -246,7 +247,13 @@ fn start_surveyor(
             let peers = peers.clone();
             Box::pin(async move {
                 let answer = peers.identify(&member.name, false, within).await;
-                answer.is_ok_and(|answer| answer.incarnation == member.incarnation)
+                match answer
+                    .ok()
+                    .filter(|answer| answer.incarnation == member.incarnation)
+                {
+                    Some(answer) => (!answer.low_on_space.is_empty()).then_some(Defect::Full),
+                    None => Some(Defect::Silent),
+                }
             })
         }),
         backup: Box::new(move || {

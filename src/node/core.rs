@@ -110,7 +110,7 @@ impl Core {
         let channels =
             Channels::with_configured(configured.map(|peer| (peer.id.clone(), peer.raft_addr.clone())))
                 .secured(tls);
-        let network = Network::new(identity.clone(), channels.clone());
+        let network = Network::new(identity.clone(), channels.clone()).with_rules_of(reader.clone());
         let confirmations = network.confirmations();
         let (raft, lease, log) = start_raft(&settings, &identity, network, &store).await?;
 

@@ -20,11 +20,12 @@ fn is_required(state: &StateReader) -> bool {
         .is_ok_and(|it| it.encryption_required)
 }
 
-fn broken(why: &str) -> String {
+pub(super) fn broken(why: &str) -> String {
     format!("this cluster requires encryption at rest, but {why}")
 }
 
-/// Fails before the node takes entries from a leader, if the members that answer confirm the rule.
+/// Fails before the node takes any entry if its state has the rule, unless another member says that the rule has ended. If the
+/// state is older than the rule, the leader's first call stops the node.
 pub(super) async fn check_before_start(core: &Core) -> Result<(), String> {
     let lacks = core.settings.lacks_encryption();
     let Some(why) = lacks.filter(|_| is_required(&core.reader)) else {
@@ -43,7 +44,7 @@ pub(super) async fn check_before_start(core: &Core) -> Result<(), String> {
             .flatten()
             .filter(|it| !it.blank),
     );
-    match !answers.is_empty() && answers.iter().all(|it| it.encryption_required) {
+    match answers.iter().all(|it| it.encryption_required) {
         true => Err(broken(&why)),
         false => Ok(()),
     }

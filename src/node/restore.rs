@@ -17,6 +17,7 @@ use futures::future::join_all;
 use minfs_backup::records::Records;
 use minfs_backup::{Manifest, Place};
 use minfs_daemon::durable;
+use minfs_daemon::free_space::FreeSpace;
 use minfs_security::{Role, Tls};
 
 use super::new_site;
@@ -34,6 +35,8 @@ use crate::raft::identity::{
 use crate::raft::log_dir;
 use crate::raft::log_store::{LogLimits, LogStore};
 use crate::raft::types::{Leaving, LogId, Node, NodeId};
+use crate::space::mebibytes;
+use crate::storage::tables::{AskedEncryption, asked_encryption};
 use crate::storage::{Storage, StorageOptions};
 
 /// How long another MetaServer may take to answer.
@@ -61,7 +64,43 @@ pub struct RestoreOptions {
     pub key_file: Option<PathBuf>,
     /// The DataServers still have their blocks. That goes without saying for a backup without content.
     pub keeps_data_servers: bool,
+    /// The backup of an encrypted site may become plaintext here.
+    pub without_encryption: bool,
 }
+
+/// Fails if the site of a backup has encrypted what a restore would write as plaintext. It writes nothing. `refused`: the least that
+/// this server breaks, and why.
+pub(crate) async fn check_encryption(
+    place: &Place,
+    manifest: &Manifest,
+    refused: (AskedEncryption, &str),
+) -> io::Result<()> {
+    let mut asked = None;
+    let look = |records: Records| {
+        for record in records.iter() {
+            asked = asked.max(asked_encryption(record)?);
+        }
+        Ok::<_, io::Error>(())
+    };
+    place.read(manifest, look).await?;
+    match asked >= Some(refused.0) {
+        false => Ok(()),
+        true => Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!(
+                "the site of this backup used encryption at rest, but {}. To restore it without, add --without-encryption. Nothing \
+                 was written",
+                refused.1
+            ),
+        )),
+    }
+}
+
+/// For [`check_encryption`], if the data directory is not encrypted.
+pub(crate) const PLAIN_DISK: (AskedEncryption, &str) = (
+    AskedEncryption::Key,
+    "this server would write plaintext: give --encryption-key-file, or --encrypted-volume",
+);
 
 /// A node with an empty data directory, which begins a cluster with a state from elsewhere.
 pub(crate) struct FirstNode {
@@ -88,6 +127,17 @@ impl Restoration {
         let place = place.with_key_file(key_file.map(PathBuf::as_path))?;
         let chosen = place.choose(name, false).await?;
         let standing = chosen.standing();
+        if let Some(why) = settings
+            .lacks_encryption()
+            .filter(|_| !options.without_encryption)
+        {
+            let refused = settings
+                .at_rest
+                .status()
+                .map_or(PLAIN_DISK, |_| (AskedEncryption::Rule, &why));
+            place.check_key(&chosen.manifest)?;
+            check_encryption(&place, &chosen.manifest, refused).await?;
+        }
         let mut restoration = Restoration::of(settings, place, chosen.manifest)?;
         restoration.standing = standing;
         restoration.is_new_site &= !options.keeps_data_servers;
@@ -122,8 +172,18 @@ impl Restoration {
             refused(&why)
         })?;
         let cluster = manifest.cluster.parse().map_err(|error| refused(&error))?;
+        let node = FirstNode::lock(settings)?;
+        // The database and its snapshot each take at least as much as the records.
+        let (needed, dir) = (2 * manifest.bytes, &node.settings.data_dir);
+        let missing = needed.saturating_sub(FreeSpace::of(dir)?.bytes);
+        if missing > 0 && !dir.join(WORK).exists() {
+            let (needed, missing, dir) = (mebibytes(needed), mebibytes(missing), dir.display());
+            return Err(refused(&format!(
+                "its metadata need {needed}, and {missing} of that are missing in {dir}"
+            )));
+        }
         Ok(Restoration {
-            node: FirstNode::lock(settings)?,
+            node,
             is_new_site: manifest.content.is_some(),
             place,
             manifest,

@@ -161,6 +161,7 @@ pub(super) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let write = || {
         let mut file = options.open(&new)?;
         file.write_all(content)?;
+        minfs_daemon::checksum::record(&file, content);
         file.sync_all()?;
         fs::rename(&new, path)
     };

@@ -8,13 +8,13 @@ use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use minfs_daemon::at_rest::{self, AtRest};
-use minfs_daemon::{durable, private};
+use minfs_daemon::{checksum, durable, private};
 use minfs_dataserver::block_store::{BlockStore, PACKED_BELOW};
 use minfs_proto::ids::BlockId;
 use minfs_security::Mode;
 
 use super::credentials::write_private;
-use super::{Result, ports};
+use super::{Result, ports, say};
 use crate::config::{CONFIG_DIR, Config, NodeSettings, Overrides, Peer, STANDALONE_TITLE, Security};
 use crate::domain::state::{ServerMode, Storage};
 use crate::domain::tables::ReadTables;
@@ -100,6 +100,15 @@ impl Directory {
         }
         durable::create_dir_all(&path)?;
         let lock = Some(durable::lock_directory(&path)?);
+        let of_blocks = minfs_dataserver::SMALL_FILES.map(|name| path.join("blocks").join(name));
+        let others = [IDENTITY, SECRET, CREDENTIALS, LIST].map(|name| path.join(name));
+        for warning in of_blocks
+            .iter()
+            .chain(&others)
+            .filter_map(|file| checksum::verify(file))
+        {
+            say(&format!("warning: {warning}"));
+        }
         Ok(Directory {
             top,
             path,

@@ -97,7 +97,9 @@ impl Reserve {
     pub fn make_room(&self) -> io::Result<()> {
         self.adjust_inodes()?;
         self.release()?;
-        match has_room(&self.disk, LAST_BYTES) {
+        // The blocks of a disk without a MetaServer can be read and deleted without any space.
+        let has_only_blocks = self.disk.join("blocks").is_dir();
+        match has_only_blocks || has_room(&self.disk, LAST_BYTES) {
             true => Ok(()),
             false => Err(io::Error::other(format!(
                 "the disk of {} is full, and no reserve is left: free {} there{}",

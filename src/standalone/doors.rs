@@ -1,5 +1,6 @@
 //! The ways to the files: the S3 gateway, the console and the mount.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,9 +9,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{OptionFuture, join};
-use minfs_cli::{Integrations, ServerArguments};
+use minfs_cli::{ServerArguments, Startup};
 use minfs_client::Client;
 use minfs_daemon::{addresses, monitoring};
+use minfs_proto::admin::Condition;
 use minfs_s3::ClusterKeys;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -18,13 +20,14 @@ use tokio::time::timeout;
 use super::credentials::Credentials;
 use super::mount::Mount;
 use super::ports::{self, HttpPort};
-use super::{REQUESTS_END_WITHIN, Result, console};
+use super::{REQUESTS_END_WITHIN, Result, console, say};
 use crate::config::NodeSettings;
 use crate::domain::access::rights::ADMIN;
 
 /// The doors, before they serve.
 pub(super) struct Doors<'a> {
     arguments: &'a ServerArguments,
+    startup: Startup,
     credentials: Credentials,
     s3: HttpPort,
     monitoring_port: Option<u16>,
@@ -33,12 +36,13 @@ pub(super) struct Doors<'a> {
 impl<'a> Doors<'a> {
     /// Takes the port of S3, so that a start that cannot have it ends early.
     pub async fn listen(
-        arguments: &'a ServerArguments,
+        (arguments, startup): (&'a ServerArguments, Startup),
         settings: &NodeSettings,
         credentials: Credentials,
     ) -> Result<Self> {
         Ok(Doors {
             arguments,
+            startup,
             credentials,
             s3: ports::listen_for_http("--s3", &arguments.s3, addresses::S3).await?,
             // A configured port is the MetaServer's. Only "off" holds for the gateway, too.
@@ -46,31 +50,31 @@ impl<'a> Doors<'a> {
         })
     }
 
-    /// Serves the files of the MetaServers at `servers`, whose directories are `data`, and prints where. It stops when `until` ends.
-    /// If `until` succeeds, running requests get time to finish. The inner result says whether the unmount worked.
+    /// Serves the files of the MetaServers at `servers`, whose directories are `data`, and prints where. `directories` has them by
+    /// the names of their servers. It stops when `until` ends. If `until` succeeds, running requests get time to finish. The inner result says whether the unmount worked.
     pub async fn serve(
         self,
         (client, servers): (&Client, &str),
-        data: &[PathBuf],
+        (data, directories): (&[PathBuf], impl Fn() -> BTreeMap<String, String>),
         is_ready: &AtomicBool,
         until: impl Future<Output = Result<()>>,
     ) -> Result<Result<()>> {
         let Doors {
             arguments,
+            mut startup,
             credentials,
             s3,
             monitoring_port,
         } = self;
         let (public_url, s3_address) = (arguments.endpoint()?, s3.listener.local_addr()?);
-        let made = minfs_s3::make_buckets(client, "/", &arguments.buckets()).await;
-        made.map_err(|error| format!("a bucket cannot be made: {error} (--bucket)"))?;
-        let (Integrations { sign_on, webhooks }, setup) = arguments.files()?;
-        if let Some(setup) = setup {
-            setup
-                .apply(client, &webhooks)
-                .await
-                .map_err(|error| format!("{error} (--apply)"))?;
-        }
+        let started = startup.run(client, say).await;
+        started.map_err(|error| format!("{error} (--apply)"))?;
+        let (sign_on, problems) = (startup.sign_on.clone(), startup.problems.clone());
+        let condition = || Condition {
+            problems: problems.all(),
+            directories: directories().into_iter().collect(),
+        };
+        let reporting = client.start_reporting(condition).await;
         let keys = Arc::new(ClusterKeys::new(client, None).and(credentials.keys(ADMIN)));
         let mut settings = minfs_s3::Settings::default();
         settings.domains.extend_from_slice(&arguments.domain);
@@ -81,7 +85,8 @@ impl<'a> Doors<'a> {
             trusted_proxies: arguments.proxies.trusted_proxy.clone(),
             allows_sse_c: arguments.proxies.allow_sse_c,
             sign_on: sign_on.clone(),
-            webhooks,
+            webhooks: startup.webhooks.clone(),
+            problems: problems.clone(),
         };
         // It chooses its port last, so that it never takes that of another server.
         let console = ports::listen_for_console(arguments.console.as_deref(), s3_address).await?;
@@ -118,6 +123,8 @@ impl<'a> Doors<'a> {
             ended = until => ended,
             _ = &mut gateway => Err("the S3 gateway ended".into()),
             () = mount.watch() => Ok(()),
+            never = startup.keep_trying(client, say) => match never {},
+            never = reporting => match never {},
         };
         if let Err(why) = ended {
             // Only the mount point is freed.

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use minfs_backup::{Job, Manifest, Place, Progress};
@@ -17,7 +18,7 @@ use super::directory::{Directory, RESTORING};
 use super::{Result, say};
 use crate::catalog;
 use crate::config::NodeSettings;
-use crate::node::restore::Restoration;
+use crate::node::restore::{PLAIN_DISK, Restoration, check_encryption};
 use crate::space::mebibytes;
 
 /// The files of a damaged bundle that are named.
@@ -32,7 +33,29 @@ pub(super) struct Restore {
     manifest: Manifest,
 }
 
+fn open(arguments: &ServerArguments, from: &str) -> Result<(Place, Option<String>)> {
+    let (place, name) = Place::open(from)?;
+    let inherited = || std::env::var_os("MINFS_BACKUP_KEY_FILE").map(minfs_input::home::expand);
+    Ok((
+        place.with_key_file(arguments.key_file.clone().or_else(inherited).as_deref())?,
+        name,
+    ))
+}
+
 impl Restore {
+    /// Refuses to restore an encrypted site as plaintext. It comes before the directories get anything: a used one takes no key.
+    pub async fn check_encryption(arguments: &ServerArguments, dirs: &[PathBuf]) -> Result<()> {
+        let is_plain =
+            !arguments.without_encryption && !dirs.iter().all(|dir| arguments.encryption.encrypts(dir));
+        let Some(from) = arguments.restore.as_ref().filter(|_| is_plain) else {
+            return Ok(());
+        };
+        let (place, name) = open(arguments, from)?;
+        let manifest = place.choose(name, true).await?.manifest;
+        place.check_key(&manifest)?;
+        Ok(check_encryption(&place, &manifest, PLAIN_DISK).await?)
+    }
+
     /// Finds the backup, and checks that the directory is new, or has a part of it. `None`: nothing is to be restored.
     pub async fn begin(arguments: &ServerArguments, dir: &Directory) -> Result<Option<Restore>> {
         let (marker, shown) = (dir.path.join(RESTORING), dir.path.display());
@@ -58,9 +81,7 @@ impl Restore {
             let why = "has data already. Start it without --restore, or restore into a new directory";
             return Err(format!("{shown} {why}").into());
         }
-        let (place, name) = Place::open(from)?;
-        let inherited = || std::env::var_os("MINFS_BACKUP_KEY_FILE").map(minfs_input::home::expand);
-        let place = place.with_key_file(arguments.key_file.clone().or_else(inherited).as_deref())?;
+        let (place, name) = open(arguments, from)?;
         let begun_name = begun.as_deref().and_then(|begun| begun.trim().rsplit('/').next());
         let chosen = place.choose(name.or(begun_name.map(str::to_owned)), true).await?;
         let (standing, manifest) = (chosen.standing(), chosen.manifest);

@@ -9,20 +9,28 @@ use std::future::pending;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::path::Path;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
 
+use minfs_client::view::Shortage;
 use minfs_client::{Client, Options, Source};
+use minfs_daemon::tuning::Tuning;
 use minfs_daemon::{at_rest, durable};
 use minfs_dataserver::DataServer;
 use minfs_proto::admin::Role;
 use minfs_proto::ids::BlockId;
 use minfs_security::Tls;
+use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
+use tokio::process::Command;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::HANGS_AFTER;
 use super::set::{Disk, Found, Label, SharedFiles};
 use crate::actors::proposer::Proposer;
 use crate::config::NodeSettings;
@@ -55,6 +63,7 @@ pub(super) struct Order {
     pub meta_servers: Vec<String>,
     /// `None`: it runs a MetaServer only if the disk has the data of one.
     pub preparation: Option<Preparation>,
+    pub tuning: Tuning,
 }
 
 /// What happens to a MetaServer before it starts.
@@ -76,12 +85,60 @@ pub(super) enum Event {
     Alive,
     /// All files have the factor of the order.
     Raised,
+    /// They cannot get it now.
+    LacksSpace(String),
     /// Its MetaServer was removed, so it must start again without.
     Removed,
     Failed {
         why: String,
         is_of_meta: bool,
     },
+}
+
+/// The command that starts the process of the disk at `path`.
+pub(super) fn command(path: &Path) -> Command {
+    // This stays the same program when a package replaces the file.
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .arg0("minfs")
+        .args(["server", "--as-disk", "--data"])
+        .arg(path);
+    // Ctrl-C must not reach the child: the parent stops it after S3 and the mount.
+    command.process_group(0).stdout(Stdio::piped()).kill_on_drop(true);
+    command
+}
+
+/// Returns when the disk at `path` has completed a write, or has refused it. Another process waits for the disk, because a process
+/// with such a thread can neither end nor give its ports back.
+pub(super) async fn probe(path: &Path) {
+    // Without an order, it ends after its first event.
+    let child = command(path).stdin(Stdio::null()).stderr(Stdio::null()).spawn();
+    if let Ok(mut child) = child
+        && let Some(events) = &mut child.stdout
+    {
+        let _ = events.read_u8().await;
+    }
+}
+
+/// Says [`Event::Alive`] when the disk has completed a write or refused it. The file has no name, so a mount point stays empty.
+fn test_disk(path: &Path) {
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let _ = match rustix::fs::open(path, flags, Mode::RUSR).map(fs::File::from) {
+        Ok(mut file) => file.write_all(b"probe").and_then(|()| file.sync_all()),
+        Err(_) => durable::sync_dir(path),
+    };
+    tell(&Event::Alive);
+}
+
+/// Tests the disk regularly until the result is dropped. A start takes as long as the state is large, so only this shows a hang.
+fn keep_testing(path: &Path) -> io::Result<std::sync::mpsc::Sender<()>> {
+    let ((testing, ended), path) = (std::sync::mpsc::channel(), path.to_owned());
+    std::thread::Builder::new().spawn(move || {
+        while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            test_disk(&path);
+        }
+    })?;
+    Ok(testing)
 }
 
 fn tell(event: &Event) {
@@ -196,7 +253,9 @@ async fn run(
     stop: oneshot::Receiver<()>,
     is_of_meta: &mut bool,
 ) -> Result<()> {
-    let mut orders = orders();
+    // Before it takes the lock and the ports, which it could not give back.
+    test_disk(path);
+    let (testing, mut orders) = (keep_testing(path)?, orders());
     let order = orders
         .recv()
         .await
@@ -224,12 +283,15 @@ async fn run(
         &dir,
         &disk.grpc_addr,
         own.into_iter().chain(order.meta_servers.clone()).collect(),
-    );
-    of_blocks.id = dir.data_server_id()?.is_empty().then(|| disk.data_server.clone());
+    )
+    .tuned(order.tuning);
+    // A damaged id must not make it another disk.
+    of_blocks.id = Some(disk.data_server.clone());
     of_blocks.zone.clone_from(&order.zone);
     let mut data_server = DataServer::start_beside(of_blocks, settings.owner, siblings.subscribe()).await?;
     Reserve::of(&dir.path).refill()?;
     let (watch, store) = (Watch::begin(&dir.path), data_server.store().clone());
+    drop(testing);
     is_ready.store(true, Ordering::SeqCst);
     tell(&Event::Ready {
         has_meta: meta_server.is_some(),
@@ -240,7 +302,12 @@ async fn run(
             siblings.send_replace(addresses(&label));
             // The rest of the order holds from the next start on.
             if label.set.recoveries == set.recoveries {
-                tokio::task::block_in_place(|| label.store(&dir, &files))?;
+                tokio::task::block_in_place(|| match Found::of_data(&dir.path)? {
+                    Found::Disk(stored) if stored.own == label.own => label.store(&dir, &files),
+                    Found::Disk(_) | Found::Single | Found::Blank { .. } => {
+                        Err("its disk was unmounted".into())
+                    }
+                })?;
             }
         }
         Ok(())
@@ -262,7 +329,8 @@ async fn run(
             return pending().await;
         };
         let raise = async {
-            while set.replication < order.replication && raise(&order, disk, &parts).await.is_err() {
+            let begun = Instant::now();
+            while set.replication < order.replication && raise(&order, disk, &parts, begun).await.is_err() {
                 sleep(INTERVAL).await;
             }
             tell(&Event::Raised);
@@ -294,15 +362,51 @@ async fn run(
 }
 
 /// Gives the files from the time of fewer disks the factor of today, with their history. Fails unless this MetaServer leads.
-async fn raise(order: &Order, disk: &Disk, (state, proposer): &(StateReader, Proposer)) -> Result<()> {
+/// If space is missing, they get the highest factor that fits: more would fill the disks, and the history would expire.
+async fn raise(order: &Order, disk: &Disk, parts: &(StateReader, Proposer), begun: Instant) -> Result<()> {
     let client = Client::connect(Source::servers(&disk.grpc_addr)?, Options::default()).await?;
     let status = client.node_status(&disk.grpc_addr, INTERVAL).await?;
     if status.role() != Role::Leader {
         return Err("another MetaServer leads".into());
     }
     // After this, the state has all that earlier leaders have acknowledged.
-    client.upkeep().await?;
-    let (factors, mut next) = (order.label.set.replication..order.replication, BlockId(0));
+    let upkeep = client.upkeep().await?;
+    let reported = upkeep
+        .data_servers
+        .iter()
+        .filter(|it| it.alive && it.silent_ms.is_some());
+    let is_known = upkeep.stored_bytes.is_some() && reported.count() >= order.replication as usize;
+    if !is_known && begun.elapsed() < HANGS_AFTER {
+        return Err("the space of the new disks is not known yet".into());
+    }
+    let coded = client
+        .erasure_coding()
+        .await?
+        .progress
+        .unwrap_or_default()
+        .coded_bytes;
+    let (lowest, shortage) = (order.label.set.replication, |replicas| {
+        Shortage::of_all(&upkeep, replicas, coded)
+    });
+    if let Some(fits) = (lowest + 1..=order.replication).rfind(|replicas| shortage(*replicas).is_none()) {
+        set_factors(parts, lowest..fits).await?;
+    }
+    let Some(shortage) = shortage(order.replication) else {
+        return Ok(());
+    };
+    let why = format!(
+        "older files do not get {} replicas, because {shortage}: add a disk, or delete files",
+        order.replication
+    );
+    tell(&Event::LacksSpace(why.clone()));
+    // The next pass over the blocks may find less.
+    sleep(5 * INTERVAL).await;
+    Err(why.into())
+}
+
+/// Gives all runs with one of these `factors` the factor behind them.
+async fn set_factors((state, proposer): &(StateReader, Proposer), factors: Range<u32>) -> Result<()> {
+    let (replicas, mut next) = (factors.end, BlockId(0));
     loop {
         let (state, factors) = (state.clone(), factors.clone());
         let runs = spawn_blocking(move || state.read(|view| runs_with(view, &factors, next))).await??;
@@ -313,7 +417,6 @@ async fn raise(order: &Order, disk: &Disk, (state, proposer): &(StateReader, Pro
             None => BlockId(0),
         };
         if !runs.is_empty() {
-            let replicas = order.replication;
             proposer
                 .propose(UpkeepOp::SetReplication { runs, replicas })
                 .await?

@@ -9,14 +9,13 @@ use std::time::Duration;
 use minfs_daemon::at_rest::disk_of;
 use minfs_security::accounts::Owner;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::process::Command;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::child::{Event, Order, Preparation};
+use super::child::{Event, Order, Preparation, command, probe};
 use super::set::{Disk, Found};
 use super::stand_in::stand_in;
-use super::{HANGS_AFTER, Shared, Slot, State, Status};
+use super::{HANGS, HANGS_AFTER, Shared, Slot, State, Status};
 use crate::standalone::{REQUESTS_END_WITHIN, Result, STOP_WITHIN, say};
 
 /// The time between two looks for a disk. After a process has failed, it is so many times longer as it has failed in a row.
@@ -25,9 +24,13 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// A MetaServer that has failed so often in a row is filled again, while the others serve.
 const REFILL_AFTER: u32 = 3;
 
+/// The subject of the problem that files cannot get more replicas.
+const REPLICAS: &str = "replicas";
+
 /// Why the process of a disk has ended.
 enum Ended {
     AsOrdered,
+    Hangs,
     Failed { why: String, is_of_meta: bool },
 }
 
@@ -37,8 +40,8 @@ struct Keeper {
     path: PathBuf,
     /// How often the process has failed since it last ran for long.
     failures: u32,
-    /// What the operator was told last.
-    problem: Option<String>,
+    /// Whether the operator was told that the disk is not used.
+    is_down: bool,
 }
 
 /// Returns when the server stops.
@@ -50,12 +53,36 @@ pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
         at,
         path,
         failures: 0,
-        problem: None,
+        is_down: false,
     };
     let (mut ports, mut has_refilled) = (JoinSet::new(), false);
+    let mut delay = keeper.shared.borrow().slots[at].delay;
+    // Only the start marks a disk as down before this: it has found that the disk hangs.
+    let mut hangs = matches!(keeper.shared.borrow().slots[at].status, Status::Down { .. });
+    if hangs {
+        keeper.mark_down(keeper.with_advice(HANGS));
+        ports = keeper
+            .disk()
+            .map(|disk| stand_in(&keeper.shared, &disk, false, owner))
+            .unwrap_or_default();
+    }
     loop {
+        let admit = async {
+            let mut changes = keeper.shared.subscribe();
+            drop(
+                timeout(
+                    std::mem::take(&mut delay),
+                    changes.wait_for(|state| state.has_leader),
+                )
+                .await,
+            );
+            if std::mem::take(&mut hangs) {
+                probe(&keeper.path).await;
+            }
+            keeper.admit().await
+        };
         let admitted = tokio::select! {
-            admitted = keeper.admit() => admitted,
+            admitted = admit => admitted,
             _ = stopping.wait_for(|state| state.is_stopping) => return,
         };
         let why = match admitted {
@@ -63,6 +90,10 @@ pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
                 ports.shutdown().await;
                 match keeper.run(owner).await {
                     Ok(Ended::AsOrdered) => continue,
+                    Ok(Ended::Hangs) => {
+                        hangs = true;
+                        keeper.with_advice(HANGS)
+                    }
                     Ok(Ended::Failed { why, is_of_meta }) => {
                         keeper.failures += 1;
                         let is_hopeless = is_of_meta
@@ -73,7 +104,7 @@ pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
                                 .shared
                                 .send_modify(|state| state.slots[at].restart = Some(Preparation::Refill));
                         }
-                        why
+                        keeper.with_advice(&why)
                     }
                     Err(error) => error.to_string(),
                 }
@@ -114,10 +145,19 @@ impl Keeper {
             Status::Down { since, .. } => since,
             Status::Starting | Status::Waiting | Status::Running { .. } => Instant::now(),
         };
-        if self.problem.replace(why.clone()).as_ref() != Some(&why) {
-            say(&format!("the disk at {} is not used: {why}", self.path.display()));
-        }
+        let path = self.path.display().to_string();
+        self.shared
+            .borrow()
+            .note(&path, Some(format!("the disk at {path} is not used: {why}")));
+        self.is_down = true;
         self.set_status(Status::Down { since, why });
+    }
+
+    fn with_advice(&self, why: &str) -> String {
+        let path = self.path.display();
+        format!(
+            "{why}. If that cannot be mended, mount an empty disk there, and run `minfs replace-disk {path}`"
+        )
     }
 
     /// Looks at the directory, and returns if its process can start.
@@ -144,13 +184,16 @@ impl Keeper {
         let (found, device) = match timeout(HANGS_AFTER, &mut look).await {
             Ok(seen) => seen?,
             Err(_) => {
-                self.mark_down("it does not answer".to_owned());
+                self.mark_down(self.with_advice(HANGS));
                 look.await?
             }
         };
-        let (found, disk, mut changes) = (found?, self.disk(), self.shared.subscribe());
-        let is_known_place = changes.borrow().set.at(&self.path).is_some();
-        let is_used = disk.as_ref().map_or(is_known_place, |disk| disk.is_used);
+        let found = found.map_err(|why| self.with_advice(&why.to_string()))?;
+        let (disk, mut changes) = (self.disk(), self.shared.subscribe());
+        // While a disk is missing, a new place may be its mount point under another name.
+        let may_lack_disk =
+            changes.borrow().set.knows(&self.path) || changes.borrow().absent().next().is_some();
+        let is_used = disk.as_ref().map_or(may_lack_disk, |disk| disk.is_used);
         match found {
             Found::Blank { is_new: false } if is_used => {
                 self.failures = 0;
@@ -161,7 +204,7 @@ impl Keeper {
                 .into());
             }
             Found::Single => {
-                return Err("it has data, but no disks.json: empty it, and run `minfs replace-disk`".into());
+                return Err(self.with_advice("it has data, but no disks.json").into());
             }
             Found::Blank { .. } if !changes.borrow().has_leader => {
                 self.set_status(Status::Waiting);
@@ -210,9 +253,7 @@ impl Keeper {
             (_, None) => state.set.add(&self.path),
         };
         state.slots[self.at].token = Some(token);
-        state
-            .set
-            .change(token, |disk| disk.path = self.path.display().to_string());
+        state.set.move_to(token, &self.path);
         // Another program may have taken those of the last try.
         let needs_ports = state
             .set
@@ -239,28 +280,18 @@ impl Keeper {
         let mut preparation = None;
         self.shared
             .send_modify(|state| preparation = state.slots[self.at].restart.take());
-        // This stays the same program when a package replaces the file.
-        let mut command = Command::new("/proc/self/exe");
-        command
-            .arg0("minfs")
-            .args(["server", "--as-disk", "--data"])
-            .arg(&self.path);
+        let mut command = command(&self.path);
         let encryption = self.shared.borrow().encryption.clone();
         for file in &encryption.key_files {
             command.arg("--encryption-key-file").arg(file);
         }
         command.args(encryption.encrypted_volume.then_some("--encrypted-volume"));
-        // Ctrl-C must not reach the child: this process stops it after S3 and the mount.
-        command
-            .process_group(0)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped());
-        let mut child = command.kill_on_drop(true).spawn()?;
+        let mut child = command.stdin(Stdio::piped()).spawn()?;
         let (Some(mut orders), Some(events)) = (child.stdin.take(), child.stdout.take()) else {
             return Err("the process has no pipes".into());
         };
         let (mut events, mut changes) = (BufReader::new(events).lines(), self.shared.subscribe());
-        let (begun, mut sent, mut silent_at) = (Instant::now(), None, None);
+        let (begun, mut sent, mut silent_at) = (Instant::now(), None, Instant::now() + HANGS_AFTER);
         let (mut ports, zone) = (JoinSet::new(), self.order(preparation)?.zone);
         let ended = loop {
             let order = self.order(preparation)?;
@@ -282,10 +313,11 @@ impl Keeper {
                 is_of_meta: false,
             };
             let line = tokio::select! {
+                // After a suspend of the machine, the next event may be there already.
+                biased;
                 line = events.next_line() => line,
                 _ = changes.changed() => continue,
-                // A start takes as long as the state is large.
-                () = sleep_until(silent_at.unwrap_or(begun)), if silent_at.is_some() => break failed("it does not answer"),
+                () = sleep_until(silent_at) => break Ended::Hangs,
             };
             let Some(event) = line
                 .ok()
@@ -297,7 +329,7 @@ impl Keeper {
                     Ok(Err(_)) | Err(_) => failed("its process has ended"),
                 };
             };
-            silent_at = Some(Instant::now() + HANGS_AFTER);
+            silent_at = Instant::now() + HANGS_AFTER;
             match event {
                 Event::Ready { has_meta } => {
                     if let Some(disk) = self.disk().filter(|_| !has_meta) {
@@ -307,7 +339,9 @@ impl Keeper {
                 }
                 Event::Alive if begun.elapsed() > HANGS_AFTER => self.failures = 0,
                 Event::Alive => {}
+                Event::LacksSpace(why) => self.shared.borrow().note(REPLICAS, Some(why)),
                 Event::Raised => self.shared.send_modify(|state| {
+                    state.note(REPLICAS, None);
                     state.set.generation += u64::from(state.set.replication != state.replication);
                     state.set.replication = state.replication;
                 }),
@@ -328,7 +362,8 @@ impl Keeper {
         self.shared
             .send_modify(|state| state.set.change(token, |disk| disk.is_used = true));
         self.set_status(Status::Running { has_meta });
-        if self.problem.take().is_some() {
+        if std::mem::take(&mut self.is_down) {
+            self.shared.borrow().note(&self.path.display().to_string(), None);
             say(&format!("the disk at {} is used again", self.path.display()));
         }
     }

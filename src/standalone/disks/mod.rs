@@ -4,17 +4,20 @@
 //!
 //! - `set`: the label on each disk. `start`: which directory is which disk.
 //! - `keeper`: runs the process of one disk, whenever the disk is there. `child`: that process.
-//! - `seats`: which disks have MetaServers. `stand_in`: the ports of a disk that is away.
+//! - `seats`: which disks have MetaServers. `witness`: which of two may serve alone. `stand_in`: the ports of a disk that is away.
 //!
 //! Invariant: once it is ready, this process touches no disk. So none that fails or hangs can stop it.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use minfs_cli::ServerArguments;
+use minfs_cli::{ServerArguments, Startup};
 use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::{self, Logging};
+use minfs_daemon::problems::Problems;
+use minfs_daemon::tuning::Tuning;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -29,15 +32,19 @@ mod seats;
 mod set;
 mod stand_in;
 mod start;
+mod witness;
 
 pub(super) use self::child::serve as serve_one;
 use self::child::{Order, Preparation};
 use self::set::{Disk, DiskSet, SharedFiles};
 use self::start::Opened;
+pub(super) use self::start::is_single;
+use self::witness::Witness;
 use crate::domain::blocks::failure_domains::DISK_ZONE;
 
 /// A disk has failed when it, or its process, does not answer for so long.
 const HANGS_AFTER: Duration = Duration::from_secs(15);
+const HANGS: &str = "its disk hangs: it has completed no write for 15 s";
 
 /// What the tasks of this process know, and wait on.
 type Shared = watch::Sender<State>;
@@ -49,6 +56,12 @@ struct State {
     replication: u32,
     slots: Vec<Slot>,
     encryption: minfs_daemon::at_rest::Arguments,
+    tuning: Tuning,
+    /// `None`: nothing shows which of two disks has all changes.
+    witness: Option<Witness>,
+    /// `--alone`, until the cluster has served.
+    may_be_outdated: bool,
+    problems: Problems,
     has_leader: bool,
     is_stopping: bool,
 }
@@ -59,8 +72,10 @@ struct Slot {
     /// Of the disk that is there, or is expected there.
     token: Option<u64>,
     /// `None` while no disk is there.
-    device: Option<PathBuf>,
+    device: Option<String>,
     status: Status,
+    /// How long its first start waits for a leader.
+    delay: Duration,
     /// Its process must start again, with a MetaServer.
     restart: Option<Preparation>,
 }
@@ -80,12 +95,13 @@ enum Status {
 }
 
 impl Slot {
-    fn new(path: PathBuf, token: Option<u64>, device: Option<PathBuf>) -> Slot {
+    fn new(path: PathBuf, token: Option<u64>, device: Option<String>) -> Slot {
         Slot {
             path,
             token,
             device,
             status: Status::Starting,
+            delay: Duration::ZERO,
             restart: None,
         }
     }
@@ -135,7 +151,11 @@ impl State {
         if self.devices() == self.slots.len() {
             return String::new();
         }
-        let zone = format!("{DISK_ZONE}{}", self.first_on_device(slot).path.display());
+        let name = slot
+            .device
+            .clone()
+            .unwrap_or_else(|| slot.path.display().to_string());
+        let zone = format!("{DISK_ZONE}{name}");
         zone[..zone.floor_char_boundary(255)].to_owned()
     }
 
@@ -151,6 +171,7 @@ impl State {
             process: minfs_security::this_process(),
             meta_servers: self.addresses(),
             preparation,
+            tuning: self.tuning,
         })
     }
 
@@ -165,14 +186,37 @@ impl State {
                 ));
             }
         }
-        for Disk {
-            path, data_server, ..
-        } in self.absent()
-        {
-            say(&format!(
-                "warning: the disk {data_server}, which was at {path}, is not among the directories (--data)"
-            ));
+        self.note_absent();
+    }
+
+    /// Replaces the problem of a subject, and tells the operator if it is new.
+    fn note(&self, subject: &str, problem: Option<String>) {
+        self.problems
+            .set(subject, problem.into_iter().collect())
+            .iter()
+            .for_each(|new| say(new));
+    }
+
+    fn note_absent(&self) {
+        let problems = self.absent().map(|Disk { path, data_server, .. }| {
+            format!(
+                "the disk {data_server}, which was at {path}, is not among the directories (--data). If it is gone for good, run \
+                 `minfs node forget {data_server}`"
+            )
+        });
+        for new in self.problems.set("absent", problems.collect()) {
+            say(&format!("warning: {new}"));
         }
+    }
+
+    /// Where each disk is or is expected, by the names of its servers.
+    fn directories(&self) -> BTreeMap<String, String> {
+        let named = self.set.disks.iter().flat_map(|disk| {
+            let slot = self.slots.iter().find(|slot| slot.token == Some(disk.token));
+            let path = slot.map_or_else(|| disk.path.clone(), |slot| slot.path.display().to_string());
+            [&disk.data_server, &disk.meta_server].map(|name| (name.clone(), path.clone()))
+        });
+        named.collect()
     }
 
     /// The disks that the command line does not name.
@@ -187,7 +231,7 @@ impl State {
 
 /// Runs the server with these directories, until `stop`.
 pub(super) async fn serve(
-    arguments: &ServerArguments,
+    (arguments, startup): (&ServerArguments, Startup),
     paths: Vec<PathBuf>,
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
@@ -197,7 +241,7 @@ pub(super) async fn serve(
         mut home,
         mut settings,
         credentials,
-    } = start::open(&paths, &arguments.encryption).await?;
+    } = start::open(&paths, arguments, startup.problems.clone()).await?;
     // `say` has told the operator already. Each disk has the log of its own servers.
     let level = "warn,minfs::standalone=off".to_owned();
     logging::init(&Logging {
@@ -207,7 +251,7 @@ pub(super) async fn serve(
     })?;
     let owner = owner_by(&settings)?;
     let restore = Restore::begin(arguments, &home).await?;
-    let doors = Doors::listen(arguments, &settings, credentials).await?;
+    let doors = Doors::listen((arguments, startup), &settings, credentials).await?;
     if let Some(restore) = &restore {
         if state.set.disks.len() > 1 && !home.has_state()? {
             return Err("these disks have data already: restore into new directories".into());
@@ -239,7 +283,9 @@ pub(super) async fn serve(
             why = seats::keep(&shared) => Err(why),
         }
     };
-    let unmounted = doors.serve((&client, &servers), &paths, is_ready, until).await?;
+    let data = (&*paths, || shared.borrow().directories());
+    let unmounted = doors.serve((&client, &servers), data, is_ready, until).await?;
+    seats::tell_witness(&shared).await;
     shared.send_modify(|state| state.is_stopping = true);
     keepers.join_all().await;
     unmounted

@@ -3,7 +3,8 @@
 //!
 //! The members of the cluster are the only record of that. One step looks at them, and makes at most one change.
 //!
-//! Invariant: a MetaServer goes on alone only if it is one of exactly two voters. Then it has all that was acknowledged.
+//! Invariant: a MetaServer goes on alone only if it is one of exactly two voters. Then it has all that was acknowledged
+//! while both voted.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -16,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::child::Preparation;
 use super::set::Disk;
-use super::{Shared, Slot, State, Status};
+use super::{Shared, Slot, State, Status, witness};
 use crate::standalone::{Result, say};
 
 /// The time between two steps while something is lacking, and otherwise.
@@ -30,6 +31,10 @@ const ALONE_AFTER: Duration = Duration::from_secs(3);
 
 /// How long the start waits while no process starts, and nothing else changes.
 const PATIENCE: Duration = Duration::from_secs(12);
+
+/// Subjects of problems.
+const NO_MAJORITY: &str = "majority";
+const NOT_ALONE: &str = "witness";
 
 /// The next change of the members.
 #[derive(Debug, PartialEq, Eq)]
@@ -70,7 +75,7 @@ pub(super) async fn until_ready(shared: &Shared) -> Result<()> {
 
 /// Goes on while disks go and come. Returns when none is left.
 pub(super) async fn keep(shared: &Shared) -> Box<dyn Error + Send + Sync> {
-    let (mut changes, mut is_said) = (shared.subscribe(), false);
+    let mut changes = shared.subscribe();
     let mut served = Instant::now();
     loop {
         changes.mark_unchanged();
@@ -78,7 +83,7 @@ pub(super) async fn keep(shared: &Shared) -> Box<dyn Error + Send + Sync> {
         let (has_leader, why) = (shared.borrow().has_leader, too_few(&shared.borrow()));
         if has_leader {
             served = Instant::now() + pause;
-            is_said = false;
+            shared.borrow().note(NO_MAJORITY, None);
         } else if served.elapsed() > PATIENCE {
             if shared
                 .borrow()
@@ -88,9 +93,7 @@ pub(super) async fn keep(shared: &Shared) -> Box<dyn Error + Send + Sync> {
             {
                 return why;
             }
-            if !std::mem::replace(&mut is_said, true) {
-                say(&why.to_string());
-            }
+            shared.borrow().note(NO_MAJORITY, Some(why.to_string()));
         }
         let _ = timeout(pause, changes.changed()).await;
         served = served.min(Instant::now());
@@ -110,28 +113,55 @@ fn too_few(state: &State) -> Box<dyn Error + Send + Sync> {
     (why + "\nIf these are lost for good, see \"Several disks\" in docs/guides/standalone.md").into()
 }
 
-/// Makes the next change. Fails with what is lacking.
-async fn step(shared: &Shared) -> Result<()> {
+/// The answers of the MetaServers that run, and a client of these.
+async fn statuses(shared: &Shared, limit: Duration) -> Result<(Client, Vec<GetNodeStatusResponse>)> {
     let running = Vec::from_iter(shared.borrow().meta_servers().map(|disk| disk.grpc_addr.clone()));
-    let set_leader = |is_there| {
-        shared.send_if_modified(|state| std::mem::replace(&mut state.has_leader, is_there) != is_there)
-    };
     if running.is_empty() {
-        set_leader(false);
         return Err("no MetaServer runs".into());
     }
     let client = Client::connect(Source::servers(&running.join(","))?, Options::default()).await?;
-    let client = client.with_timeout(TIMEOUT);
-    let statuses = join_all(running.iter().map(|addr| client.node_status(addr, TIMEOUT))).await;
-    let statuses = Vec::from_iter(statuses.into_iter().flatten());
+    let statuses = join_all(running.iter().map(|addr| client.node_status(addr, limit))).await;
+    Ok((
+        client.with_timeout(limit),
+        statuses.into_iter().flatten().collect(),
+    ))
+}
+
+fn leader_of(statuses: &[GetNodeStatusResponse]) -> Option<&GetNodeStatusResponse> {
+    statuses
+        .iter()
+        .filter(|it| it.role() == Role::Leader)
+        .max_by_key(|it| it.term)
+}
+
+/// Lets the witness know of the last changes before a stop.
+pub(super) async fn tell_witness(shared: &Shared) {
+    if shared.borrow().set.witness.is_some()
+        && let Ok((_, statuses)) = statuses(shared, TIMEOUT / 4).await
+        && let Some(leader) = leader_of(&statuses)
+    {
+        witness::update(shared, leader, false).await;
+    }
+}
+
+/// Makes the next change. Fails with what is lacking.
+async fn step(shared: &Shared) -> Result<()> {
+    let set_leader = |is_there| {
+        shared.send_if_modified(|state| std::mem::replace(&mut state.has_leader, is_there) != is_there)
+    };
+    let (client, statuses) = statuses(shared, TIMEOUT).await.inspect_err(|_| {
+        set_leader(false);
+    })?;
     let survivor = survivor(&shared.borrow(), &statuses);
-    if let Some(at) = survivor {
+    let allowed = match survivor {
+        Some((at, status)) => witness::leave_only(shared, at, status).await,
+        None => Ok(()),
+    };
+    shared.borrow().note(NOT_ALONE, allowed.clone().err());
+    if let (Some((at, _)), Ok(())) = (survivor, allowed) {
         shared.send_modify(|state| {
-            say(&format!(
-                "{} goes on alone: new content needs a second disk. If the other disk has served alone before, this one has old files \
-                 and rights: then stop, and start with both",
-                state.slots[at].path.display()
-            ));
+            let dir = state.slots[at].path.display();
+            say(&format!("{dir} goes on alone: new content needs a second disk"));
             state.set.recoveries.push(rand::random());
             state.set.generation += 1;
             (state.slots[at].restart, state.has_leader) = (Some(Preparation::Recover), false);
@@ -139,10 +169,7 @@ async fn step(shared: &Shared) -> Result<()> {
         });
         return Err("one MetaServer goes on alone".into());
     }
-    let leader = statuses
-        .iter()
-        .filter(|it| it.role() == Role::Leader)
-        .max_by_key(|it| it.term);
+    let leader = leader_of(&statuses);
     let upkeep = match leader {
         Some(_) => client.upkeep().await.ok(),
         None => None,
@@ -182,6 +209,7 @@ async fn step(shared: &Shared) -> Result<()> {
         }
         next_change(&state, leader, &statuses, &drained)
     };
+    witness::update(shared, leader, change.is_none()).await;
     // An operator has removed these.
     shared.send_if_modified(|state| {
         let is_known = |disk: &&Disk| {
@@ -193,6 +221,7 @@ async fn step(shared: &Shared) -> Result<()> {
             .inspect(|token| state.set.change(*token, |disk| disk.is_used = false))
             .is_some()
     });
+    shared.borrow().note_absent();
     for id in blank {
         client.admit_data_server(&id).await?;
     }
@@ -217,7 +246,10 @@ fn slot_of(state: &State, name: &str) -> Option<usize> {
 }
 
 /// The slot whose MetaServer is one of two voters, if the other one is gone.
-fn survivor(state: &State, statuses: &[GetNodeStatusResponse]) -> Option<usize> {
+fn survivor<'s>(
+    state: &State,
+    statuses: &'s [GetNodeStatusResponse],
+) -> Option<(usize, &'s GetNodeStatusResponse)> {
     let is_gone = |other: &Member| match slot_of(state, &other.name).map(|at| &state.slots[at].status) {
         _ if statuses.iter().any(|it| it.incarnation == other.incarnation) => false,
         Some(Status::Down { since, .. }) => since.elapsed() >= ALONE_AFTER,
@@ -230,7 +262,8 @@ fn survivor(state: &State, statuses: &[GetNodeStatusResponse]) -> Option<usize> 
         let voters = status.members.iter().filter(|member| member.voter);
         let (own, others): (Vec<_>, Vec<_>) =
             voters.partition(|member| member.incarnation == status.incarnation);
-        matches!((&*own, &*others), ([_], [other]) if is_gone(other)).then(|| slot_of(state, &status.name))?
+        let is_left = matches!((&*own, &*others), ([_], [other]) if is_gone(other));
+        Some((slot_of(state, &status.name).filter(|_| is_left)?, status))
     })
 }
 

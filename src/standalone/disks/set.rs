@@ -3,21 +3,22 @@
 //! Invariant: a directory counts as a disk of the server only by its label, never by its path. So an empty mount point is not
 //! taken for a disk, and disks may change places.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use minfs_cli::NEW_DISK;
-use minfs_daemon::{at_rest, durable};
+use minfs_daemon::{at_rest, checksum, durable, mounts};
 use minfs_proto::address::HostPort;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::Peer;
 use crate::standalone::credentials::write_private;
 use crate::standalone::directory::{CONFIG, CREDENTIALS, DATA_SERVER_ID, Directory, IDENTITY, LABEL, SECRET};
-use crate::standalone::{Result, ports};
+use crate::standalone::{Result, ports, say};
 
 /// The files that are the same on all disks, by their names.
 pub(super) type SharedFiles = BTreeMap<String, Vec<u8>>;
@@ -36,7 +37,16 @@ pub(super) struct DiskSet {
     /// Of the shared files.
     pub digests: BTreeMap<String, u64>,
     pub disks: Vec<Disk>,
+    /// The places that disks have left. An empty directory there may be a mount point.
+    #[serde(default)]
+    pub former_paths: BTreeSet<String>,
+    /// The file that says which of two disks has all changes.
+    #[serde(default)]
+    pub witness: Option<String>,
 }
+
+/// The field of a label with the checksum of all others. Release 0.5.0 wrote none.
+const CHECKSUM: &str = "checksum";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Disk {
@@ -96,9 +106,26 @@ impl DiskSet {
         self.disks.iter().find(|disk| disk.token == token)
     }
 
-    /// The disk that was last at `path`.
-    pub fn at(&self, path: &Path) -> Option<&Disk> {
-        self.disks.iter().rfind(|disk| Path::new(&disk.path) == path)
+    /// The disks that were last at `path`, the newest first.
+    pub fn at(&self, path: &Path) -> impl Iterator<Item = &Disk> {
+        self.disks
+            .iter()
+            .rev()
+            .filter(move |disk| Path::new(&disk.path) == path)
+    }
+
+    /// Whether a disk has ever been at `path`.
+    pub fn knows(&self, path: &Path) -> bool {
+        self.at(path).next().is_some() || self.former_paths.iter().any(|former| Path::new(former) == path)
+    }
+
+    /// Records where a disk is.
+    pub fn move_to(&mut self, token: u64, path: &Path) {
+        let mut former = path.display().to_string();
+        self.change(token, |disk| std::mem::swap(&mut disk.path, &mut former));
+        if Path::new(&former) != path {
+            self.former_paths.insert(former);
+        }
     }
 
     /// Changes one disk.
@@ -142,8 +169,8 @@ impl DiskSet {
             _ if set.id != self.id => Err("it is a disk of another server"),
             None => Err("another disk has taken its place: empty it to use it again"),
             Some(_) if !self.recoveries.starts_with(&set.recoveries) => Err(
-                "it has served alone, and so has another disk, so each may have files that the other lacks. Start each by itself \
-                 to copy those, and then empty one",
+                "it has served alone, and so has another disk, so each may have files that the other lacks. Start each by itself, \
+                 with --alone, to copy those, and then empty one",
             ),
             Some(_) => Ok(()),
         }
@@ -163,10 +190,15 @@ pub(super) fn read(dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
 impl Found {
     /// Unlocks the directory first. Blocks while the disk hangs.
     pub fn at(top: &Path, encryption: &at_rest::Arguments) -> Result<Found> {
-        Ok(match Found::of_data(&encryption.unlock(top)?)? {
-            Found::Blank { .. } => Found::Blank {
-                is_new: top.join(NEW_DISK).exists(),
-            },
+        let dir = encryption.unlock(top)?;
+        checksum::verify(&dir.join(LABEL)).inspect(|warning| say(&format!("warning: {warning}")));
+        Ok(match Found::of_data(&dir)? {
+            Found::Blank { .. } => {
+                mounts::check_mounted(top)?;
+                Found::Blank {
+                    is_new: top.join(NEW_DISK).exists(),
+                }
+            }
             found => found,
         })
     }
@@ -174,8 +206,8 @@ impl Found {
     /// For a directory that is open.
     pub fn of_data(dir: &Path) -> Result<Found> {
         if let Some(label) = read(dir, LABEL)? {
-            let label =
-                serde_json::from_slice(&label).map_err(|error| format!("{LABEL} is damaged: {error}"))?;
+            let label = Label::parse(&label)
+                .map_err(|why| format!("{} is damaged: {why}", dir.join(LABEL).display()))?;
             return Ok(Found::Disk(label));
         }
         Ok(match read(dir, IDENTITY)?.or(read(dir, DATA_SERVER_ID)?) {
@@ -185,13 +217,41 @@ impl Found {
     }
 }
 
+fn checksum_of(fields: &Map<String, Value>) -> Result<Value> {
+    Ok(format!("{:016x}", xxh3_64(&serde_json::to_vec(fields)?)).into())
+}
+
+/// Whether one bit differs. Between two digits that may be an edit, such as from 3 to 2.
+fn has_flipped_bit(one: &[u8], other: &[u8]) -> bool {
+    let differing = Vec::from_iter(one.iter().zip(other).filter(|(one, other)| one != other));
+    let is_flip = |a: &u8, b: &u8| (a ^ b).count_ones() == 1 && !(a.is_ascii_digit() && b.is_ascii_digit());
+    one.len() == other.len() && matches!(differing[..], [(a, b)] if is_flip(a, b))
+}
+
 impl Label {
-    /// The settings on this disk, if an operator has changed them.
-    pub fn edited_config(&self, dir: &Path) -> io::Result<Option<Vec<u8>>> {
+    fn parse(text: &[u8]) -> Result<Label> {
+        let mut fields: Map<String, Value> = serde_json::from_slice(text)?;
+        match fields.remove(CHECKSUM) {
+            Some(stored) if stored != checksum_of(&fields)? => Err("its checksum does not match".into()),
+            Some(_) | None => Ok(serde_json::from_value(fields.into())?),
+        }
+    }
+
+    fn text(&self) -> Result<Vec<u8>> {
+        let mut fields: Map<String, Value> = serde_json::from_value(serde_json::to_value(self)?)?;
+        fields.insert(CHECKSUM.to_owned(), checksum_of(&fields)?);
+        Ok(serde_json::to_vec_pretty(&fields)?)
+    }
+
+    /// The settings on this disk, if an operator has changed them. `files` are those of the other disks.
+    pub fn edited_config(&self, dir: &Path, files: &SharedFiles) -> io::Result<Option<Vec<u8>>> {
         // A power loss can leave zeros of what an editor has not flushed, and a bad disk anything.
         let is_text = |config: &Vec<u8>| {
             !config.windows(4).any(|bytes| bytes == [0; 4])
                 && minfs_input::text_file::read(&dir.join(CONFIG)).is_ok()
+                && !files
+                    .get(CONFIG)
+                    .is_some_and(|good| has_flipped_bit(good, config))
         };
         Ok(read(dir, CONFIG)?
             .filter(|config| is_text(config) && self.set.digests.get(CONFIG) != Some(&xxh3_64(config))))
@@ -205,7 +265,7 @@ impl Label {
         };
         for (name, content) in files {
             let is_edited =
-                |before: &Label| name == CONFIG && matches!(before.edited_config(dir), Ok(Some(_)));
+                |before: &Label| name == CONFIG && matches!(before.edited_config(dir, files), Ok(Some(_)));
             let is_due = match read(dir, name)?.as_ref() == Some(content) {
                 // An editor has written it, and may not have flushed it.
                 true => before
@@ -220,10 +280,53 @@ impl Label {
             }
         }
         if before.as_ref() != Some(self) {
-            durable::replace_file(&dir.join(LABEL), &serde_json::to_vec_pretty(self)?)?;
+            // A full disk serves with an older label, as a disk does that was away.
+            let is_enough = |before: Label| {
+                (before.own, &before.set.recoveries, &before.set.digests)
+                    == (self.own, &self.set.recoveries, &self.set.digests)
+            };
+            match durable::replace_file(&dir.join(LABEL), &self.text()?) {
+                Err(error) if error.kind() == ErrorKind::StorageFull && before.is_some_and(is_enough) => {}
+                stored => stored?,
+            }
         }
         // If it stays, it says nothing: the directory is not blank.
         let _ = fs::remove_file(top.join(NEW_DISK));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_flipped_bit_changes_what_a_label_says() {
+        let mut set = DiskSet {
+            id: u64::MAX,
+            ..DiskSet::default()
+        };
+        let label = Label {
+            own: set.add(Path::new("/d1")),
+            set,
+        };
+        let text = label.text().unwrap();
+        assert_eq!(Label::parse(&text).unwrap(), label);
+        for bit in 0..8 * text.len() {
+            let mut damaged = text.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(
+                Label::parse(&damaged).ok().is_none_or(|read| read == label),
+                "{bit}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_flipped_bit_in_the_settings_is_no_edit() {
+        assert!(has_flipped_bit(b"dir: meta", b"dir: mdta"));
+        for edited in [b"rate: 2M", b"rate: 3G"] {
+            assert!(!has_flipped_bit(b"rate: 3M", edited));
+        }
     }
 }

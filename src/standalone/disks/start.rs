@@ -7,14 +7,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
+use minfs_cli::ServerArguments;
 use minfs_daemon::at_rest::{self, data_in, disk_of};
 use minfs_daemon::durable;
+use minfs_daemon::problems::Problems;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::child::probe;
 use super::set::{Disk, DiskSet, Found, Label, SHARED, SharedFiles, read};
-use super::{HANGS_AFTER, Slot, State};
+use super::{HANGS, HANGS_AFTER, Slot, State, Status, witness};
 use crate::config::NodeSettings;
 use crate::space::{LAST_BYTES, has_room};
 use crate::standalone::credentials::Credentials;
@@ -23,6 +26,10 @@ use crate::standalone::{Result, say};
 
 /// How long the processes of a server that was killed may take to end.
 const UNLOCKED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long MetaServers that are a majority may take to start and elect a leader, and how many there are at most.
+const ELECTS_WITHIN: Duration = Duration::from_secs(10);
+const MAX_VOTERS: u32 = 5;
 
 /// What a start begins with.
 pub(super) struct Opened {
@@ -37,12 +44,29 @@ pub(super) struct Opened {
 struct Seen {
     path: PathBuf,
     found: Result<Found>,
-    device: Option<PathBuf>,
+    device: Option<String>,
+    hangs: bool,
+}
+
+/// Whether this only directory of the command line is no disk of several.
+pub(in crate::standalone) async fn is_single(path: &Path, encryption: &at_rest::Arguments) -> Result<bool> {
+    if timeout(HANGS_AFTER, probe(path)).await.is_err() {
+        return Err(format!("{}: {HANGS}", path.display()).into());
+    }
+    Ok(!matches!(Found::at(path, encryption)?, Found::Disk(_)))
 }
 
 impl Seen {
     /// Fails if another server uses the directory, or if the key does not go with it: that is no lost disk.
     async fn at(path: PathBuf, encryption: &at_rest::Arguments) -> Result<Seen> {
+        if timeout(HANGS_AFTER, probe(&path)).await.is_err() {
+            return Ok(Seen {
+                path,
+                found: Err(HANGS.into()),
+                device: None,
+                hangs: true,
+            });
+        }
         let until = Instant::now() + UNLOCKED_WITHIN;
         loop {
             let (dir, encryption) = (path.clone(), encryption.clone());
@@ -64,9 +88,14 @@ impl Seen {
                     return Err(format!("{error}. To start without this disk, unmount it").into());
                 }
                 Ok(Ok((found, error, device))) => (error.map_or(found, |error| Err(error.into())), device),
-                Ok(Err(_)) | Err(_) => (Err("it does not answer".into()), None),
+                Ok(Err(_)) | Err(_) => (Err(HANGS.into()), None),
             };
-            return Ok(Seen { path, found, device });
+            return Ok(Seen {
+                path,
+                found,
+                device,
+                hangs: false,
+            });
         }
     }
 
@@ -78,7 +107,12 @@ impl Seen {
     }
 }
 
-pub(super) async fn open(paths: &[PathBuf], encryption: &at_rest::Arguments) -> Result<Opened> {
+pub(super) async fn open(
+    paths: &[PathBuf],
+    arguments: &ServerArguments,
+    problems: Problems,
+) -> Result<Opened> {
+    let encryption = &arguments.encryption;
     let seen = join_all(paths.iter().map(|path| Seen::at(path.clone(), encryption))).await;
     let seen = seen.into_iter().collect::<Result<Vec<_>>>()?;
     let environment = Credentials::from_environment()?;
@@ -89,12 +123,15 @@ pub(super) async fn open(paths: &[PathBuf], encryption: &at_rest::Arguments) -> 
         None => open_first(&seen, environment.is_none(), encryption)?,
     };
     let read_settings = home.settings(label.set.disk(label.own).map(Disk::peer));
-    let (mut settings, warnings) = read_settings.map_err(|error| match label.edited_config(&home.path) {
-        Ok(Some(_)) if label.set.disks.len() > 1 => {
-            format!("{error}\nDelete that file to go on with the settings of the other disks").into()
-        }
-        Ok(_) | Err(_) => error,
-    })?;
+    let (mut settings, warnings) =
+        read_settings.map_err(
+            |error| match label.edited_config(&home.path, &SharedFiles::new()) {
+                Ok(Some(_)) if label.set.disks.len() > 1 => {
+                    format!("{error}\nDelete that file to go on with the settings of the other disks").into()
+                }
+                Ok(_) | Err(_) => error,
+            },
+        )?;
     warnings
         .iter()
         .for_each(|warning| say(&format!("warning: {warning}")));
@@ -118,15 +155,16 @@ pub(super) async fn open(paths: &[PathBuf], encryption: &at_rest::Arguments) -> 
     }
     (set.digests, set.replication) = (digests, set.replication.min(cluster.default_replication));
     set.generation += 1;
-    let slots = seen
-        .iter()
-        .map(|it| slot_of(it, &seen, set, (&home.top, label.own)))
-        .collect();
+    let slots = slots_of(&seen, set, (&home.top, label.own));
     // The process of each disk stores it, too. So only the first label must get there now.
     label
         .store(&home, &files)
         .or_else(|error| newest.map(drop).ok_or(error))?;
     let state = State {
+        witness: witness::read(&label.set),
+        may_be_outdated: arguments.alone,
+        tuning: arguments.tuning,
+        problems,
         set: label.set,
         files,
         replication: cluster.default_replication,
@@ -143,29 +181,52 @@ pub(super) async fn open(paths: &[PathBuf], encryption: &at_rest::Arguments) -> 
     })
 }
 
-fn slot_of(seen: &Seen, all: &[Seen], set: &mut DiskSet, (home, own): (&Path, u64)) -> Slot {
-    let found = seen
-        .label()
-        .map(|label| label.own)
-        .or((seen.path == home).then_some(own));
-    let is_elsewhere = |token: &u64| {
-        all.iter()
-            .any(|other| other.label().is_some_and(|it| it.own == *token))
-    };
-    let expected = set
-        .at(&seen.path)
-        .map(|disk| disk.token)
-        .filter(|token| !is_elsewhere(token));
-    let is_new = matches!(seen.found, Ok(Found::Blank { .. })) && set.at(&seen.path).is_none();
-    let device = seen.device.clone().filter(|_| found.is_some() || is_new);
-    if let Some(token) = found {
-        set.change(token, |disk| disk.path = seen.path.display().to_string());
+fn slots_of(all: &[Seen], set: &mut DiskSet, (home, own): (&Path, u64)) -> Vec<Slot> {
+    let newest = all.iter().filter_map(|it| Some(it.label()?.set.generation)).max();
+    let (mut slots, mut outdated) = (Vec::new(), 0);
+    for seen in all {
+        let label = seen.label().map(|label| label.own);
+        let token = label
+            .or((seen.path == home).then_some(own))
+            .filter(|token| set.disk(*token).is_some());
+        token.inspect(|token| set.move_to(*token, &seen.path));
+        let is_new = matches!(seen.found, Ok(Found::Blank { .. })) && !set.knows(&seen.path);
+        let mut slot = Slot::new(
+            seen.path.clone(),
+            token,
+            seen.device.clone().filter(|_| token.is_some() || is_new),
+        );
+        // Old images of most disks could elect one of themselves, and undo what the others have. So they come one by one.
+        if seen.label().is_some_and(|it| Some(it.set.generation) < newest) {
+            slot.delay = ELECTS_WITHIN * outdated.min(MAX_VOTERS);
+            outdated += 1;
+        }
+        if seen.hangs {
+            slot.status = Status::Down {
+                since: Instant::now(),
+                why: HANGS.to_owned(),
+            };
+        }
+        slots.push(slot);
     }
-    Slot::new(
-        seen.path.clone(),
-        found.filter(|token| set.disk(*token).is_some()).or(expected),
-        device,
-    )
+    // A place without its disk expects the one that was there. If that has moved, it expects any that is missing.
+    for has_moved in [false, true] {
+        for at in 0..slots.len() {
+            let (path, is_missing) = (&slots[at].path, |disk: &&Disk| {
+                slots.iter().all(|it| it.token != Some(disk.token))
+            });
+            let expected = match has_moved {
+                false => set.at(path).find(is_missing),
+                true => set
+                    .disks
+                    .iter()
+                    .filter(is_missing)
+                    .find(|disk| disk.is_used && set.knows(path)),
+            };
+            slots[at].token = slots[at].token.or(expected.map(|disk| disk.token));
+        }
+    }
+    slots
 }
 
 /// No directory has a label: the first disk is that of a single server, or the first of a new one.
@@ -230,43 +291,7 @@ fn open_known(
     encryption: &at_rest::Arguments,
 ) -> Result<(Directory, Label)> {
     let (set, mut tokens, mut edited) = (&newest.set, BTreeMap::new(), None::<(&Label, &Path, Vec<u8>)>);
-    let mut with_room = None;
-    for Seen { path: dir, found, .. } in seen {
-        let refuse =
-            |why: &str| Err(format!("{} does not go with {}: {why}", dir.display(), path.display()).into());
-        let label = match found {
-            // A disk whose label is lost has its place in the list.
-            Ok(Found::Single) if set.at(dir).is_none() => return refuse("it has the data of another server"),
-            Ok(Found::Disk(label)) => label,
-            Ok(Found::Single | Found::Blank { .. }) | Err(_) => continue,
-        };
-        match set.accepts(label) {
-            Err(_) if label.set.id == set.id && set.disk(label.own).is_none() => continue,
-            Err(why) => return refuse(why),
-            Ok(()) => {}
-        }
-        if let Some(other) = tokens.insert(label.own, dir) {
-            return Err(format!("{} and {} are copies of one disk", other.display(), dir.display()).into());
-        }
-        if has_room(dir, LAST_BYTES) && label.set.recoveries == set.recoveries {
-            with_room = with_room.or(Some((label, &**dir)));
-        }
-        match (label.edited_config(&data_in(dir)).ok().flatten(), &edited) {
-            (Some(config), Some((_, other, known))) if config != *known => {
-                let (one, other) = (dir.display(), other.display());
-                return Err(format!(
-                    "{CONFIG} was changed in two ways, in {one} and in {other}: delete one of them"
-                )
-                .into());
-            }
-            (Some(config), _) => edited = Some((label, dir, config)),
-            (None, _) => {}
-        }
-    }
-    let (label, home) = edited.map_or(with_room.unwrap_or((newest, path)), |(label, dir, _)| {
-        (label, dir)
-    });
-    let (home, mut files) = (Directory::lock(home, encryption)?, SharedFiles::new());
+    let (mut with_room, mut files) = (None, SharedFiles::new());
     for (name, digest) in set
         .digests
         .iter()
@@ -281,6 +306,42 @@ fn open_known(
             None => return Err(format!("{name} is missing on all disks: put it back on one").into()),
         }
     }
+    for Seen { path: dir, found, .. } in seen {
+        let refuse =
+            |why: &str| Err(format!("{} does not go with {}: {why}", dir.display(), path.display()).into());
+        let label = match found {
+            // A disk whose label is lost has its place in the list.
+            Ok(Found::Single) if !set.knows(dir) => return refuse("it has the data of another server"),
+            Ok(Found::Disk(label)) => label,
+            Ok(Found::Single | Found::Blank { .. }) | Err(_) => continue,
+        };
+        match set.accepts(label) {
+            Err(_) if label.set.id == set.id && set.disk(label.own).is_none() => continue,
+            Err(why) => return refuse(why),
+            Ok(()) => {}
+        }
+        if let Some(other) = tokens.insert(label.own, dir) {
+            return Err(format!("{} and {} are copies of one disk", other.display(), dir.display()).into());
+        }
+        if has_room(dir, LAST_BYTES) && label.set.recoveries == set.recoveries {
+            with_room = with_room.or(Some((label, &**dir)));
+        }
+        match (label.edited_config(&data_in(dir), &files).ok().flatten(), &edited) {
+            (Some(config), Some((_, other, known))) if config != *known => {
+                let (one, other) = (dir.display(), other.display());
+                return Err(format!(
+                    "{CONFIG} was changed in two ways, in {one} and in {other}: delete one of them"
+                )
+                .into());
+            }
+            (Some(config), _) => edited = Some((label, dir, config)),
+            (None, _) => {}
+        }
+    }
+    let (label, home) = edited.map_or(with_room.unwrap_or((newest, path)), |(label, dir, _)| {
+        (label, dir)
+    });
+    let home = Directory::lock(home, encryption)?;
     // Its own label shows whether its settings were changed.
     label.store(&home, &files)?;
     let mut set = set.clone();
