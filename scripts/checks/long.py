@@ -90,6 +90,12 @@ def all_parts(full: bool) -> dict[str, Part]:
             tools="fuse network",
             root=True,
         ),
+        "disk-states": Part(
+            "each state of a disk, crossed with a start, serving and each command, with and without coding and encryption",
+            ignored(cluster, "hardware::all_states_of_disks"),
+            tools="fuse network",
+            root=True,
+        ),
         "encryption": Part(
             "encrypted loop devices: conversion, rotation, power cuts and the cluster's rule; all doors on one",
             ignored(cluster, "hardware::encryption"),

@@ -46,6 +46,22 @@ fn several_disks() {
 }
 
 #[test]
+fn some_states_of_disks() {
+    let rows = [
+        "full-most-start-coded-encrypted",
+        "hanging-one-start",
+        "flipped_bits-one-start-encrypted",
+    ];
+    run("disk_states", &rows);
+}
+
+#[test]
+#[ignore = "takes half an hour"]
+fn all_states_of_disks() {
+    run("disk_states", &[]);
+}
+
+#[test]
 fn an_encrypted_disk() {
     run("encryption", &["only_the_key_opens_the_disk"]);
 }

@@ -13,10 +13,10 @@ from hosts import KEYS, data_server, main, meta_server, random_file, run, start,
 NOBODY = "setpriv --reuid 4711 --regid 4711 --clear-groups"
 
 
-def plug(name):
+def plug(name, size="400m"):
     """Mounts the disk, which is made if it is missing."""
     if not Path(f"{name}.img").exists():
-        run(f"mkfs.ext4 -q -m 0 {name}.img 400m")
+        run(f"mkfs.ext4 -q -m 0 {name}.img {size}")
     os.makedirs(name, exist_ok=True)
     run(f"mount -o loop {name}.img {name}")
 
@@ -52,10 +52,10 @@ def serve(disks, more=""):
     return process
 
 
-def new_disks(count):
+def new_disks(count, size="400m"):
     disks = [f"d{number}" for number in range(1, count + 1)]
     for name in disks:
-        plug(name)
+        plug(name, size)
     return disks
 
 
@@ -217,6 +217,56 @@ def either_of_two_disks_goes_on_alone():
     files.check()
 
 
+def an_outdated_one_of_two_disks_serves_only_when_asked():
+    disks, files = new_disks(2), Files()
+    process = serve(disks, "--bucket files")
+    files.put()
+    stop(process)
+    run("umount d2")
+    run("cp --sparse=always d2.img image")
+    process = serve(disks)
+    run("minfs rm /files/0")
+    stop(process)
+    run("umount d1")
+    plug("d2")
+    assert "/d2 is outdated" in run("minfs server d1 d2", code=1)
+    # An old image is outdated, too, although no disk has served alone since.
+    plug("d1")
+    process = serve(disks)
+    until("both vote", lambda: meta_servers() == 2)
+    stop(process)
+    run("umount d1 d2")
+    run("cp --sparse=always image d2.img")
+    plug("d2")
+    assert "/d2 is outdated" in run("minfs server d1 d2", code=1)
+    shutil.rmtree(os.environ["XDG_STATE_HOME"])
+    assert "/d2 may be outdated" in run("minfs server d1 d2", code=1)
+    serve(disks, "--alone")
+    files.check()
+
+
+def two_directories_of_one_device_are_one_replica_and_one_capacity():
+    new_disks(2)
+    serve(["d1/a", "d1/b", "d2/a"], "--bucket files")
+    (files := Files()).put()
+    assert json.loads(run("minfs df --json"))["capacity"] < 800 << 20
+    pull("d2")
+    until("it names the disk", lambda: "/d2/a is not used" in said())
+    until("no write has both replicas on one device", lambda: not works("minfs --timeout 2s put file /files/new"))
+    files.check()
+
+
+def a_mount_point_of_fstab_without_its_disk_stays_empty():
+    Path("fstab").write_text(f"/dev/gone {os.getcwd()}/d1 ext4 nofail 0 2\n")
+    Path("/etc/fstab").exists() or Path("/etc/fstab").touch()
+    run("mount --bind fstab /etc/fstab")
+    os.mkdir("d1")
+    for command in ["server d1/minfs", "server a b d1/minfs", "replace-disk d1/minfs"]:
+        assert "/d1/minfs is not mounted" in run(f"minfs {command}", code=None) and not os.listdir("d1")
+    plug("d1")
+    serve(["d1/minfs"])
+
+
 def directories_of_one_device_and_of_two_servers_are_named():
     stop(serve(["a", "b", "c"]))
     assert "/b are on one device, and count as one disk" in said()
@@ -267,8 +317,7 @@ def stored(disks):
 def coded_files_survive_two_disks_and_a_third_deletes_nothing():
     disks, files = new_disks(6), Files()
     stop(serve(disks))
-    with open("d1/config.yaml", "a") as config:
-        config.write("scheduler: {erasure_delay: 0s, balance_rate: 0}\n")
+    configure("scheduler: {erasure_delay: 0s, balance_rate: 0}")
     os.mkdir("mnt")
     os.mkdir("place")
     process = serve(disks, "--bucket files --mount mnt")
@@ -319,6 +368,73 @@ def coded_files_survive_two_disks_and_a_third_deletes_nothing():
     files.check()
 
 
+def configure(line):
+    with open("d1/config.yaml", "a") as config:
+        config.write(line + "\n")
+
+
+def full_disks_are_coded_and_what_needs_space_says_how_much():
+    disks, files = new_disks(3, "100m"), Files()
+    stop(serve(disks))
+    configure("scheduler: {erasure_delay: 0s, fsck_interval: 1s}")
+    process = serve(disks, "--bucket files --scrub-rate 100M")
+
+    def fill():
+        random_file("probe", 4 << 20)
+        while works("minfs --timeout 3s put probe /files/probe"):
+            run(f"minfs mv /files/probe /files/{len(files.known)}")
+            files.known[f"/files/{len(files.known)}"] = Path("probe").read_bytes()
+            until("the space is reported", lambda: works("minfs fsck") and "0 written just now" in run("minfs fsck"))
+        return sum(map(len, files.known.values()))
+
+    size = fill()
+    assert size > 30 << 20
+    run("minfs erasure 2+1 --yes")
+    until("all is coded", lambda: is_coded(size), 180)
+    assert "2+1" in run("minfs stat /files/0") and "erasure-coded" in run("minfs df") and "erasure-coded" in run("minfs fsck")
+    until("the space is back", lambda: works("minfs put probe /files/more"))
+    run("minfs rm /files/more")
+    files.put([6 << 20])
+    until("the new files are coded", lambda: is_coded(size + (10 << 20)), 120)
+    assert "MiB of that are missing" in run("minfs erasure off", code=5)
+    files.check()
+    os.mkdir("place")
+    run("minfs backup create --with-content place")
+    stop(process)
+    plug("small", "48m")
+    assert "MiB of that are missing" in run("minfs server small --restore place", code=1)
+
+    stop(serve(["large"], "--restore place"))
+    for name in ["d4", "d5"]:
+        plug(name, "48m")
+    serve(["large", "d4", "d5"])
+    until("growing says what is missing", lambda: "MiB of that are missing" in run("minfs cluster", code=None))
+    files.check()
+
+
+def coding_outlasts_another_default_factor():
+    disks, files = new_disks(4), Files()
+    stop(serve(disks))
+    configure("scheduler: {erasure_delay: 0s, fsck_interval: 1s}")
+    process = serve(disks, "--bucket files")
+    files.put([1 << 20])
+    run("minfs erasure 2+1 --yes")
+    until("it is coded", lambda: is_coded(1 << 20))
+    stop(process)
+    configure("cluster: {default_replication: 2}")
+    serve(disks)
+    files.put([2 << 20])
+    assert "nothing was changed" in run("minfs erasure 2+1")
+    until("the new file is coded, too", lambda: is_coded(3 << 20))
+    run("minfs erasure 3+1 --yes")
+    until("both have the new scheme", lambda: is_coded(3 << 20) and all("3+1" in run(f"minfs stat {path}") for path in files.known))
+    for name in ["d1", "d2"]:
+        for path in Path(name, "blocks").glob("*/*/*/*.dat"):
+            path.unlink()
+    assert "503" in run(s3("/files/1", "-o got"), code=22)
+    until("fsck names the shards", lambda: "3+1 shards wanted" in run("minfs fsck", code=None))
+
+
 def one_deep_check_finds_all_lost_blocks_of_a_file():
     serve(disks := new_disks(3), "--bucket files")
     (files := Files()).put([13 << 20])
@@ -361,6 +477,11 @@ TESTS = [
     a_new_disk_on_the_device_of_another_one_gives_up_its_meta_server,
     a_forgotten_disk_gives_up_its_meta_server,
     either_of_two_disks_goes_on_alone,
+    an_outdated_one_of_two_disks_serves_only_when_asked,
+    two_directories_of_one_device_are_one_replica_and_one_capacity,
+    a_mount_point_of_fstab_without_its_disk_stays_empty,
+    full_disks_are_coded_and_what_needs_space_says_how_much,
+    coding_outlasts_another_default_factor,
     a_full_disk_and_damaged_settings_stop_no_start,
     directories_of_one_device_and_of_two_servers_are_named,
 ]

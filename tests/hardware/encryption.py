@@ -234,6 +234,25 @@ def set_up_and_rotation_may_be_killed_at_each_step():
             assert can_start("d/data", then) and (keys == KEY or Path("d/data/encrypted/proof").read_text() == "whole"), step
 
 
+def no_link_and_no_directory_above_leads_to_plaintext():
+    new_key()
+    disk("d")
+    stop(serve(["old"]))
+    database = next(Path("old/meta/lmdb").glob("generation-*/data.mdb"))
+    shutil.move(database, "elsewhere")
+    database.symlink_to(os.path.abspath("elsewhere"))
+    assert "/elsewhere: wipe that, too" in run(f"minfs encrypt old d/new {KEY}")
+    copy = Path("d/new/encrypted", *database.parts[1:])
+    assert not copy.is_symlink()
+    copy.unlink()
+    copy.symlink_to(os.path.abspath("elsewhere"))
+    assert "data.mdb leads to a place that is not encrypted" in run(f"minfs server d/new {KEY}", 1)
+    run("mkdir d/new/encrypted/home")
+    os.symlink("d/new/encrypted/home", "home")
+    assert "already" in run(f"minfs server home/minfs {KEY}", 1) and not os.listdir("home")
+    serve(["home/minfs"])
+
+
 def a_power_cut_loses_nothing():
     new_key()
     disk("d")
@@ -271,10 +290,13 @@ def a_site_is_restored_without_the_disk_key():
     files.check()
     stop(process)
     new_key()
-    for name, option in [("d/second", KEY), ("plain", "")]:
+    Path("plain.yaml").write_text("raft: {peers: [{id: m, raft_addr: 10090, grpc_addr: 9090}]}")
+    for command in ["minfs server plain --restore", "metaserver restore --config plain.yaml --node-id m --data-dir plain --yes"]:
+        assert "would write plaintext" in run(f"{command} backups --key-file of-backups", 1) and not Path("plain").exists()
+    for name, option in [("d/second", KEY), ("plain", "--without-encryption")]:
         process = serve([name], f"{option} --restore backups --key-file of-backups")
         files.check()
-        assert status()["required"] == bool(option) and ("This one does not" in said()) != bool(option)
+        assert status()["required"] == (option == KEY) != ("This one does not" in said())
         stop(process)
 
 
@@ -296,6 +318,7 @@ def a_cluster_is_converted_and_keeps_plain_servers_out():
         files.put([700_000])
         assert name in run("minfs encryption require", 5)
         stop(servers[name])
+        run(f"cp -a {name} old-{name}")
         run(f"minfs encrypt {name} d/{name} {KEY}")
         servers[name] = start(name, f"{command} --data-dir d/{name} {KEY}")
         until(f"{name} is encrypted", lambda name=name: {"name": name, "kind": "fscrypt"}.items() <= server(name).items())
@@ -312,6 +335,8 @@ def a_cluster_is_converted_and_keeps_plain_servers_out():
         servers[name] = start(name, f"{commands[name]} --data-dir plain-{name}")
     assert servers["m2"].wait(60) == 1 and "requires encryption" in Path("m2.log").read_text()
     assert works("grep -r missed-by-d0 plain-m2") and not works("grep -r missed-by-m2 plain-m2")
+    # This state is older than the rule.
+    assert "requires encryption" in run(f"{commands['m2']} --data-dir old-m2", 1) and not works("grep -r missed-by old-m2")
     start("m2", f"{commands['m2']} --data-dir empty")
     until("it is not filled", lambda: any("m2 cannot join" in Path(f"m{n}.log").read_text() for n in range(2)))
     until("the plain DataServer is drained", lambda: "drained  " in run("minfs cluster", None), 180)
@@ -332,6 +357,7 @@ TESTS = [
     keys_rotate_while_clients_work,
     a_conversion_may_be_killed_at_each_step,
     set_up_and_rotation_may_be_killed_at_each_step,
+    no_link_and_no_directory_above_leads_to_plaintext,
     a_power_cut_loses_nothing,
     a_site_is_restored_without_the_disk_key,
     a_cluster_is_converted_and_keeps_plain_servers_out,

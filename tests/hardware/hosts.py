@@ -180,6 +180,8 @@ def run_alone(test):
         # A flush takes no time there, and the namespace takes the rest away.
         disk(folder, "mode=755")
         os.chdir(folder)
+        # The witness of two disks goes there.
+        os.environ["XDG_STATE_HOME"] = f"{folder}/state"
         try:
             test()
         except BaseException:

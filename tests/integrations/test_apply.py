@@ -114,6 +114,9 @@ class Apply(unittest.TestCase):
             ("Days: 7", "Days: 0", "more than 0"),
             ("Prefix: tmp/", "Prefix: ", "Prefix has no value"),
             ("Days: 7", "Dais: 7", "dais"),
+            ("Days: 7", "Days: soon", "(line 16)"),
+            ("uid: 1000", "uid: many", "users.zoe.uid: "),
+            ("quota_files: 50}", "quota_files: 1}\n  /home/anna/a/b:", "the quota of /home/anna has no room"),
             ("  photos:", "  fotos:", "policy"),
             ("records:", "taken:", "a file or a link has its name"),
             ("object_lock: yes", "object_lock: yes, versioning: no", "stay on"),
@@ -136,6 +139,51 @@ class Apply(unittest.TestCase):
         data = servers.local_tree({}) / "new"
         done = subprocess.run([servers.PROGRAMS / "minfs", "server", data, "--apply", file("user:")], capture_output=True, timeout=60)
         self.assertEqual((done.returncode, data.exists()), (1, False))
+
+    def test_values_stay_as_they_were_typed(self):
+        site = sites.Server()
+        condition = "{StringEquals: {s3:ExistingObjectTag/a: [yes, NO, 007, 1.10, 7]}, Bool: {aws:SecureTransport: no}}"
+        statement = f"{{Effect: Deny, Principal: '*', Action: 's3:GetObject', Resource: 'arn:aws:s3:::b/*', Condition: {condition}}}"
+        rule = "{ID: 1, Status: Enabled, Filter: {Prefix: 2024}, Expiration: {Days: '7'}}"
+        text = f"buckets:\n  b:\n    policy: {{Version: 2012-10-17, Statement: [{statement}]}}\n    lifecycle: {{Rules: [{rule}]}}"
+        changes(site, file(text))
+        stored = json.loads(site.s3.get_bucket_policy(Bucket="b")["Policy"])["Statement"][0]["Condition"]
+        self.assertEqual(stored["StringEquals"]["s3:ExistingObjectTag/a"], ["yes", "NO", "007", "1.10", 7])
+        self.assertEqual(stored["Bool"], {"aws:SecureTransport": False})
+        rule = site.s3.get_bucket_lifecycle_configuration(Bucket="b")["Rules"][0]
+        self.assertEqual((rule["ID"], rule["Filter"], rule["Expiration"]), ("1", {"Prefix": "2024"}, {"Days": 7}))
+        self.assertEqual(changes(site, file(text)), [])
+
+    def test_a_renamed_user_keeps_its_key(self):
+        site, text = sites.Server(), "users: {NAME: {keys: {KEY1: {secret_file: anna.secret}}}}"
+        changes(site, file(text.replace("NAME", "old")))
+        renamed = file(text.replace("NAME", "new"))
+        self.assertIn(b"--prune takes it", site.attempt("apply", renamed).stderr)
+        self.assertEqual(changes(site, "--prune", renamed), ["user new: add", "user old: delete", "user new: add the key KEY1"])
+
+    def test_a_server_serves_what_it_has_and_applies_the_rest_later(self):
+        path = file("users: {anna: {grants: {/a: write}}}")
+        site = sites.Server("--apply", path, "--prune")
+        site.put("/taken", "a file")
+        site.kill()
+        path.write_text("users: {anna: {keys: {KEY1: {secret_file: later}}}}\nbuckets: {taken: , other: }")
+        site.start()
+
+        def problems():
+            return [notice for notice in site.json("cluster")["notices"] if notice.startswith("PROBLEM")]
+
+        self.assertEqual([len(problems()), site.minfs("ls", "/").split()], [2, [b"other", b"taken"]])
+        self.assertEqual([user["grants"] for user in site.json("user", "list")["users"] if user["name"] == "anna"], [[]])
+        site.minfs("user", "add", "by-hand")
+        site.minfs("rm", "/taken")
+        (path.parent / "later").write_text(SECRET)
+        servers.until("the rest is applied", lambda: not problems())
+        self.assertIsNone(code_of(client("s3", site.endpoint, ("KEY1", SECRET)).list_buckets))
+        self.assertIn(b"by-hand", site.minfs("user", "list"))
+        site.kill()
+        path.write_text("buckets: {other: {policy: {Statement: wrong}}}")
+        done = subprocess.run([servers.PROGRAMS / "minfs", "server", site.data, "--s3", "0", "--apply", path], capture_output=True, timeout=60)
+        self.assertIn(b"would keep its old policy", done.stderr)
 
     def test_gateways_of_a_secured_cluster_apply_it_at_the_same_time(self):
         cluster, path = servers.cluster(), file()
