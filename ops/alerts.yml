@@ -99,6 +99,11 @@ groups:
         expr: max_over_time(minfs_disk_failed[10m]) == 1
         labels: { severity: ticket }
         annotations: { summary: "The disk of {{ $labels.instance }} has failed" }
+      - alert: MinfsProblem
+        expr: minfs_problems > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} runs, but could not do something: see `minfs cluster`" }
       - alert: MinfsCorruptBlocks
         expr: minfs_corrupt_blocks > 0
         for: 15m

@@ -45,6 +45,7 @@ tests:
       - { series: minfs_history_start_timestamp_seconds, values: "0x60" }
       - { series: minfs_history_keep_seconds, values: "604800x60" }
       - { series: minfs_encryption_key_lost, values: "1x60" }
+      - { series: minfs_problems, values: "1x60" }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 25m
@@ -65,6 +66,7 @@ tests:
           - { labels: '{alertname="MinfsNoBackup"}', value: 3 }
           - { labels: '{alertname="MinfsNoLeader"}', value: 1 }
           - { labels: '{alertname="MinfsPeerBehind"}', value: 1 }
+          - { labels: '{alertname="MinfsProblem"}', value: 1 }
           - { labels: '{alertname="MinfsReplicasMissing"}', value: 1 }
           - { labels: '{alertname="MinfsReplicasUnplaceable"}', value: 1 }
           - { labels: '{alertname="MinfsRequestsFail"}', value: 1 }

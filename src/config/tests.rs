@@ -357,7 +357,8 @@ fn invalid_values_are_refused_with_the_key() {
             "\"1XB\"",
         ] {
             let said = refusal(key, bad);
-            assert!(said.starts_with(&format!("{key}: must ")), "{said}");
+            let is_clear = |why: &str| why.starts_with(": must ") || why.ends_with("is too large");
+            assert!(said.strip_prefix(key).is_some_and(is_clear), "{said}");
         }
     }
     for bad in ["-0.1", "many", "true", "[0.2]", "~", "1e999"] {
@@ -574,7 +575,7 @@ fn a_file_is_read_as_editors_save_it() {
     let latin1: Vec<u8> = text.chars().skip(1).map(|c| c as u8).collect();
     let said = load(&latin1).unwrap_err().to_string();
     assert!(
-        said.ends_with("database.dir: has a character in another encoding: save the file as UTF-8"),
+        said.ends_with("database.dir: has a character in another encoding: save the file as UTF-8 (line 5)"),
         "{said}"
     );
 }

@@ -398,10 +398,10 @@ def move(site, name):
 
 def rows():
     scopes = {"one": [["d1"], ["d2"]], "most": [["d1", "d2"], ["d1", "d3"]]}
-    for kind, scope, when, is_coded, is_encrypted in itertools.product(STATES, scopes, ["start", "serving"], *[[False, True]] * 2):
-        words = [re.sub("(?<=.)([A-Z])", r"_\1", kind.__name__).lower(), scope, when, *["coded"] * is_coded, *["encrypted"] * is_encrypted]
+    for kind, scope, when, coded, encrypted in itertools.product(STATES, scopes, ["start", "serving"], *[[False, True]] * 2):
+        words = [re.sub("(?<=.)([A-Z])", r"_\1", kind.__name__).lower(), scope, when, *["coded"] * coded, *["encrypted"] * encrypted]
         # The first disk is special: clients know its address, and it leads at first.
-        arguments = ("-".join(words), kind, scopes[scope][is_coded != is_encrypted], when == "start", is_coded, is_encrypted)
+        arguments = ("-".join(words), kind, scopes[scope][coded != encrypted], when == "start", coded, encrypted)
         yield arguments[0], lambda arguments=arguments: check_row(*arguments)
 
 

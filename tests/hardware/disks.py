@@ -257,9 +257,10 @@ def two_directories_of_one_device_are_one_replica_and_one_capacity():
 
 
 def a_mount_point_of_fstab_without_its_disk_stays_empty():
-    Path("fstab").write_text(f"/dev/gone {os.getcwd()}/d1 ext4 nofail 0 2\n")
-    Path("/etc/fstab").exists() or Path("/etc/fstab").touch()
-    run("mount --bind fstab /etc/fstab")
+    run("cp -a /etc etc")
+    Path("etc/fstab").unlink(missing_ok=True)
+    Path("etc/fstab").write_text(f"/dev/gone {os.getcwd()}/d1 ext4 nofail 0 2\n")
+    run("mount --bind etc /etc")
     os.mkdir("d1")
     for command in ["server d1/minfs", "server a b d1/minfs", "replace-disk d1/minfs"]:
         assert "/d1/minfs is not mounted" in run(f"minfs {command}", code=None) and not os.listdir("d1")

@@ -1,5 +1,7 @@
 """Encryption at rest, on loop devices with ext4: what the raw disk shows, keys that are lost or rotated, and kills at each step."""
 
+import base64
+import hashlib
 import json
 import os
 import re
@@ -350,7 +352,24 @@ def server(name):
     return next((one for one in answer.get("servers", []) if one["name"] == name), {})
 
 
+def a_copy_of_an_sse_c_object_in_a_mount_has_one_size():
+    os.mkdir("mnt")
+    process = serve(["data"], "--bucket vault --mount mnt --allow-sse-c --trusted-proxy 127.0.0.1")
+    key, header = os.urandom(32), "-H x-amz-server-side-encryption-customer"
+    text, digest = (base64.b64encode(part).decode() for part in (key, hashlib.md5(key).digest()))
+    with_key = f"-H X-Forwarded-Proto:https {header}-algorithm:AES256 {header}-key:{text} {header}-key-MD5:{digest}"
+    random_file("file", 300_000)
+    run(s3("/vault/a", f"{with_key} -T file"))
+    run("cp -a mnt/vault/a mnt/vault/b")
+    run("sync mnt")
+    assert re.findall(r"<Size>(\d+)", run(s3("/vault"))) == ["300000"] * 2
+    run(s3("/vault/b", f"{with_key} -o back"))
+    run("cmp file back")
+    stop(process)
+
+
 TESTS = [
+    a_copy_of_an_sse_c_object_in_a_mount_has_one_size,
     a_new_disk_takes_no_key_that_the_others_refuse,
     only_the_key_opens_the_disk,
     a_start_names_the_way,

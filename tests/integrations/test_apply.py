@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import json
+import os
 import subprocess
 import unittest
 
@@ -196,3 +197,17 @@ class Apply(unittest.TestCase):
         cluster.minfs("security", "issue", "--dir", cluster.dir / "security", "user", "anna")
         as_anna = [servers.PROGRAMS / "minfs", "--server", cluster.addresses, "--security-dir", cluster.dir / "security/anna"]
         self.assertEqual(subprocess.run([*as_anna, "apply", "--dry-run", path], capture_output=True).returncode, 11)
+
+    def test_a_gateway_stores_the_keys_again_after_a_new_secrets_key(self):
+        cluster, path = servers.Cluster(), file()
+        self.addCleanup(lambda: [cluster.kill(name) for name in list(cluster.running)])
+        sites.Gateway(cluster, "--apply", path).kill()
+        for name in ["m1", "m2", "m3"]:
+            cluster.kill(name)
+        secret = os.urandom(32)
+        for place in (cluster.dir / "security").rglob("secrets.key"):
+            place.write_bytes(secret)
+        cluster.wait_until_whole()
+        gateway = sites.Gateway(cluster, "--apply", path)
+        self.addCleanup(gateway.kill)
+        gateway.client("s3", ("ANNA1", SECRET)).put_object(Bucket="photos", Key="a")

@@ -112,8 +112,8 @@ DATA MISSING: 1 files cannot be read completely
 
 13 files, 24 blocks, 1024 bytes
          9 healthy
-         2 under-replicated: can be read; the cluster creates the missing replicas
-         1 missing: a block has no good replica on a running DataServer; start the DataServers that are down
+         2 under-replicated: can be read; the cluster creates the missing replicas or shards
+         1 missing: a block has no good replica, or too few shards, on running DataServers; start the DataServers that are down
          0 over-replicated: replicas move, and the cluster deletes the old ones
          1 of these with a damaged replica: the cluster replaces it from a good one, if there is one
          0 written just now: not all their DataServers have reported yet, check again in some seconds

@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_field_converts_text_to_what_it_expects() {
-        let parsed = Document::new("['7', 007, yes, 'no', 1.10, 7, true]").parse();
+        let parsed = Document::new("['7', 0x7, yes, 'no', 1.10, 7, true]").parse();
         assert_eq!(
             parsed,
             Ok((7, 7, true, false, 1.1, "7".to_owned(), "true".to_owned()))
