@@ -68,6 +68,18 @@ pub struct RestoreOptions {
     pub without_encryption: bool,
 }
 
+/// Fails if this program lacks the key of a backup, or does not know its format.
+fn check_readable(place: &Place, manifest: &Manifest) -> io::Result<()> {
+    place.check_key(manifest)?;
+    OtherFormat::check(manifest.format).map_err(|_| {
+        let why = format!(
+            "{}: its format is {}, which this MetaServer cannot read: use version {}",
+            manifest.name, manifest.format, manifest.version
+        );
+        io::Error::new(io::ErrorKind::InvalidInput, why)
+    })
+}
+
 /// Fails if the site of a backup has encrypted what a restore would write as plaintext. It writes nothing. `refused`: the least that
 /// this server breaks, and why.
 pub(crate) async fn check_encryption(
@@ -75,6 +87,7 @@ pub(crate) async fn check_encryption(
     manifest: &Manifest,
     refused: (AskedEncryption, &str),
 ) -> io::Result<()> {
+    check_readable(place, manifest)?;
     let mut asked = None;
     let look = |records: Records| {
         for record in records.iter() {
@@ -135,7 +148,6 @@ impl Restoration {
                 .at_rest
                 .status()
                 .map_or(PLAIN_DISK, |_| (AskedEncryption::Rule, &why));
-            place.check_key(&chosen.manifest)?;
             check_encryption(&place, &chosen.manifest, refused).await?;
         }
         let mut restoration = Restoration::of(settings, place, chosen.manifest)?;
@@ -160,17 +172,10 @@ impl Restoration {
 
     /// The same for a node that no DataServer of the old cluster can find, so that one may still run.
     pub(crate) fn of(settings: NodeSettings, place: Place, manifest: Manifest) -> io::Result<Restoration> {
-        place.check_key(&manifest)?;
+        check_readable(&place, &manifest)?;
         let name = &manifest.name;
         let refused =
             |why: &dyn fmt::Display| io::Error::new(io::ErrorKind::InvalidInput, format!("{name}: {why}"));
-        OtherFormat::check(manifest.format).map_err(|_| {
-            let why = format!(
-                "its format is {}, which this MetaServer cannot read: use version {}",
-                manifest.format, manifest.version
-            );
-            refused(&why)
-        })?;
         let cluster = manifest.cluster.parse().map_err(|error| refused(&error))?;
         let node = FirstNode::lock(settings)?;
         // The database and its snapshot each take at least as much as the records.
@@ -179,7 +184,7 @@ impl Restoration {
         if missing > 0 && !dir.join(WORK).exists() {
             let (needed, missing, dir) = (mebibytes(needed), mebibytes(missing), dir.display());
             return Err(refused(&format!(
-                "its metadata need {needed}, and {missing} of that are missing in {dir}"
+                "No space left on device: its metadata need {needed}, and {missing} of that are missing in {dir}"
             )));
         }
         Ok(Restoration {

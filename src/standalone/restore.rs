@@ -52,7 +52,6 @@ impl Restore {
         };
         let (place, name) = open(arguments, from)?;
         let manifest = place.choose(name, true).await?.manifest;
-        place.check_key(&manifest)?;
         Ok(check_encryption(&place, &manifest, PLAIN_DISK).await?)
     }
 

@@ -167,7 +167,7 @@ class Apply(unittest.TestCase):
         site = sites.Server("--apply", path, "--prune")
         site.put("/taken", "a file")
         site.kill()
-        path.write_text("users: {anna: {keys: {KEY1: {secret_file: later}}}}\nbuckets: {taken: , other: }")
+        path.write_text("users: {anna: {grants: {/other: read}, keys: {KEY1: {secret_file: later}}}}\nbuckets: {taken: , other: }")
         site.start()
 
         def problems():
