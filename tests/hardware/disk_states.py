@@ -353,6 +353,7 @@ def check_row(name, kind, victims, is_at_start, is_coded, is_encrypted):
                 site.check_named(state.cause)
             if serves:
                 until("the files are read", site.can_read, BOUND)
+                until("the default address answers", lambda: works("minfs --server localhost:9090 --timeout 3s ls /"), BOUND)
             if not state.cause:
                 until("all disks are used", lambda: meta_servers() == 3 and is_whole(), BOUND)
         if site.process.poll() is None:

@@ -357,13 +357,17 @@ def a_copy_of_an_sse_c_object_in_a_mount_has_one_size():
     process = serve(["data"], "--bucket vault --mount mnt --allow-sse-c --trusted-proxy 127.0.0.1")
     key, header = os.urandom(32), "-H x-amz-server-side-encryption-customer"
     text, digest = (base64.b64encode(part).decode() for part in (key, hashlib.md5(key).digest()))
-    with_key = f"-H X-Forwarded-Proto:https {header}-algorithm:AES256 {header}-key:{text} {header}-key-MD5:{digest}"
+    with_key = f"curl -sSf -H X-Forwarded-Proto:https {header}-algorithm:AES256 {header}-key:{text} {header}-key-MD5:{digest}"
+    # curl signs these headers in a wrong order, so the requests are anonymous.
+    rule = {"Effect": "Allow", "Principal": "*", "Action": ["s3:GetObject", "s3:PutObject"], "Resource": "arn:aws:s3:::vault/*"}
+    Path("policy").write_text(json.dumps({"Statement": [rule]}))
+    run(s3("/vault?policy=", "-T policy"))
     random_file("file", 300_000)
-    run(s3("/vault/a", f"{with_key} -T file"))
+    run(f"{with_key} -T file 127.0.0.1:9000/vault/a")
     run("cp -a mnt/vault/a mnt/vault/b")
     run("sync mnt")
     assert re.findall(r"<Size>(\d+)", run(s3("/vault"))) == ["300000"] * 2
-    run(s3("/vault/b", f"{with_key} -o back"))
+    run(f"{with_key} -o back 127.0.0.1:9000/vault/b")
     run("cmp file back")
     stop(process)
 

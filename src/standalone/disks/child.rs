@@ -7,7 +7,9 @@
 use std::fs;
 use std::future::pending;
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::ops::Range;
+use std::os::fd::{BorrowedFd, RawFd};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +25,7 @@ use minfs_proto::admin::Role;
 use minfs_proto::ids::BlockId;
 use minfs_security::Tls;
 use rustix::fs::{Mode, OFlags};
+use rustix::net::{Shutdown, getsockname, shutdown};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
@@ -159,9 +162,25 @@ fn orders() -> mpsc::UnboundedReceiver<Order> {
             let order = serde_json::from_str(&line).ok();
             sender = sender.filter(|sender| order.is_some_and(|order| sender.send(order).is_ok()));
         }
+        give_up_ports();
         std::process::exit(1);
     });
     orders
+}
+
+/// Shuts all TCP sockets of this process down. While one of its threads waits for the disk, the process cannot end. Its ports would
+/// go on taking connections that nobody answers, and the parent could not stand in there.
+fn give_up_ports() {
+    let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let numbers = open.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
+    // The parent shares the standard streams.
+    for number in numbers.filter(|number| *number > 2) {
+        // SAFETY: If another thread closes the descriptor meanwhile, the calls fail, or shut another socket down that must end, too.
+        let socket = unsafe { BorrowedFd::borrow_raw(number) };
+        if getsockname(socket).is_ok_and(|address| SocketAddr::try_from(address).is_ok()) {
+            let _ = shutdown(socket, Shutdown::Both);
+        }
+    }
 }
 
 /// Moves the data of the MetaServer out of its way. They stay until this happens again.
@@ -191,6 +210,7 @@ pub(in crate::standalone) async fn serve(
             tell(&Event::Removed)
         }
         Err(why) => {
+            give_up_ports();
             let why = why
                 .to_string()
                 .split(REFILL)

@@ -353,7 +353,11 @@ impl Keeper {
             }
         };
         ports.shutdown().await;
-        // A process that waits for its disk cannot even be killed.
+        // At the end of its orders it gives its ports up. A process that waits for its disk cannot even be killed.
+        drop(orders);
+        if matches!(ended, Ended::Hangs) {
+            let _ = timeout(INTERVAL, child.wait()).await;
+        }
         let _ = timeout(INTERVAL, child.kill()).await;
         Ok(ended)
     }

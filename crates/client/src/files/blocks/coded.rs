@@ -179,12 +179,17 @@ impl CodedRead {
         Box::pin(async move { failed.extend(requests.await.into_iter().flatten()) })
     }
 
+    /// Sends the requests, and says whether the later shards are on their way. If not, one of them may be lost.
+    pub(super) async fn can_stream(&mut self) -> bool {
+        if self.parts.len() > 1 {
+            self.request().await;
+        }
+        self.parts.iter().skip(1).all(|(_, read)| read.is_direct())
+    }
+
     /// The next bytes; with `takes_all`, all that are left. `None`: the block must be decoded.
     pub(super) fn next(&mut self, takes_all: bool) -> BoxFuture<'_, Option<BlockData>> {
         Box::pin(async move {
-            if !takes_all && self.parts.len() > 1 {
-                self.request().await;
-            }
             self.failed.is_empty().then_some(())?;
             let (locations, count) = (&self.stripe.locations, if takes_all { usize::MAX } else { 1 });
             let reads = self.parts.iter_mut().take(count).map(|(index, read)| async move {

@@ -175,8 +175,15 @@ impl StoredRead {
     }
 
     /// The next bytes of a coded block; with `takes_all`, all that are left.
-    fn next_coded(&mut self, takes_all: bool) -> BoxFuture<'_, Result<Piece, TransferError>> {
+    fn next_coded(&mut self, mut takes_all: bool) -> BoxFuture<'_, Result<Piece, TransferError>> {
         Box::pin(async move {
+            // A block that is lost fails before its first byte, so that S3 can still answer with an error.
+            if let Some(coded) = self.coded.as_mut().filter(|_| !takes_all) {
+                takes_all = !coded.can_stream().await;
+                if takes_all && self.left() > MAX_BLOCK_BYTES as u64 {
+                    self.reserve().await?;
+                }
+            }
             let mut data = None;
             if let Some(coded) = &mut self.coded {
                 data = coded.next(takes_all).await;
@@ -198,8 +205,14 @@ impl StoredRead {
         if addr.is_empty() || std::mem::replace(&mut self.round, 1) == 1 {
             return Ok(());
         }
+        self.most_shared = CHUNK;
         let begun = unless(self.hangs_with(addr, true), self.begin_directly(addr)).await;
         begun.inspect_err(|failure| self.note(addr, failure))
+    }
+
+    /// Whether a DataServer has the block, and has begun to send it.
+    pub(super) fn is_direct(&self) -> bool {
+        self.direct.is_some()
     }
 
     /// One attempt to read the next bytes of a shard. With `has_others`, it does not wait for a DataServer that hangs.
