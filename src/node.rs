@@ -148,7 +148,7 @@ impl Node {
     }
 
     async fn start_as(settings: NodeSettings, bootstrap: bool, standalone: bool) -> Result<Node, NodeError> {
-        let identity = lock_data_dir(&settings, standalone).await?;
+        let identity = lock_data_dir(&settings).await?;
         let mut listeners = Listeners::bind(&settings).await?;
         let (mut core, unverified) = Core::open(settings, identity).await?;
         core.is_standalone = standalone;

@@ -25,6 +25,7 @@ use minfs_daemon::logging::{self, Logging};
 use minfs_daemon::private;
 use minfs_daemon::tuning::Tuning;
 use minfs_dataserver::DataServer;
+use minfs_proto::admin::Condition;
 use minfs_security::accounts::Owner;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -226,11 +227,12 @@ async fn serve_single(
     let is_full = servers.check_disk(&store, false).await?;
 
     let names = [settings.name.clone(), data_server.id().to_owned()];
-    let directories = || {
-        names
-            .iter()
-            .map(|name| (name.clone(), dir.top.display().to_string()))
-            .collect()
+    let of_disks = || Condition {
+        directories: names
+            .clone()
+            .map(|name| (name, dir.top.display().to_string()))
+            .into(),
+        ..Condition::default()
     };
     let client = client.with_local(data_server.shortcut());
     let until = async {
@@ -246,7 +248,7 @@ async fn serve_single(
     let data = std::slice::from_ref(&dir.top);
     // After a failure nothing more is written, so there is no clean stop.
     let unmounted = doors
-        .serve((&client, address), (data, directories), is_ready, until)
+        .serve((&client, address), (data, of_disks), is_ready, until)
         .await?;
     data_server.stop().await;
     meta_server.stop().await;

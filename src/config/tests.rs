@@ -373,12 +373,12 @@ fn invalid_values_are_refused_with_the_key() {
         let said = refusal("history.keep", bad);
         assert!(said.starts_with("history.keep: must "), "{said}");
     }
-    for bad in ["5", "\" \"", "\"gs://bucket\"", "[a]"] {
+    for bad in ["\" \"", "\"gs://bucket\"", "[a]"] {
         let said = refusal("backup.to", bad);
         assert!(said.starts_with("backup.to: must "), "{said}");
     }
     for key in ["database.dir", "etcd.dataServer_key_prefix", "logging.level"] {
-        for bad in ["\"\"", "\" \"", "5", "[a]", "~"] {
+        for bad in ["\"\"", "\" \"", "[a]", "~"] {
             let said = refusal(key, bad);
             assert!(said.starts_with(&format!("{key}: must ")), "{said}");
         }

@@ -177,15 +177,11 @@ fn data_error(settings: &NodeSettings, source: io::Error) -> NodeError {
 }
 
 /// Locks the data directory. Waits until its disk has enough space for a start.
-pub(super) async fn lock_data_dir(settings: &NodeSettings, has_reserve: bool) -> Result<Identity, NodeError> {
+pub(super) async fn lock_data_dir(settings: &NodeSettings) -> Result<Identity, NodeError> {
     let data = |source| data_error(settings, source);
     refuse_first_server(&settings.data_dir, &settings.config.database.dir).map_err(data)?;
     copies::check_unmarked(&settings.data_dir.join("raft")).map_err(data)?;
-    let needed = match has_reserve || settings.config.raft.peers.len() == 1 {
-        true => space::LAST_BYTES,
-        false => space::START_BYTES,
-    };
-    space::wait_for_space(&settings.data_dir, needed).await;
+    space::wait_for_space(&settings.data_dir).await;
     Identity::open(&settings.data_dir, &settings.name).map_err(data)
 }
 

@@ -106,6 +106,7 @@ impl Directory {
             .iter()
             .chain(&others)
             .filter_map(|file| checksum::verify(file))
+            .chain(checksum::verify_editable(&path.join(CONFIG)))
         {
             say(&format!("warning: {warning}"));
         }

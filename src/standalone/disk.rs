@@ -14,14 +14,14 @@ use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES, lack_of_inodes};
 use rustix::fs::{FallocateFlags, StatVfsMountFlags, fallocate, statvfs};
 
 use super::directory::PARTS;
-use crate::space::{LAST_BYTES, LAST_INODES, has_room, mebibytes};
+use crate::space::{START_INODES, can_start_in, has_room, mebibytes};
 
 /// The size of the reserve, or one part in [`RESERVE_SHARE`] of a small disk.
 const RESERVE: u64 = 16 << 20;
 const RESERVE_SHARE: u64 = 8;
 
 /// The inodes of the reserve.
-const INODES: u64 = 3 * NEEDED_INODES;
+const INODES: u64 = 4 * NEEDED_INODES;
 
 /// The reserve keeps so much free.
 const STEP: u64 = 1 << 20;
@@ -67,18 +67,22 @@ impl Reserve {
     }
 
     /// Gives inodes back if the disk lacks them, or takes them if it has plenty. Returns whether few are free.
-    fn adjust_inodes(&self) -> io::Result<bool> {
+    /// It never gives the first `kept` back.
+    fn adjust_inodes(&self, kept: u64) -> io::Result<bool> {
         let (free, dir) = (
             FreeSpace::of(&self.disk)?.inodes,
             self.file.with_file_name("inodes"),
         );
         let files = (0..INODES).map(|number| dir.join(number.to_string()));
-        if free < LAST_INODES {
+        if free < START_INODES {
             // A program that still makes files would take them, too.
             std::thread::sleep(INTERVAL.1);
-            let released = files.filter(|file| fs::remove_file(file).is_ok());
+            let released = files
+                .rev()
+                .take((INODES - kept) as usize)
+                .filter(|file| fs::remove_file(file).is_ok());
             released.take((NEEDED_INODES - 1 - free) as usize).for_each(drop);
-        } else if (4 * INODES..u64::MAX).contains(&free) && !dir.join("0").exists() {
+        } else if (3 * INODES..u64::MAX).contains(&free) && !dir.join((INODES - 1).to_string()).exists() {
             let _ = fs::create_dir(&dir);
             files.for_each(|file| drop(File::create(file)));
         }
@@ -95,11 +99,11 @@ impl Reserve {
     /// # Errors
     /// The disk is full and has no reserve.
     pub fn make_room(&self) -> io::Result<()> {
-        self.adjust_inodes()?;
+        self.adjust_inodes(0)?;
         self.release()?;
         // The blocks of a disk without a MetaServer can be read and deleted without any space.
         let has_only_blocks = self.disk.join("blocks").is_dir();
-        match has_only_blocks || has_room(&self.disk, LAST_BYTES) {
+        match has_only_blocks || can_start_in(&self.disk) {
             true => Ok(()),
             false => Err(io::Error::other(format!(
                 "the disk of {} is full, and no reserve is left: free {} there{}",
@@ -144,7 +148,8 @@ impl Reserve {
 
     /// Gives space back or takes it. Returns the time until the next check.
     fn adjust(&self) -> io::Result<Duration> {
-        let ((free, _), has_few_inodes) = (self.space()?, self.adjust_inodes()?);
+        // A program that takes each free inode must not get those of the next start.
+        let ((free, _), has_few_inodes) = (self.space()?, self.adjust_inodes(2 * NEEDED_INODES)?);
         if free >= STEP / 2 {
             self.refill()?;
             return Ok(if free < NEARLY_FULL || has_few_inodes {

@@ -1,6 +1,5 @@
 //! The ways to the files: the S3 gateway, the console and the mount.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -50,12 +49,13 @@ impl<'a> Doors<'a> {
         })
     }
 
-    /// Serves the files of the MetaServers at `servers`, whose directories are `data`, and prints where. `directories` has them by
-    /// the names of their servers. It stops when `until` ends. If `until` succeeds, running requests get time to finish. The inner result says whether the unmount worked.
+    /// Serves the files of the MetaServers at `servers`, whose directories are `data`, and prints where. `of_disks` is what the
+    /// MetaServers are told about the disks. It stops when `until` ends. If `until` succeeds, running requests get time to finish. The
+    /// inner result says whether the unmount worked.
     pub async fn serve(
         self,
         (client, servers): (&Client, &str),
-        (data, directories): (&[PathBuf], impl Fn() -> BTreeMap<String, String>),
+        (data, of_disks): (&[PathBuf], impl Fn() -> Condition),
         is_ready: &AtomicBool,
         until: impl Future<Output = Result<()>>,
     ) -> Result<Result<()>> {
@@ -72,7 +72,7 @@ impl<'a> Doors<'a> {
         let (sign_on, problems) = (startup.sign_on.clone(), startup.problems.clone());
         let condition = || Condition {
             problems: problems.all(),
-            directories: directories().into_iter().collect(),
+            ..of_disks()
         };
         let reporting = client.start_reporting(condition).await;
         let keys = Arc::new(ClusterKeys::new(client, None).and(credentials.keys(ADMIN)));

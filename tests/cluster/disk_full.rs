@@ -214,10 +214,12 @@ async fn when_all_disks_are_full_writes_are_refused_until_there_is_space_and_rea
         })
         .await;
     }
-    // A node without space does not start completely: it waits until there is space.
+    // A node that could serve reads and deletes before a restart can do so afterwards.
     cluster.start(leader);
-    cluster.logged(leader, "waiting until there is space").await;
-    assert_eq!(cluster.status(leader).await, None);
+    until("it serves reads again", EVENTUALLY, async || {
+        stat(&cluster, leader, "/before").await.ok()
+    })
+    .await;
 
     disks.iter().for_each(SmallDisk::free);
     for n in cluster.all() {

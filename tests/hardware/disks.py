@@ -245,6 +245,111 @@ def an_outdated_one_of_two_disks_serves_only_when_asked():
     files.check()
 
 
+def a_witness_counts_only_where_it_can_do_its_job():
+    disks, files = new_disks(2), Files()
+    os.environ.update(HOME=os.path.abspath("d1/home"), XDG_STATE_HOME=os.path.abspath("d1/state"))
+    stop(serve(disks))
+    assert not list(Path("d1").rglob("witness-*")), "it would be away with its disk"
+    plug("state", "16m")
+    os.environ["XDG_STATE_HOME"] = os.path.abspath("state")
+    serve(disks, "--bucket files")
+    files.put()
+
+    def survives():
+        return "\nSurvives the loss of any 1 disk" in run("minfs cluster", code=None)
+
+    until("one disk may be lost", survives)
+    until("it is read-only", lambda: works("mount -o remount,ro state"))
+    until("both disks are needed", lambda: not survives())
+    assert "PROBLEM: neither disk can serve without the other" in run("minfs cluster", code=None)
+    run("mount -o remount,rw state")
+    until("one disk may be lost again", survives)
+    pull("d2")
+    files.check()
+
+
+def damage(path, change):
+    """Changes a file as a failing disk does: its time stays."""
+    before = os.stat(path)
+    Path(path).write_bytes(change(Path(path).read_bytes()))
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def damaged_small_files_cost_at_most_their_disk():
+    disks, files = new_disks(3), Files()
+    stop(serve(disks))
+    configure("history: {keep: 7d}")
+    process = serve(disks, "--bucket files")
+    files.put()
+    good = Path("d1/config.yaml").read_bytes()
+    for change in [lambda text: text.replace(b"keep: 7d", b"keep: 3d"), lambda text: text[: len(text) // 2], lambda text: text[:-20]]:
+        stop(process)
+        damage("d2/config.yaml", change)
+        process = serve(disks)
+        assert "d2/config.yaml" in said()
+        assert [Path(name, "config.yaml").read_bytes() for name in disks] == [good] * 3
+    stop(process)
+    damage("d1/blocks/cluster", lambda text: bytes(len(text)))
+    serve(disks)
+    until("it is a problem", lambda: "/d1 is not used: the MetaServers refuse its blocks" in run("minfs cluster", code=None))
+    files.check()
+
+
+def disks_without_any_inode_start_and_delete():
+    disks, files = new_disks(3, "80m"), Files()
+    process = serve(disks, "--bucket files")
+    files.put()
+
+    def take_inodes():
+        for name in disks:
+            run(["sh", "-c", f"cd {name}; seq -f {time.monotonic()}-%g {os.statvfs(name).f_ffree} | xargs touch"], code=None)
+        has_given_all = all(len(os.listdir(f"{name}/meta/raft/inodes")) <= 32 for name in disks)
+        return has_given_all and not any(os.statvfs(name).f_ffree for name in disks)
+
+    for _ in range(2):
+        # Another program also takes the inodes that the reserve gives back.
+        until("no inode is free", take_inodes)
+        until("new names are refused", lambda: not works(f"minfs --timeout 2s mkdir /{time.monotonic()}"))
+        run(f"minfs rm {files.known.popitem()[0]}")
+        stop(process)
+        process = serve(disks)
+        files.check()
+
+
+def a_full_disk_holds_back_only_what_is_new():
+    disks, files = new_disks(1, "200m"), Files()
+    process = serve(disks, "--bucket files")
+    files.put()
+    stop(process)
+    Path("secret").write_text("s" * 40)
+    Path("setup.yaml").write_text("buckets: {files: , fresh: }\nusers: {anna: {keys: {KEY1: {secret_file: secret}}}}")
+    for _ in range(2):
+        run(["sh", "-c", "cat /dev/zero >>d1/fill; sync -f d1"], code=None)
+    began = time.monotonic()
+    serve(disks, "--bucket files,one,two,three --apply setup.yaml")
+    assert time.monotonic() - began < 25, "it has waited for the timeout of a change"
+    files.check(s3("{}", "-o got"))
+    shown = run("minfs cluster", code=None)
+    assert all(name in shown for name in ["bucket one", "bucket three", "bucket fresh"]), shown
+    run("minfs rm /files/0")
+    os.remove("d1/fill")
+    until("the rest is done", lambda: "PROBLEM" not in run("minfs cluster", code=None))
+    assert run("minfs ls /").split() == ["files", "fresh", "one", "three", "two"]
+
+
+def a_restore_goes_on_with_more_disks():
+    files = Files()
+    process = serve(["first"], "--bucket files")
+    files.put([8_000_000] * 7)
+    os.mkdir("place")
+    run("minfs backup create --with-content place")
+    stop(process)
+    plug("small", "60m")
+    assert "add space, and repeat" in run("minfs server small --restore place", code=1)
+    serve(["small", *new_disks(2)], "--restore place")
+    files.check()
+
+
 def two_directories_of_one_device_are_one_replica_and_one_capacity():
     new_disks(2)
     serve(["d1/a", "d1/b", "d2/a"], "--bucket files")
@@ -479,6 +584,11 @@ TESTS = [
     a_forgotten_disk_gives_up_its_meta_server,
     either_of_two_disks_goes_on_alone,
     an_outdated_one_of_two_disks_serves_only_when_asked,
+    a_witness_counts_only_where_it_can_do_its_job,
+    damaged_small_files_cost_at_most_their_disk,
+    disks_without_any_inode_start_and_delete,
+    a_full_disk_holds_back_only_what_is_new,
+    a_restore_goes_on_with_more_disks,
     two_directories_of_one_device_are_one_replica_and_one_capacity,
     a_mount_point_of_fstab_without_its_disk_stays_empty,
     full_disks_are_coded_and_what_needs_space_says_how_much,

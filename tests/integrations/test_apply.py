@@ -115,7 +115,7 @@ class Apply(unittest.TestCase):
             ("Days: 7", "Days: 0", "more than 0"),
             ("Prefix: tmp/", "Prefix: ", "Prefix has no value"),
             ("Days: 7", "Dais: 7", "dais"),
-            ("Days: 7", "Days: soon", "(line 16)"),
+            ("Days: 7", "Days: soon", 'Days is a whole number, and not "soon" (line 18)'),
             ("uid: 1000", "uid: many", "users.zoe.uid: "),
             ("quota_files: 50}", "quota_files: 1}\n  /home/anna/a/b:", "the quota of /home/anna has no room"),
             ("  photos:", "  fotos:", "policy"),
@@ -155,6 +155,20 @@ class Apply(unittest.TestCase):
         self.assertEqual((rule["ID"], rule["Filter"], rule["Expiration"]), ("1", {"Prefix": "2024"}, {"Days": 7}))
         self.assertEqual(changes(site, file(text)), [])
 
+    def test_numbers_have_the_forms_of_yaml_and_null_is_an_operator(self):
+        site = sites.Server()
+        condition = "{NumericGreaterThan: {s3:max-keys: 1_000}, Null: {s3:prefix: true}}"
+        statement = f"{{Effect: Deny, Principal: '*', Action: 's3:ListBucket', Resource: 'arn:aws:s3:::null', Condition: {condition}}}"
+        rules = "Rules:\n      - Status: Enabled\n        Filter: {}\n        Expiration:\n          Days: 0x10"
+        text = f"buckets:\n  null:\n    policy: {{Version: 2012-10-17, Statement: [{statement}]}}\n    lifecycle:\n      {rules}"
+        changes(site, file(text))
+        stored = json.loads(site.s3.get_bucket_policy(Bucket="null")["Policy"])["Statement"][0]["Condition"]
+        self.assertEqual(stored, {"NumericGreaterThan": {"s3:max-keys": 1000}, "Null": {"s3:prefix": True}})
+        self.assertEqual(site.s3.get_bucket_lifecycle_configuration(Bucket="null")["Rules"][0]["Expiration"], {"Days": 16})
+        for wrong in ["Days: 7d", "Dayz: 7"]:
+            done = site.attempt("apply", file(text.replace("Days: 0x10", wrong)))
+            self.assertRegex(done.stderr.decode(), f"(?i){wrong[:4]}.*line 9")
+
     def test_a_renamed_user_keeps_its_key(self):
         site, text = sites.Server(), "users: {NAME: {keys: {KEY1: {secret_file: anna.secret}}}}"
         changes(site, file(text.replace("NAME", "old")))
@@ -174,13 +188,18 @@ class Apply(unittest.TestCase):
             return [notice for notice in site.json("cluster")["notices"] if notice.startswith("PROBLEM")]
 
         self.assertEqual([len(problems()), site.minfs("ls", "/").split()], [2, [b"other", b"taken"]])
-        self.assertEqual([user["grants"] for user in site.json("user", "list")["users"] if user["name"] == "anna"], [[]])
+        anna = next(user for user in site.json("user", "list")["users"] if user["name"] == "anna")
+        self.assertEqual([grant["path"] for grant in anna["grants"]], ["/other"])
         site.minfs("user", "add", "by-hand")
         site.minfs("rm", "/taken")
         (path.parent / "later").write_text(SECRET)
         servers.until("the rest is applied", lambda: not problems())
         self.assertIsNone(code_of(client("s3", site.endpoint, ("KEY1", SECRET)).list_buckets))
         self.assertIn(b"by-hand", site.minfs("user", "list"))
+        site.kill()
+        path.write_text("buckets: {other: {lifecycle_file: missing.json}}")
+        site.start()
+        self.assertIn("missing.json", "".join(problems()))
         site.kill()
         path.write_text("buckets: {other: {policy: {Statement: wrong}}}")
         done = subprocess.run([servers.PROGRAMS / "minfs", "server", site.data, "--s3", "0", "--apply", path], capture_output=True, timeout=60)

@@ -166,7 +166,8 @@ impl Client {
 
     /// The same, but a change fails with [`Reason::NoSpace`](crate::Reason::NoSpace) while the MetaServers have no space. A session
     /// would otherwise repeat it for ever, and the delete that makes room would wait behind it.
-    pub(super) fn failing_when_full(&self, fails_when_full: bool) -> Self {
+    #[doc(hidden)]
+    pub fn failing_when_full(&self, fails_when_full: bool) -> Self {
         Self {
             fails_when_full,
             ..self.clone()

@@ -5,59 +5,144 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 const ATTRIBUTE: &str = "user.minfs.crc32c";
 
+/// The file's time of modification when it got its checksum. An editor changes that time, and a failing disk does not.
+const MODIFIED: &str = "user.minfs.mtime";
+
 /// In a larger file, the search for a flipped bit would take long.
-const MAX_BYTES: u64 = 4096;
+const MAX_BYTES: usize = 4096;
 
 /// Gives a file the checksum of its `content`, if its file system can keep one.
 pub fn record(file: &File, content: &[u8]) {
-    let checksum = crc32c::crc32c(content).to_be_bytes();
-    let _ = fsetxattr(file, ATTRIBUTE, &checksum, XattrFlags::empty());
+    record_at(file, content, &modified(file).unwrap_or_default());
+}
+
+fn record_at(file: &File, content: &[u8], modified: &[u8]) {
+    // In this order, a crash in between cannot make an edit look like damage.
+    let _ = fsetxattr(file, ATTRIBUTE, &checksum_of(content), XattrFlags::empty())
+        .and_then(|()| fsetxattr(file, MODIFIED, modified, XattrFlags::empty()));
+}
+
+fn checksum_of(content: &[u8]) -> [u8; 4] {
+    crc32c::crc32c(content).to_be_bytes()
+}
+
+fn modified(file: &File) -> Option<Vec<u8>> {
+    let known = file.metadata().ok()?;
+    Some([known.mtime().to_be_bytes(), known.mtime_nsec().to_be_bytes()].concat())
+}
+
+/// A file with what its attributes say.
+struct Checked {
+    file: File,
+    content: Vec<u8>,
+    /// `None`: it has none yet.
+    checksum: Option<[u8; 4]>,
+    /// Its time of modification before it was read.
+    modified: Vec<u8>,
+}
+
+impl Checked {
+    fn read(path: &Path) -> Option<Checked> {
+        let (mut file, mut content, mut stored) = (File::open(path).ok()?, Vec::new(), [0; 4]);
+        let modified = modified(&file)?;
+        file.read_to_end(&mut content).ok()?;
+        let has_one = fgetxattr(&file, ATTRIBUTE, &mut stored) == Ok(stored.len());
+        Some(Checked {
+            file,
+            content,
+            checksum: has_one.then_some(stored),
+            modified,
+        })
+    }
+
+    fn differs(&self) -> bool {
+        self.checksum
+            .is_some_and(|stored| stored != checksum_of(&self.content))
+    }
+
+    fn is_damaged(&self) -> bool {
+        let mut recorded = [0; 16];
+        let length = fgetxattr(&self.file, MODIFIED, &mut recorded).unwrap_or(0);
+        self.differs() && recorded[..length] == self.modified
+    }
+
+    /// Takes the present content as the right one.
+    fn accept(&self) {
+        record_at(&self.file, &self.content, &self.modified);
+    }
+
+    /// Returns a warning if one flipped bit explains the difference.
+    fn repair(&self, path: &Path) -> Option<String> {
+        let (mut content, shown) = (self.content.clone(), path.display());
+        let bits = if content.len() < MAX_BYTES {
+            8 * content.len()
+        } else {
+            0
+        };
+        for bit in 0..bits {
+            let (at, mask) = (bit / 8, 1 << (bit % 8));
+            content[at] ^= mask;
+            if self.checksum == Some(checksum_of(&content)) {
+                let repaired = File::options().write(true).open(path).and_then(|file| {
+                    file.write_all_at(&content[at..=at], at as u64)?;
+                    record(&file, &content);
+                    file.sync_all()
+                });
+                return Some(match repaired {
+                    Ok(()) => format!("{shown} had a flipped bit, and was repaired: check its disk"),
+                    Err(error) => format!("{shown} has a flipped bit, and cannot be repaired: {error}"),
+                });
+            }
+            content[at] ^= mask;
+        }
+        None
+    }
 }
 
 /// Checks a file before it is read, and repairs a flipped bit. Returns a warning if the file was not as it was written.
 ///
 /// A larger difference stays, because operators may edit these files. The reader judges that content.
 pub fn verify(path: &Path) -> Option<String> {
-    let (file, mut content, mut stored) = (File::open(path).ok()?, Vec::new(), [0; 4]);
-    let length = (&file).take(MAX_BYTES).read_to_end(&mut content).ok()?;
-    if length as u64 == MAX_BYTES {
+    let checked = Checked::read(path)?;
+    if checked.checksum.is_none() {
+        checked.accept();
+    }
+    checked.differs().then(|| {
+        checked.repair(path).unwrap_or_else(|| {
+            checked.accept();
+            let path = path.display();
+            format!("{path} does not match its checksum: if nobody has edited it, check its disk")
+        })
+    })
+}
+
+/// Checks a file that operators are meant to edit, such as the settings. An edit is accepted silently, even one of a single bit.
+/// Returns a warning if the file [is damaged](is_damaged).
+pub fn verify_editable(path: &Path) -> Option<String> {
+    let checked = Checked::read(path)?;
+    if !checked.is_damaged() {
+        checked.accept();
         return None;
     }
-    if fgetxattr(&file, ATTRIBUTE, &mut stored) != Ok(stored.len()) {
-        record(&file, &content);
-        return None;
-    }
-    let fits = |content: &[u8]| crc32c::crc32c(content).to_be_bytes() == stored;
-    if fits(&content) {
-        return None;
-    }
-    let shown = path.display();
-    for bit in 0..8 * length {
-        let (at, mask) = (bit / 8, 1 << (bit % 8));
-        content[at] ^= mask;
-        if fits(&content) {
-            let repaired = File::options().write(true).open(path).and_then(|file| {
-                file.write_all_at(&content[at..=at], at as u64)
-                    .and_then(|()| file.sync_data())
-            });
-            return Some(match repaired {
-                Ok(()) => format!("{shown} had a flipped bit, and was repaired: check its disk"),
-                Err(error) => format!("{shown} has a flipped bit, and cannot be repaired: {error}"),
-            });
-        }
-        content[at] ^= mask;
-    }
-    record(&file, &content);
-    Some(format!(
-        "{shown} does not match its checksum: if nobody has edited it, check its disk"
-    ))
+    let warning = || {
+        format!(
+            "{} is damaged: it has changed without an edit. Check its disk",
+            path.display()
+        )
+    };
+    Some(checked.repair(path).unwrap_or_else(warning))
+}
+
+/// Whether the content of a file has changed, although its time of modification has not.
+pub fn is_damaged(path: &Path) -> bool {
+    Checked::read(path).is_some_and(|checked| checked.is_damaged())
 }
 
 #[cfg(test)]
@@ -88,5 +173,20 @@ mod tests {
             (verify(&path), fs::read(&path).unwrap()),
             (None, b"edited\n".to_vec())
         );
+
+        let change = |content: &str, seconds| {
+            fs::write(&path, content).unwrap();
+            let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds);
+            File::open(&path).unwrap().set_modified(time).unwrap();
+            (
+                verify_editable(&path).is_some(),
+                fs::read_to_string(&path).unwrap(),
+            )
+        };
+        assert_eq!(change("keep: 7d", 1), (false, "keep: 7d".to_owned()));
+        assert_eq!(change("keep: 3d", 2), (false, "keep: 3d".to_owned()));
+        assert_eq!(change("keep", 2), (true, "keep".to_owned()));
+        assert!(is_damaged(&path));
+        assert_eq!(change("keep: 7d", 2), (true, "keep: 3d".to_owned()));
     }
 }

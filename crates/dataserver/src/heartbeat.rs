@@ -170,6 +170,7 @@ impl HeartbeatSender {
             Condition {
                 problems: at_rest.problems(),
                 directories: directory.into_iter().collect(),
+                ..Condition::default()
             }
         }
     }

@@ -3,6 +3,7 @@
 use minfs_client::proto::object_keys::{LIFECYCLE, NOTIFICATION};
 use minfs_client::proto::v1::BucketLock;
 use minfs_client::{AttributeChange, Node, Operation};
+use minfs_daemon::yaml::Document;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -65,24 +66,45 @@ pub fn truth(word: &str) -> Option<bool> {
     }
 }
 
-/// For a place that expects truth values. Anything else stays, and is refused later.
-fn as_truth(value: &Value) -> Value {
+/// Converts each text in `value` that `read` understands. Anything else stays, and is refused later.
+fn converted(value: &Value, read: fn(&str) -> Option<Value>) -> Value {
     match value {
-        Value::String(word) => truth(word).map_or_else(|| value.clone(), Value::from),
-        Value::Array(all) => all.iter().map(as_truth).collect(),
+        Value::String(word) => read(word).unwrap_or_else(|| value.clone()),
+        Value::Array(all) => all.iter().map(|value| converted(value, read)).collect(),
         Value::Object(fields) => fields
             .iter()
-            .map(|(name, value)| (name.clone(), as_truth(value)))
+            .map(|(name, value)| (name.clone(), converted(value, read)))
             .collect(),
         other => other.clone(),
     }
 }
 
-/// A policy as it is stored. Only the operators `Bool` and `Null` expect truth values.
+/// For a place that expects truth values.
+fn as_truth(value: &Value) -> Value {
+    converted(value, |word| truth(word).map(Value::from))
+}
+
+/// For a place that expects whole numbers. YAML also writes them as `1_000` and `0x10`.
+fn as_number(value: &Value) -> Value {
+    converted(value, |word| {
+        let number = word
+            .trim()
+            .parse::<i64>()
+            .or_else(|_| Document::new(word).parse());
+        number.ok().map(Value::from)
+    })
+}
+
+/// A policy as it is stored. Only the operators `Bool` and `Null` expect truth values, and only `Numeric…` and `Date…` numbers.
 fn stored_policy(typed: &Value) -> Value {
     let field = |(name, value): (&String, &Value)| {
         let value = match name.rsplit(':').next() {
             Some("Bool" | "BoolIfExists" | "Null") if value.is_object() => as_truth(value),
+            Some(operator)
+                if value.is_object() && ["Numeric", "Date"].iter().any(|it| operator.starts_with(it)) =>
+            {
+                as_number(value)
+            }
             _ if name == "Sid" && (value.is_number() || value.is_boolean()) => value.to_string().into(),
             _ => stored_policy(value),
         };
@@ -103,13 +125,8 @@ fn in_stored_form(value: &Value) -> Value {
             stored.extend((letter.is_uppercase() && before.is_lowercase()).then_some('_'));
             stored.push(letter.to_ascii_lowercase());
         }
-        let is_number =
-            stored.contains("days") || stored.starts_with("object_size") || stored.starts_with("newer_");
         let value = match (stored.as_str(), value) {
-            (_, Value::String(text)) if is_number => text
-                .trim()
-                .parse::<i64>()
-                .map_or_else(|_| value.clone(), Value::from),
+            _ if takes_number(name) => as_number(value),
             ("expired_object_delete_marker", _) => as_truth(value),
             ("id" | "prefix" | "key" | "value", Value::Bool(_) | Value::Number(_)) => {
                 value.to_string().into()
@@ -126,21 +143,31 @@ fn in_stored_form(value: &Value) -> Value {
     }
 }
 
-/// A name without a value, as YAML reads `Prefix: #tmp/`.
-fn without_value(value: &Value) -> Option<&String> {
+/// Whether a field of a lifecycle rule has a number.
+fn takes_number(name: &str) -> bool {
+    let name = name.to_ascii_lowercase().replace('_', "");
+    name.contains("days") || name.starts_with("objectsize") || name.starts_with("newer")
+}
+
+/// Names the first field that has no value, as YAML reads `Prefix: #tmp/`, or lacks its number.
+fn wrong_field(value: &Value) -> Option<String> {
     match value {
-        Value::Object(fields) => fields
-            .iter()
-            .find_map(|(name, value)| value.is_null().then_some(name).or(without_value(value))),
-        Value::Array(all) => all.iter().find_map(without_value),
+        Value::Object(fields) => fields.iter().find_map(|(name, value)| match value {
+            Value::Null => Some(format!("{name} has no value")),
+            _ if takes_number(name) && !as_number(value).is_i64() => {
+                Some(format!("{name} is a whole number, and not {value}"))
+            }
+            _ => wrong_field(value),
+        }),
+        Value::Array(all) => all.iter().find_map(wrong_field),
         _ => None,
     }
 }
 
 fn lifecycle_of(typed: &Value) -> Result<Option<RawRules>, String> {
     // Without its filter, a rule would delete all objects.
-    if let Some(name) = without_value(typed) {
-        return Err(format!("{name} has no value"));
+    if let Some(why) = wrong_field(typed) {
+        return Err(why);
     }
     let rules = match in_stored_form(typed) {
         Value::Object(mut fields) => {

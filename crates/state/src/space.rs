@@ -24,14 +24,14 @@ use crate::storage::StateReader;
 /// The newest status.
 pub type SpaceWatch = watch::Receiver<SpaceStatus>;
 
-/// Free bytes that a node needs to start: what it writes during the start, and a reserve for its votes.
-pub const START_BYTES: u64 = 4 << 20;
+/// With fewer free bytes, a lack of space explains a failed write.
+const EXHAUSTED_BYTES: u64 = 4 << 20;
 
-/// Free bytes that a node needs to take a delete, and that the only node of a cluster needs to start.
+/// Free bytes that a node needs to start, and to take a delete.
 pub const LAST_BYTES: u64 = 384 << 10;
 
-/// The free inodes that it needs for that.
-pub const LAST_INODES: u64 = NEEDED_INODES / 2;
+/// The free inodes that it needs to start. A delete needs none.
+pub const START_INODES: u64 = NEEDED_INODES / 2;
 
 /// How often a node that waits for space checks the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -151,7 +151,7 @@ impl SpaceStatus {
 
     /// Whether a failed write is explained by a lack of disk space.
     pub fn is_exhausted(&self) -> bool {
-        self.level == Level::Full || self.measured.free < START_BYTES
+        self.level == Level::Full || self.measured.free < EXHAUSTED_BYTES
     }
 
     /// Describes the lack of disk space; `None` when there is enough.
@@ -244,7 +244,6 @@ fn disk_of(dir: &Path) -> io::Result<Disk> {
     let FreeSpace { size, bytes, inodes } = FreeSpace::of(dir)?;
     let free = match bytes < LAST_BYTES || inodes < NEEDED_INODES {
         true if has_room(dir, LAST_BYTES) => LAST_BYTES,
-        true if inodes < LAST_INODES => 0,
         true | false => bytes,
     };
     Ok(Disk { free, size })
@@ -264,17 +263,19 @@ pub fn has_room(dir: &Path, bytes: u64) -> bool {
         )?;
         fallocate(file, FallocateFlags::empty(), 0, bytes)
     };
-    let has_inodes = FreeSpace::of(dir).map_or(true, |disk| disk.inodes >= LAST_INODES);
-    has_inodes && (is_free(|disk| disk.f_bavail) || (is_free(|disk| disk.f_bfree) && probe().is_ok()))
+    is_free(|disk| disk.f_bavail) || (is_free(|disk| disk.f_bfree) && probe().is_ok())
 }
 
-/// Waits until `needed` bytes are free in `dir`, and logs why it waits. Writes nothing. `dir` may not exist yet.
-pub async fn wait_for_space(dir: &Path, needed: u64) {
+/// Whether a node can start on the disk of `dir`. If its free space cannot be read, the start itself reports the error.
+pub fn can_start_in(dir: &Path) -> bool {
+    has_room(dir, LAST_BYTES) && FreeSpace::of(dir).map_or(true, |disk| disk.inodes >= START_INODES)
+}
+
+/// Waits until a node can start in `dir`, and logs why it waits. Writes nothing. `dir` may not exist yet.
+pub async fn wait_for_space(dir: &Path) {
     for check in 0.. {
         let existing = dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
-        // If the free space cannot be read, the start itself reports the error.
-        let free = disk_of(existing).map_or(u64::MAX, |disk| disk.free);
-        if free >= needed {
+        if can_start_in(existing) {
             if check > 0 {
                 log::info!("there is enough space in {} again: starting", dir.display());
             }
@@ -283,9 +284,9 @@ pub async fn wait_for_space(dir: &Path, needed: u64) {
         if check % CHECKS_PER_LOG_LINE == 0 {
             log::error!(
                 "the disk is full: {} free in {}, {} required to start{}; waiting until there is space",
-                mebibytes(free),
+                mebibytes(disk_of(existing).map_or(0, |disk| disk.free)),
                 dir.display(),
-                mebibytes(needed),
+                mebibytes(LAST_BYTES),
                 lack_of_inodes(existing, NEEDED_INODES)
             );
         }
@@ -395,6 +396,6 @@ mod tests {
         assert!(there > 0);
         assert!(disk_of(&dir.path().join("none")).is_err());
         // Returns at once: the disk has enough space.
-        wait_for_space(&dir.path().join("a/b"), START_BYTES).await;
+        wait_for_space(&dir.path().join("a/b")).await;
     }
 }

@@ -25,6 +25,7 @@ impl Conditions {
         Condition {
             problems,
             directories,
+            needs_both_disks,
         }: Condition,
         now: Instant,
     ) {
@@ -33,6 +34,7 @@ impl Conditions {
         let condition = Condition {
             problems: problems.into_iter().take(MAX_ENTRIES).map(short).collect(),
             directories: directories.map(|(name, dir)| (short(name), short(dir))).collect(),
+            needs_both_disks,
         };
         self.0.send_modify(|all| {
             all.retain(|other, (at, _)| *other != reporter && now < *at + LASTS);
@@ -58,6 +60,7 @@ impl Conditions {
                 .take(MAX_ENTRIES)
                 .collect(),
             directories: directories.take(MAX_ENTRIES).collect(),
+            needs_both_disks: current().any(|it| it.needs_both_disks),
         }
     }
 }

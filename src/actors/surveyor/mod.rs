@@ -9,13 +9,13 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient, ResponseActFuture};
 use futures::future::{LocalBoxFuture, join_all};
+use minfs_proto::admin::Condition;
 use minfs_state::domain::blocks::failure_domains::host_of;
 use minfs_state::domain::state::ServerMode;
 use minfs_state::domain::upkeep::tolerance::{Backup, Defect, Disk, Obstacle, Site, Tolerance, Voter};
@@ -39,8 +39,8 @@ pub struct GetTolerance {
     pub afresh: bool,
     /// How long to wait for the survey and for the MetaServers.
     pub within: Duration,
-    /// See [`Site::directories`].
-    pub directories: BTreeMap<String, String>,
+    /// What `minfs server` has reported about its disks.
+    pub condition: Condition,
 }
 
 /// The time between two looks at a MetaServer that is behind.
@@ -110,7 +110,7 @@ impl Handler<GetTolerance> for SurveyorActor {
         GetTolerance {
             afresh,
             within,
-            directories,
+            condition,
         }: GetTolerance,
         _: &mut Context<Self>,
     ) -> Self::Result {
@@ -139,7 +139,7 @@ impl Handler<GetTolerance> for SurveyorActor {
             let (neighbours, mut last) = (actor.neighbours.clone(), actor.last.subscribe());
             let answer = async move {
                 reports.complete.then_some(())?;
-                let site = neighbours.site(&reports, within, directories).await?;
+                let site = neighbours.site(&reports, within, condition).await?;
                 let surveyed = last.wait_for(|last| last.as_ref().filter(&counts).is_some_and(is_recent));
                 drop(timeout_at((asked + within).into(), surveyed).await);
                 let last = last.borrow();
@@ -173,7 +173,7 @@ impl SurveyorNeighbours {
         &self,
         reports: &DataServerReports,
         within: Duration,
-        directories: BTreeMap<String, String>,
+        condition: Condition,
     ) -> Option<Site> {
         let (until, status) = (
             Instant::now() + within,
@@ -203,8 +203,8 @@ impl SurveyorNeighbours {
             obstacle: obstacle_of(report),
         };
         Some(Site {
-            directories,
-            recovers: self.is_standalone,
+            recovers: self.is_standalone && !condition.needs_both_disks,
+            directories: condition.directories.into_iter().collect(),
             data_servers: reports.listed().map(disk).collect(),
             voters: join_all(
                 raft.members

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::child::{Event, Order, Preparation, command, probe};
 use super::set::{Disk, Found};
 use super::stand_in::stand_in;
-use super::{HANGS, HANGS_AFTER, Shared, Slot, State, Status};
+use super::{HANGS, HANGS_AFTER, Shared, Slot, State, Status, with_advice};
 use crate::standalone::{REQUESTS_END_WITHIN, Result, STOP_WITHIN, say};
 
 /// The time between two looks for a disk. After a process has failed, it is so many times longer as it has failed in a row.
@@ -60,7 +60,7 @@ pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
     // Only the start marks a disk as down before this: it has found that the disk hangs.
     let mut hangs = matches!(keeper.shared.borrow().slots[at].status, Status::Down { .. });
     if hangs {
-        keeper.mark_down(keeper.with_advice(HANGS));
+        keeper.mark_down(with_advice(&keeper.path, HANGS));
         ports = keeper
             .disk()
             .map(|disk| stand_in(&keeper.shared, &disk, false, owner))
@@ -92,7 +92,7 @@ pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
                     Ok(Ended::AsOrdered) => continue,
                     Ok(Ended::Hangs) => {
                         hangs = true;
-                        keeper.with_advice(HANGS)
+                        with_advice(&keeper.path, HANGS)
                     }
                     Ok(Ended::Failed { why, is_of_meta }) => {
                         keeper.failures += 1;
@@ -104,7 +104,7 @@ pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
                                 .shared
                                 .send_modify(|state| state.slots[at].restart = Some(Preparation::Refill));
                         }
-                        keeper.with_advice(&why)
+                        with_advice(&keeper.path, &why)
                     }
                     Err(error) => error.to_string(),
                 }
@@ -153,13 +153,6 @@ impl Keeper {
         self.set_status(Status::Down { since, why });
     }
 
-    fn with_advice(&self, why: &str) -> String {
-        let path = self.path.display();
-        format!(
-            "{why}. If that cannot be mended, mount an empty disk there, and run `minfs replace-disk {path}`"
-        )
-    }
-
     /// Looks at the directory, and returns if its process can start.
     async fn admit(&mut self) -> Result<()> {
         let (path, encryption) = (self.path.clone(), self.shared.borrow().encryption.clone());
@@ -184,11 +177,11 @@ impl Keeper {
         let (found, device) = match timeout(HANGS_AFTER, &mut look).await {
             Ok(seen) => seen?,
             Err(_) => {
-                self.mark_down(self.with_advice(HANGS));
+                self.mark_down(with_advice(&self.path, HANGS));
                 look.await?
             }
         };
-        let found = found.map_err(|why| self.with_advice(&why.to_string()))?;
+        let found = found.map_err(|why| with_advice(&self.path, &why.to_string()))?;
         let (disk, mut changes) = (self.disk(), self.shared.subscribe());
         // While a disk is missing, a new place may be its mount point under another name.
         let may_lack_disk =
@@ -204,7 +197,7 @@ impl Keeper {
                 .into());
             }
             Found::Single => {
-                return Err(self.with_advice("it has data, but no disks.json").into());
+                return Err(with_advice(&self.path, "it has data, but no disks.json").into());
             }
             Found::Blank { .. } if !changes.borrow().has_leader => {
                 self.set_status(Status::Waiting);

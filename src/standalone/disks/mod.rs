@@ -8,8 +8,7 @@
 //!
 //! Invariant: once it is ready, this process touches no disk. So none that fails or hangs can stop it.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::{self, Logging};
 use minfs_daemon::problems::Problems;
 use minfs_daemon::tuning::Tuning;
+use minfs_proto::admin::Condition;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -59,6 +59,8 @@ struct State {
     tuning: Tuning,
     /// `None`: nothing shows which of two disks has all changes.
     witness: Option<Witness>,
+    /// The file of the witness cannot be written, so no disk may go on alone.
+    needs_both_disks: bool,
     /// `--alone`, until the cluster has served.
     may_be_outdated: bool,
     problems: Problems,
@@ -78,6 +80,8 @@ struct Slot {
     delay: Duration,
     /// Its process must start again, with a MetaServer.
     restart: Option<Preparation>,
+    /// Since when its process runs, although the leader has no report of its DataServer.
+    unreported_since: Option<Instant>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,6 +107,7 @@ impl Slot {
             status: Status::Starting,
             delay: Duration::ZERO,
             restart: None,
+            unreported_since: None,
         }
     }
 }
@@ -209,14 +214,18 @@ impl State {
         }
     }
 
-    /// Where each disk is or is expected, by the names of its servers.
-    fn directories(&self) -> BTreeMap<String, String> {
+    /// What the MetaServers cannot know: where each disk is or is expected, and whether one of two may go on alone.
+    fn condition(&self) -> Condition {
         let named = self.set.disks.iter().flat_map(|disk| {
             let slot = self.slots.iter().find(|slot| slot.token == Some(disk.token));
             let path = slot.map_or_else(|| disk.path.clone(), |slot| slot.path.display().to_string());
             [&disk.data_server, &disk.meta_server].map(|name| (name.clone(), path.clone()))
         });
-        named.collect()
+        Condition {
+            directories: named.collect(),
+            needs_both_disks: self.needs_both_disks,
+            problems: Vec::new(),
+        }
     }
 
     /// The disks that the command line does not name.
@@ -227,6 +236,12 @@ impl State {
             .iter()
             .filter(move |disk| disk.is_used && !is_named(disk))
     }
+}
+
+/// Adds what an operator can do to the reason why the disk at `path` is not used.
+fn with_advice(path: &Path, why: &str) -> String {
+    let path = path.display();
+    format!("{why}. If that cannot be mended, mount an empty disk there, and run `minfs replace-disk {path}`")
 }
 
 /// Runs the server with these directories, until `stop`.
@@ -283,7 +298,7 @@ pub(super) async fn serve(
             why = seats::keep(&shared) => Err(why),
         }
     };
-    let data = (&*paths, || shared.borrow().directories());
+    let data = (&*paths, || shared.borrow().condition());
     let unmounted = doors.serve((&client, &servers), data, is_ready, until).await?;
     seats::tell_witness(&shared).await;
     shared.send_modify(|state| state.is_stopping = true);

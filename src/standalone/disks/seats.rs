@@ -12,16 +12,19 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use minfs_client::{Client, Options, Source};
-use minfs_proto::admin::{ChangeMembersRequest, GetNodeStatusResponse, Member, Role};
+use minfs_proto::admin::{ChangeMembersRequest, GetNodeStatusResponse, GetUpkeepResponse, Member, Role};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::child::Preparation;
 use super::set::Disk;
-use super::{Shared, Slot, State, Status, witness};
+use super::{Shared, Slot, State, Status, with_advice, witness};
 use crate::standalone::{Result, say};
 
 /// The time between two steps while something is lacking, and otherwise.
 const INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
+
+/// The time between two steps with two voters. The witness lags behind their log by at most so much.
+const WITNESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The limit of a request.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,7 +82,13 @@ pub(super) async fn keep(shared: &Shared) -> Box<dyn Error + Send + Sync> {
     let mut served = Instant::now();
     loop {
         changes.mark_unchanged();
-        let pause = step(shared).await.map_or(5 * INTERVAL.0, |()| INTERVAL.1);
+        let pause = match step(shared).await {
+            Err(_) => 5 * INTERVAL.0,
+            Ok(()) if shared.borrow().set.witness.is_some() && shared.borrow().witness.is_some() => {
+                WITNESS_INTERVAL
+            }
+            Ok(()) => INTERVAL.1,
+        };
         let (has_leader, why) = (shared.borrow().has_leader, too_few(&shared.borrow()));
         if has_leader {
             served = Instant::now() + pause;
@@ -210,6 +219,10 @@ async fn step(shared: &Shared) -> Result<()> {
         next_change(&state, leader, &statuses, &drained)
     };
     witness::update(shared, leader, change.is_none()).await;
+    shared.send_if_modified(|state| {
+        note_unreported(state, &upkeep);
+        false
+    });
     // An operator has removed these.
     shared.send_if_modified(|state| {
         let is_known = |disk: &&Disk| {
@@ -238,6 +251,32 @@ async fn step(shared: &Shared) -> Result<()> {
     }
     let voters = leader.members.iter().filter(|member| member.voter).count();
     Err(format!("a MetaServer is being added or removed, and {voters} vote").into())
+}
+
+/// Makes it a problem if the process of a disk runs, but the leader does not hear from its DataServer.
+fn note_unreported(state: &mut State, upkeep: &GetUpkeepResponse) {
+    for at in 0..state.slots.len() {
+        let slot = &state.slots[at];
+        let reports = |disk: &Disk| {
+            upkeep
+                .data_servers
+                .iter()
+                .any(|it| it.addr == disk.data_addr() && it.alive && it.silent_ms.is_some())
+        };
+        let is_unreported =
+            matches!(slot.status, Status::Running { .. }) && !state.disk_of(slot).is_some_and(reports);
+        let since = is_unreported.then(|| slot.unreported_since.unwrap_or_else(Instant::now));
+        let path = slot.path.display();
+        let problem = since.filter(|since| since.elapsed() > PATIENCE).map(|_| {
+            let why = with_advice(
+                &slot.path,
+                "the MetaServers refuse its blocks, and its minfs.log says why",
+            );
+            format!("the disk at {path} is not used: {why}")
+        });
+        state.note(&format!("reports of {path}"), problem);
+        state.slots[at].unreported_since = since;
+    }
 }
 
 fn slot_of(state: &State, name: &str) -> Option<usize> {

@@ -248,6 +248,7 @@ impl Label {
         // A power loss can leave zeros of what an editor has not flushed, and a bad disk anything.
         let is_text = |config: &Vec<u8>| {
             !config.windows(4).any(|bytes| bytes == [0; 4])
+                && !checksum::is_damaged(&dir.join(CONFIG))
                 && minfs_input::text_file::read(&dir.join(CONFIG)).is_ok()
                 && !files
                     .get(CONFIG)

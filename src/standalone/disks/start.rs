@@ -19,7 +19,7 @@ use super::child::probe;
 use super::set::{Disk, DiskSet, Found, Label, SHARED, SharedFiles, read};
 use super::{HANGS, HANGS_AFTER, Slot, State, Status, witness};
 use crate::config::NodeSettings;
-use crate::space::{LAST_BYTES, has_room};
+use crate::space::can_start_in;
 use crate::standalone::credentials::Credentials;
 use crate::standalone::directory::{CONFIG, CREDENTIALS, Directory, ONE_REPLICA};
 use crate::standalone::{Result, say};
@@ -162,6 +162,7 @@ pub(super) async fn open(
         .or_else(|error| newest.map(drop).ok_or(error))?;
     let state = State {
         witness: witness::read(&label.set),
+        needs_both_disks: false,
         may_be_outdated: arguments.alone,
         tuning: arguments.tuning,
         problems,
@@ -323,7 +324,7 @@ fn open_known(
         if let Some(other) = tokens.insert(label.own, dir) {
             return Err(format!("{} and {} are copies of one disk", other.display(), dir.display()).into());
         }
-        if has_room(dir, LAST_BYTES) && label.set.recoveries == set.recoveries {
+        if can_start_in(dir) && label.set.recoveries == set.recoveries {
             with_room = with_room.or(Some((label, &**dir)));
         }
         match (label.edited_config(&data_in(dir), &files).ok().flatten(), &edited) {

@@ -9,8 +9,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use minfs_daemon::at_rest::disk_of;
 use minfs_daemon::durable;
 use minfs_proto::admin::GetNodeStatusResponse;
+use rustix::fs::Access;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -20,6 +22,9 @@ use super::{Shared, State};
 
 /// How long a write of the file may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The subject of the problem that the file cannot be written.
+const NOT_WRITTEN: &str = "witness file";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Witness {
@@ -34,10 +39,20 @@ pub(super) fn read(set: &DiskSet) -> Option<Witness> {
     serde_json::from_slice(&std::fs::read(set.witness.as_ref()?).ok()?).ok()
 }
 
-async fn write(path: PathBuf, witness: &Witness) -> io::Result<()> {
+/// Fails also if the file says this already, but could not be replaced. It must not be on one of the `data_disks`: it would be away
+/// with its disk, and miss that the other one goes on alone. The root file system is never away.
+async fn write(path: PathBuf, witness: &Witness, data_disks: Vec<String>) -> io::Result<()> {
     let text = serde_json::to_vec(witness)?;
     let written = spawn_blocking(move || {
-        durable::create_dir_all(path.parent().unwrap_or(&path))?;
+        let dir = path.parent().unwrap_or(&path);
+        if std::fs::read(&path).is_ok_and(|stored| stored == text) {
+            return Ok(rustix::fs::access(dir, Access::WRITE_OK)?);
+        }
+        let disk = disk_of(dir).filter(|disk| data_disks.contains(disk));
+        if disk.is_some() && disk != disk_of(Path::new("/")) {
+            return Err(io::Error::other("it is on a data disk"));
+        }
+        durable::create_dir_all(dir)?;
         durable::replace_file(&path, &text)
     });
     timeout(TIMEOUT, written).await??
@@ -60,7 +75,7 @@ fn places(state: &State) -> Vec<PathBuf> {
 
 /// Records what the `leader` has committed, if at most two disks vote. `is_steady`: no member is being added or removed.
 pub(super) async fn update(shared: &Shared, leader: &GetNodeStatusResponse, is_steady: bool) {
-    let (witness, places) = {
+    let (witness, places, data_disks) = {
         let state = shared.borrow();
         let votes = |name: &String| leader.members.iter().any(|it| it.voter && it.name == *name);
         let voters = state.set.disks.iter().filter(|disk| votes(&disk.meta_server));
@@ -68,22 +83,33 @@ pub(super) async fn update(shared: &Shared, leader: &GetNodeStatusResponse, is_s
             current: voters.map(|disk| disk.token).collect(),
             index: leader.committed_index.unwrap_or_default(),
         };
-        let is_new = is_steady && witness.current.len() == 2 && state.set.witness.is_none();
-        let is_due = is_new || state.set.witness.is_some() && state.witness.as_ref() != Some(&witness);
+        let is_due = is_steady && witness.current.len() == 2 || state.set.witness.is_some();
         let places = if is_due { places(&state) } else { Vec::new() };
-        (Some(witness).filter(|it| it.current.len() <= 2), places)
+        let data_disks = Vec::from_iter(state.slots.iter().filter_map(|slot| slot.device.clone()));
+        (
+            Some(witness).filter(|it| it.current.len() <= 2),
+            places,
+            data_disks,
+        )
     };
-    let mut written = None;
+    let (mut written, mut failure) = (None, None);
     if let Some(witness) = &witness {
         for path in places {
-            if write(path.clone(), witness).await.is_ok() {
-                written = Some(path.display().to_string());
-                break;
+            if let Err(error) = write(path.clone(), witness, data_disks.clone()).await {
+                failure.get_or_insert(error);
+                continue;
             }
+            (written, failure) = (Some(path.display().to_string()), None);
+            break;
         }
     }
     shared.send_if_modified(|state| {
         (state.witness, state.may_be_outdated) = (witness, false);
+        let problem = state.set.witness.as_ref().zip(failure).map(|(file, error)| {
+            format!("neither disk can serve without the other while {file} cannot be written: {error}")
+        });
+        state.needs_both_disks = problem.is_some();
+        state.note(NOT_WRITTEN, problem);
         let has_moved = written.is_some() && written != state.set.witness;
         if has_moved {
             state.set.witness = written;
@@ -125,7 +151,7 @@ pub(super) async fn leave_only(
         )
     };
     if let Some(file) = file
-        && let Err(error) = write(PathBuf::from(&file), &only).await
+        && let Err(error) = write(PathBuf::from(&file), &only, Vec::new()).await
         && std::fs::remove_file(&file).is_err()
         && Path::new(&file).try_exists().unwrap_or(true)
         && !is_asked

@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::{BoxFuture, join_all};
 use minfs_client::Client;
 use minfs_client::Reason;
 use minfs_client::files::Files;
@@ -26,6 +26,9 @@ const REPORTS: (Duration, Duration) = (Duration::from_secs(120), Duration::from_
 
 /// How long DataServers may take to find a cluster that was just restored.
 const FIRST_REPORT: Duration = Duration::from_secs(20);
+
+/// How long the leader may take to learn that a DataServer takes no more blocks.
+const PLACED_ANEW: Duration = Duration::from_secs(30);
 
 impl Place {
     /// Stores all blocks of a backup with content of which the cluster has no good replica. Returns when the leader knows them.
@@ -49,7 +52,7 @@ impl Place {
             let (_, lacking) = index.by_bundle(|_| !lost.is_empty());
             drop((index, lost));
             let written = Mutex::new(Vec::new());
-            let take = |blocks| store(files, blocks, &written).boxed();
+            let take = |blocks| store(files, manifest, blocks, &written).boxed();
             let mut report = self
                 .read_blocks(manifest, (bundles, lacking), job.progress, &take)
                 .await?;
@@ -132,30 +135,47 @@ fn requests(blocks: &[Stored]) -> Vec<Vec<StoredBlocks>> {
     requests
 }
 
-async fn store(files: &Files, blocks: Blocks, written: &Mutex<Vec<Stored>>) -> Result<()> {
-    let request = LocateBlocksRequest {
-        block_ids: blocks.iter().map(|(block, _)| block.id).collect(),
-        to_write: true,
-        with_content: false,
-    };
-    let located = files.client().locate_blocks(request).await?;
-    // A block may have been deleted meanwhile.
-    let needed = blocks
-        .into_iter()
-        .zip(located)
-        .filter(|((block, _), located)| located.size == u64::from(block.length));
-    let stores = needed.map(|((block, content), located)| async move {
-        files
-            .store(&located, located.locations.len() as u32, content)
-            .await
-            .map(|_| block)
-    });
-    let stored = try_join_all(stores.collect::<Vec<_>>()).await;
-    let stored = stored.map_err(|error| Error::NotMoved(error.to_string()))?;
-    written
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .extend(stored);
+/// Stores the blocks, and adds them to `written`. If a DataServer has become full or has failed, the leader places its blocks anew.
+async fn store(
+    files: &Files,
+    manifest: &Manifest,
+    mut blocks: Blocks,
+    written: &Mutex<Vec<Stored>>,
+) -> Result<()> {
+    let begun = Instant::now();
+    while !blocks.is_empty() {
+        let request = LocateBlocksRequest {
+            block_ids: blocks.iter().map(|(block, _)| block.id).collect(),
+            to_write: true,
+            with_content: false,
+        };
+        let located = files.client().locate_blocks(request).await?;
+        // A block may have been deleted meanwhile.
+        let needed = blocks
+            .drain(..)
+            .zip(located)
+            .filter(|((block, _), located)| located.size == u64::from(block.length));
+        let stores = needed.map(|((block, content), located)| async move {
+            let stored = files.store(&located, located.locations.len() as u32, content.clone());
+            (block, stored.await, content)
+        });
+        for (block, stored, content) in join_all(stores.collect::<Vec<_>>()).await {
+            match stored {
+                Ok(_) => written.lock().unwrap_or_else(PoisonError::into_inner).push(block),
+                Err(error) if begun.elapsed() > PLACED_ANEW => {
+                    return Err(Error::NotMoved(error.to_string()));
+                }
+                Err(_) => blocks.push((block, content)),
+            }
+        }
+        if !blocks.is_empty() {
+            tokio::time::sleep(10 * REPORTS.1).await;
+            blocks.sort_unstable_by_key(|(block, _)| block.id);
+            let failed = blocks.iter().map(|(block, _)| *block).collect();
+            let lost = place_lost(files.client(), manifest, failed).await?;
+            blocks.retain(|(block, _)| lost.iter().any(|lost| lost.id == block.id));
+        }
+    }
     Ok(())
 }
 

@@ -67,7 +67,8 @@ impl Startup {
     /// The file of `--apply` cannot be read, the MetaServers do not answer for it, or a right stays that it takes away.
     pub fn run<'a>(&'a mut self, client: &'a Client, say: fn(&str)) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
-            let problems = self.problems.clone();
+            // On a full disk each change would wait for its whole timeout, and the stored files with it.
+            let (client, problems) = (&client.failing_when_full(true), self.problems.clone());
             let set = |subject, now: Vec<String>| {
                 let new = problems.set(subject, now.iter().map(|it| printable(it)).collect());
                 new.iter().for_each(|it| say(&format!("warning: {it}")));

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::environment::Environment;
 use super::failure::{Failure, local_failure};
+use super::options::duration;
 
 /// The profile that is used when no server is named.
 const DEFAULT: &str = "default";
@@ -74,10 +75,16 @@ impl Profile {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             text => text.map_err(|error| local_failure(path, error))?,
         };
-        let parsed = Document::new(&text)
+        let (document, failed) = (Document::new(&text), |why| {
+            Failure::Usage(format!("{}: {why}", path.display()))
+        });
+        let mut profile = document
             .parse::<Option<Self>>()
-            .map(Option::unwrap_or_default);
-        let mut profile = parsed.map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
+            .map_err(failed)?
+            .unwrap_or_default();
+        if let Some(Err(why)) = profile.timeout.as_deref().map(duration) {
+            return Err(failed(document.with_line("timeout", &format!("timeout {why}"))));
+        }
         // A profile works from every directory, and moves with the files beside it.
         let dir = path.parent().unwrap_or(path);
         profile.paths().for_each(|it| *it = dir.join(home::expand(&it)));

@@ -3,6 +3,8 @@
 //! YAML parsers read `NO` as false, `007` as 7 and `1.10` as 1.1 before they know what a field expects. So each such word is put into
 //! quotes first, and a field that expects a number or a truth value converts the text.
 
+use std::collections::BTreeSet;
+
 use serde::de::DeserializeOwned;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
@@ -31,9 +33,10 @@ enum Open {
     List(String, usize),
 }
 
-/// Whether a parser could turn this word into a value that is written differently.
-fn needs_quotes(word: &str) -> bool {
-    let is_exact = ["true", "false", "null", "Null", "NULL", ""].contains(&word)
+/// Whether a parser could turn this word into a value that is written differently. `null` means "nothing" only as a field's value.
+fn needs_quotes(word: &str, may_be_null: bool) -> bool {
+    let is_exact = ["true", "false", ""].contains(&word)
+        || may_be_null && ["null", "Null", "NULL"].contains(&word)
         || word.parse::<i64>().is_ok_and(|number| number.to_string() == word);
     !is_exact
         && word
@@ -44,6 +47,8 @@ fn needs_quotes(word: &str) -> bool {
 /// An error of the syntax ends the events. The parser that reads the result reports it.
 fn with_quotes(typed: &str) -> String {
     let (mut text, mut copied) = (String::new(), 0);
+    // Keys and the items of lists.
+    let starts = BTreeSet::from_iter(fields_of(typed).into_iter().map(|field| field.at));
     for (event, span) in Parser::new_from_str(typed).map_while(Result::ok) {
         if let Event::Scalar {
             value,
@@ -53,7 +58,10 @@ fn with_quotes(typed: &str) -> String {
         } = event
             && let Some(range) = span.byte_range().filter(|range| range.start >= copied)
             && typed.get(range.clone()) == Some(&value)
-            && needs_quotes(&value)
+            && needs_quotes(
+                &value,
+                !starts.contains(&(span.start.line(), span.start.col() + 1)),
+            )
         {
             text += &format!("{}\"{value}\"", &typed[copied..range.start]);
             copied = range.end;
@@ -159,8 +167,13 @@ impl Document {
 
     /// Adds the line to a message about the field `name`. If the message names a key below that field, it is the line of that key.
     pub fn with_line(&self, name: &str, why: &str) -> String {
-        let words = Vec::from_iter(why.split(|c: char| c.is_whitespace() || "`\"():,;".contains(c)));
-        let is_named = |field: &&Field| !field.key.is_empty() && words.contains(&&*field.key);
+        // A message may spell `NoncurrentDays` as `noncurrent_days`.
+        let plain = |word: &str| word.to_lowercase().replace('_', "");
+        let words = Vec::from_iter(
+            why.split(|c: char| c.is_whitespace() || "`\"():,;".contains(c))
+                .map(plain),
+        );
+        let is_named = |field: &&Field| !field.key.is_empty() && words.contains(&plain(&field.key));
         let mut found = name;
         // Each step goes deeper, to the first such key.
         while let Some(below) = self
@@ -200,8 +213,8 @@ mod tests {
             let expected = json!({"ä": word, "b": [word, word], word: {"c": word}});
             assert_eq!(Document::new(&typed).parse::<Value>(), Ok(expected));
         }
-        let exact = Document::new("[7, -7, true, null, ~, !!float 1.5]").parse::<Value>();
-        assert_eq!(exact, Ok(json!([7, -7, true, null, null, 1.5])));
+        let exact = Document::new("[7, -7, true, null, {Null: null}, ~, !!float 1.5]").parse::<Value>();
+        assert_eq!(exact, Ok(json!([7, -7, true, "null", {"Null": null}, null, 1.5])));
     }
 
     #[test]

@@ -34,6 +34,7 @@ mod tail;
 mod writer;
 
 use index::{Index, Place};
+use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES};
 use record::{Checkpoint, FILE_FORMAT, Record};
 use writer::{Callback, Job, Write, Writer};
 
@@ -115,6 +116,7 @@ impl Drop for DirectoryLock {
 
 /// Invariant: the writer gets exactly the records that the index has applied, in the same order.
 struct Log {
+    dir: Arc<Path>,
     index: Index,
     writer: Writer,
     limits: LogLimits,
@@ -130,6 +132,7 @@ impl Log {
         }
         let writer = Writer::start(dir.clone(), index.newest_chunk().0, index.end, &limits, flushes)?;
         let mut log = Log {
+            dir: dir.clone(),
             index,
             writer,
             limits,
@@ -171,6 +174,10 @@ impl Log {
     fn end_full_chunk(&mut self) -> io::Result<()> {
         let (chunk, records) = self.index.newest_chunk();
         if records < self.limits.chunk_records && self.index.end - chunk < self.limits.chunk_bytes {
+            return Ok(());
+        }
+        // Without an inode for the next file, this one grows. A failed write would stop the node, and with it all deletes.
+        if FreeSpace::of(&self.dir).is_ok_and(|disk| disk.inodes < NEEDED_INODES) {
             return Ok(());
         }
         self.index.begin_chunk();

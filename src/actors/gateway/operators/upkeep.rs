@@ -99,12 +99,7 @@ pub(super) async fn fault_tolerance(
     let question = GetTolerance {
         afresh: true,
         within,
-        directories: backend
-            .conditions
-            .all(Instant::now())
-            .directories
-            .into_iter()
-            .collect(),
+        condition: backend.conditions.all(Instant::now()),
     };
     Ok(
         match ask(

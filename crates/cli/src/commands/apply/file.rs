@@ -96,6 +96,8 @@ pub(super) struct Directory {
     bytes: Option<Option<u64>>,
     files: Option<Option<u64>>,
     pub(super) bucket: Option<Wanted>,
+    /// Why its lifecycle rules cannot be read now. That opens nothing, so a server starts without this entry.
+    pub(super) unreadable: Option<String>,
 }
 
 impl Directory {
@@ -109,6 +111,7 @@ impl Directory {
             bytes: read("quota", bytes)?,
             files: read("quota_files", files)?,
             bucket,
+            unreadable: None,
         })
     }
 
@@ -256,12 +259,16 @@ fn bucket(path: &Path, name: &str, entry: BucketEntry) -> Result<Directory, Stri
             "suspended" => Ok(false),
             _ => truth(&word).ok_or(format!("versioning is true or false, and not {word:?}")),
         });
+    let lifecycle = document("lifecycle", entry.lifecycle, entry.lifecycle_file);
     let wanted = Wanted {
         versioning: versioning.transpose()?,
         object_lock: entry.object_lock,
-        lifecycle: document("lifecycle", entry.lifecycle, entry.lifecycle_file)?,
+        lifecycle: lifecycle.clone().unwrap_or_default(),
         policy: document("policy", entry.policy, entry.policy_file)?,
         notifications: entry.notifications,
     };
-    Directory::new(entry.quota, entry.quota_files, Some(wanted))
+    Ok(Directory {
+        unreadable: lifecycle.err(),
+        ..Directory::new(entry.quota, entry.quota_files, Some(wanted))?
+    })
 }

@@ -230,6 +230,7 @@ fn of_directory(
     });
     let leaves_open = exists && (prune || bucket.policy.is_some());
     let refused = policy.map_err(|why| (format!("policy: {why}"), leaves_open));
+    let settings = wanted.unreadable.clone().map_or(settings, Err);
     (steps, refused.and(settings.map_err(|why| (why, false))))
 }
 

@@ -8,7 +8,7 @@ use minfs_client::keys::is_origin;
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Grant, NewUser, Right, User};
 use minfs_client::proto::limits::{MAX_GRANTS, MAX_KEYS};
-use minfs_client::{Client, Error, NewKey, Options, Source, Token, grants};
+use minfs_client::{Client, Error, NewKey, Options, Reason, Source, Token, grants};
 
 use super::file::{self, Setup};
 use super::{Action, Plan, Step};
@@ -155,6 +155,7 @@ async fn can_store_keys(client: &Client) -> Result<Result<(), String>, Error> {
     };
     match client.import_key("-", &probe).await {
         Ok(()) | Err(Error::NotFound(_)) => Ok(Ok(())),
+        Err(error) if error.reason() == Some(Reason::NoSpace) => Ok(Err(format!("keys: {error}"))),
         Err(error) if error.is_user_mistake() => Ok(Err(format!(
             "keys: they need a secured cluster or `minfs server` ({error})"
         ))),
