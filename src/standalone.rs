@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use minfs_cli::{ServerArguments, Startup};
 use minfs_client::{Client, Options, Source};
-use minfs_daemon::logging::{self, Logging};
+use minfs_daemon::logging::{self, Logging, LoggingError};
 use minfs_daemon::private;
 use minfs_daemon::tuning::Tuning;
 use minfs_dataserver::DataServer;
@@ -130,11 +130,20 @@ fn open(dir: &Directory, own: Option<Peer>) -> Result<NodeSettings> {
     if is_single {
         dir.check_owner(&settings)?;
     }
-    logging::init(&Logging {
+    let log = Logging {
         level: settings.config.logging.level.clone(),
         file: settings.config.logging.file.clone(),
         stderr: false,
-    })?;
+    };
+    match logging::init(&log) {
+        Err(error @ LoggingError::File { .. }) => {
+            say(&format!(
+                "warning: {error}. The log goes to the standard error until the next start"
+            ));
+            logging::init(&Logging { file: None, ..log })?;
+        }
+        begun => begun?,
+    }
     for warning in warnings.iter().filter(|_| is_single).chain(&dir.warnings) {
         say(&format!("warning: {warning}"));
     }

@@ -449,6 +449,7 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             old_locations: vec![text("a:1")],
             unregistered: false,
             position: text("s"),
+            deliveries: Vec::new(),
         },
         &[
             b"\x0a\x02\x10\x05", // 1 commands; DELETE_BLOCK is 0 and so is not sent

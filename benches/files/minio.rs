@@ -1,7 +1,7 @@
 //! How fast objects and ranges of them move through S3: `minfs server` beside MinIO. Each has one directory on one disk, and flushes
-//! it. Also what a bucket policy costs.
+//! it; for erasure coding with 4+2, each has six. Also what a bucket policy costs.
 
-use std::path::Path as Directory;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use object_store::{ObjectStoreExt, PutPayload};
 
 use super::support::blocks::content;
 use super::support::cluster::Port;
+use super::support::minfs::done;
 use super::support::process::{processor_time, program};
 use super::support::s3_gateway::{KEY, client};
 use super::support::wait::until;
@@ -31,6 +32,12 @@ const CASES: [Case; 5] = [
     ("1 MiB, 8 clients", 1 << 20, 200, 8),
     ("32 MiB, 2 clients", 32 << 20, 8, 2),
 ];
+const CODED: [Case; 2] = [
+    ("4+2, 1 MiB, 8 clients", 1 << 20, 200, 8),
+    ("4+2, 32 MiB, 2 clients", 32 << 20, 8, 2),
+];
+/// The head of the last column.
+const COST: &str = "servers' CPU time: s per GiB from 1 MiB on, else ms per request";
 /// Each object is read so often in a round.
 const READS: usize = 3;
 /// Limit for the start.
@@ -44,19 +51,23 @@ struct Server {
 }
 
 impl Server {
-    fn minfs(data: &Directory) -> Server {
+    fn minfs(data: &[PathBuf]) -> Server {
         let mut command = Command::new(program("minfs"));
-        command.args(["server", "--data"]).arg(data).arg("--s3");
+        command.arg("server").args(data).arg("--s3");
         command.envs([("MINFS_ACCESS_KEY", KEY[0]), ("MINFS_SECRET_KEY", KEY[1])]);
         Server::started(command)
     }
 
-    fn minio(minio: &str, data: &Directory) -> Server {
+    fn minio(minio: &str, data: &[PathBuf]) -> Server {
         let mut command = Command::new(minio);
-        command.arg("server").arg(data).arg("--address");
+        command.arg("server").args(data).arg("--address");
         command.envs([("MINIO_ROOT_USER", KEY[0]), ("MINIO_ROOT_PASSWORD", KEY[1])]);
         // It asks nobody for a newer version, and opens no second port.
         command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);
+        if data.len() > 1 {
+            // Without `CI`, it refuses directories on the root file system.
+            command.envs([("MINIO_STORAGE_CLASS_STANDARD", "EC:2"), ("CI", "true")]);
+        }
         Server::started(command)
     }
 
@@ -107,9 +118,16 @@ impl Bucket<'_> {
         answer.ok()?.error_for_status().ok().map(drop)
     }
 
-    /// The CPU time of the server and the client so far.
+    /// The CPU time of the server so far, with the processes of its disks.
     fn used(&self) -> Duration {
-        processor_time(self.server.process.id()) + processor_time(std::process::id())
+        let server = self.server.process.id();
+        let threads = std::fs::read_dir(format!("/proc/{server}/task"))
+            .unwrap()
+            .flatten();
+        let lists = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
+        let children = Vec::from_iter(lists).join(" ");
+        let children = children.split_whitespace().map(|child| child.parse().unwrap());
+        children.chain([server]).map(processor_time).sum()
     }
 }
 
@@ -123,10 +141,14 @@ impl Drop for Server {
 /// Prints the tables. `minio` is MinIO's program. `count` is the number of range requests in a round.
 pub async fn measure(minio: &str, count: usize) {
     let dir = tempfile::tempdir().unwrap();
-    let minfs = Server::minfs(&dir.path().join("minfs"));
-    let minio = Server::minio(minio, &dir.path().join("minio"));
+    let coded = CODED.into_iter().filter(|case| super::is_wanted(case.0));
+    if coded.clone().next().is_some() {
+        measure_coded(minio, coded).await;
+    }
+    let minfs = Server::minfs(&[dir.path().join("minfs")]);
+    let minio = Server::minio(minio, &[dir.path().join("minio")]);
     let buckets = [minfs.bucket("bench").await, minio.bucket("bench").await];
-    table::begin("objects", ["MinFS", "MinIO"]);
+    table::begin_with("objects", ["MinFS", "MinIO"], COST);
     for case in CASES.into_iter().filter(|case| super::is_wanted(case.0)) {
         objects(&buckets, case).await;
     }
@@ -137,7 +159,7 @@ pub async fn measure(minio: &str, count: usize) {
         let buckets = [minfs.bucket("with").await, minfs.bucket("without").await];
         let query = SignedUrlOptions::default().with_query([("policy", "")]);
         buckets[0].configure(query, policy()).await.unwrap();
-        table::begin("objects", ["with a policy", "without"]);
+        table::begin_with("objects", ["with a policy", "without"], COST);
         objects(&buckets, ("4 KiB, 32 clients", 4 << 10, 6000, 32)).await;
     }
     let bytes = content(1, OBJECT);
@@ -147,6 +169,27 @@ pub async fn measure(minio: &str, count: usize) {
         rate(super::write_flushed(&dir.path().join("copy"), &bytes, 1)),
         rate(super::timed(|| super::through_a_socket(&bytes)))
     );
+}
+
+/// Measures both servers with six directories and the scheme 4+2.
+async fn measure_coded(minio: &str, cases: impl Iterator<Item = Case>) {
+    let dir = tempfile::tempdir().unwrap();
+    let disks = |name: &str| Vec::from_iter((1..=6).map(|n| dir.path().join(format!("{name}{n}"))));
+    let (minfs, minio) = (
+        Server::minfs(&disks("minfs")),
+        Server::minio(minio, &disks("minio")),
+    );
+    let buckets = [minfs.bucket("bench").await, minio.bucket("bench").await];
+    let label = std::fs::read(disks("minfs")[0].join("disks.json")).unwrap();
+    let label: serde_json::Value = serde_json::from_slice(&label).unwrap();
+    done(
+        label["set"]["disks"][0]["grpc_addr"].as_str().unwrap(),
+        &["erasure", "4+2", "--yes"],
+    );
+    table::begin_with("objects", ["MinFS", "MinIO"], COST);
+    for case in cases {
+        objects(&buckets, case).await;
+    }
 }
 
 /// A policy of 20 statements. Each is about the requests of the bench, and the last one allows them.
@@ -187,6 +230,10 @@ async fn objects(buckets: &[Bucket<'_>; 2], (case, size, count, at_once): Case) 
             };
             gets[index].push(table::round(READS * count, at_once, used, get).await);
         }
+    }
+    if size >= 1 << 20 {
+        let rounds = puts.iter_mut().chain(&mut gets).flatten();
+        rounds.for_each(|round| round.used *= f64::from(1 << 30) / size as f64 / 1000.0);
     }
     table::row(&format!("put {case}"), &puts);
     table::row(&format!("get {case}"), &gets);

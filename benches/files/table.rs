@@ -9,7 +9,7 @@ use futures::StreamExt;
 pub struct Round {
     /// Files or objects a second.
     pub rate: f64,
-    /// Milliseconds of processor time for each, in all servers and the client.
+    /// Milliseconds of processor time for each, in the processes that the bench counts.
     pub used: f64,
 }
 
@@ -41,10 +41,13 @@ pub async fn round(
 }
 
 /// Prints the head of a table.
-pub fn begin(what: &str, [first, second]: [&str; 2]) {
-    println!(
-        "\n| {what} a second | {first} | {second} | ratio | ms of CPU time |\n|---|---:|---:|---:|---:|"
-    );
+pub fn begin(what: &str, systems: [&str; 2]) {
+    begin_with(what, systems, "ms of CPU time");
+}
+
+/// Prints the head of a table whose last column has another `cost`.
+pub fn begin_with(what: &str, [first, second]: [&str; 2], cost: &str) {
+    println!("\n| {what} a second | {first} | {second} | ratio | {cost} |\n|---|---:|---:|---:|---:|");
 }
 
 /// Prints a row.

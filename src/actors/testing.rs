@@ -273,6 +273,7 @@ pub fn allocate(path: &str, size: u64, plan: Option<AllocationPlan>) -> Op {
         size,
         plan,
         staged: false,
+        wishes: Default::default(),
     })
 }
 

@@ -180,7 +180,9 @@ fn commands() -> Vec<Vec<u8>> {
                         block_size: 0,
                         replication: u32::MAX,
                         servers: vec![0, 1, 1, u32::MAX],
+                        scheme: 0,
                     }),
+                    wishes: None,
                 })),
             })),
             ..Default::default()

@@ -21,6 +21,7 @@ pub mod cluster_id;
 pub mod codec;
 mod convert;
 pub mod direct_reads;
+pub mod direct_writes;
 mod elements;
 mod file_counts;
 #[cfg(any(test, feature = "fuzzing"))]

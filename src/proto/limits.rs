@@ -12,6 +12,9 @@ pub const MAX_PIECES: usize = 10_240;
 /// The most blocks of one allocation. A larger file needs several.
 pub const MAX_ALLOCATED_BLOCKS: u64 = 1 << 16;
 
+/// The most DataServers that an allocation can ask to avoid. Further ones are ignored.
+pub const MAX_AVOIDED: usize = 32;
+
 /// The size of the first allocation for content whose size is not known, in bytes. Later ones are at least as large. Such an
 /// allocation gets fewer blocks if a quota has less room.
 pub const STREAM_PART: u64 = 1 << 30;

@@ -19,6 +19,11 @@ impl OldServers {
         known.insert(addr.to_owned(), Instant::now());
     }
 
+    /// `addr` may know the call.
+    pub fn remove(&self, addr: &str) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(addr);
+    }
+
     /// Whether `addr` did not know the call within the last minute.
     pub fn contains(&self, addr: &str) -> bool {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);

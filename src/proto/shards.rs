@@ -54,6 +54,11 @@ impl Scheme {
         self.data() + self.parity()
     }
 
+    /// How many shards must be flushed before a write is acknowledged: one more than a reader needs.
+    pub fn write_quorum(self) -> usize {
+        self.data() + 1
+    }
+
     /// How messages and records name it. It is never 0.
     pub fn number(self) -> u32 {
         u32::from(self.data) * 16 + u32::from(self.parity)

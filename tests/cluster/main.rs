@@ -12,6 +12,7 @@ mod before_the_cluster;
 mod big_delete;
 mod block_tickets;
 mod cloned_servers;
+mod coded_writes;
 mod compatibility;
 mod connections;
 mod copies;

@@ -64,10 +64,10 @@ impl File {
             let (file, plan) = (file.clone(), None);
             let staged = client
                 .change(Operation::Stage(Stage {
-                    ahead: false,
                     file,
                     size,
                     plan,
+                    ..Stage::default()
                 }))
                 .await;
             let Ok(Outcome::Allocated(staged)) = staged else {

@@ -264,7 +264,11 @@ def a_witness_counts_only_where_it_can_do_its_job():
     assert "PROBLEM: neither disk can serve without the other" in run("minfs cluster", code=None)
     run("mount -o remount,rw state")
     until("one disk may be lost again", survives)
+    run("fsfreeze -f state")
     pull("d2")
+    until("the failed disk is shown", lambda: "/d2 is not used" in run("minfs --timeout 3s cluster", code=None))
+    until("the witness is shown", lambda: "its disk hangs" in said())
+    run("fsfreeze -u state")
     files.check()
 
 
@@ -356,8 +360,8 @@ def two_directories_of_one_device_are_one_replica_and_one_capacity():
     (files := Files()).put()
     assert json.loads(run("minfs df --json"))["capacity"] < 800 << 20
     pull("d2")
+    assert not works("minfs --timeout 2s put file /files/new"), "both replicas are on one device"
     until("it names the disk", lambda: "/d2/a is not used" in said())
-    until("no write has both replicas on one device", lambda: not works("minfs --timeout 2s put file /files/new"))
     files.check()
 
 
@@ -503,6 +507,7 @@ def full_disks_are_coded_and_what_needs_space_says_how_much():
     files.put([6 << 20])
     until("the new files are coded", lambda: is_coded(size + (10 << 20)), 120)
     assert "MiB of that are missing" in run("minfs erasure off", code=5)
+    assert "MiB of that are missing" in run("minfs replicas --set 4 /", code=None)
     files.check()
     os.mkdir("place")
     run("minfs backup create --with-content place")
@@ -538,6 +543,7 @@ def coding_outlasts_another_default_factor():
         for path in Path(name, "blocks").glob("*/*/*/*.dat"):
             path.unlink()
     assert "503" in run(s3("/files/1", "-o got"), code=22)
+    assert "503" in run(s3("/files/copy", "-X PUT -H 'x-amz-copy-source: files/1'"), code=22)
     until("fsck names the shards", lambda: "3+1 shards wanted" in run("minfs fsck", code=None))
 
 

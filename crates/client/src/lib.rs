@@ -81,6 +81,8 @@ mod changes;
 mod client;
 mod cluster;
 mod condition;
+#[doc(hidden)]
+pub mod direct_writes;
 mod endpoints;
 mod error;
 pub mod files;
@@ -133,7 +135,7 @@ pub use self::client::{Client, Options};
 pub use self::cluster::host_port;
 pub use self::endpoints::Source;
 pub use self::error::Error;
-pub use self::local::LocalDataServer;
+pub use self::local::{LocalBlock, LocalDataServer};
 pub use self::moment::Moment;
 pub use self::pages::Pages;
 pub use self::session::{ClusterSettings, Session};

@@ -156,10 +156,15 @@ impl Calls {
 
     /// Counts a successful call that did not come through gRPC. `path`: the method that does the same. `began`: when it came.
     pub fn succeeded(&self, path: &str, began: Instant) {
+        self.ended(path, tonic::Code::Ok, began);
+    }
+
+    /// Counts such a call with any status.
+    pub fn ended(&self, path: &str, code: tonic::Code, began: Instant) {
         let call = self.begin(path);
         debug_assert!(call.is_some(), "{path} is not counted");
         if let Some(mut call) = call {
-            (call.began, call.status) = (began, OK);
+            (call.began, call.status) = (began, code as usize);
         }
     }
 

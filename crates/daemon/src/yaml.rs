@@ -2,9 +2,12 @@
 //!
 //! Invariant: no message shows a secret.
 
+use std::io;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use minfs_input::{home, text_file};
+use rustix::fs::{Mode, OFlags, fcntl_setfl, open};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
@@ -83,7 +86,7 @@ impl Secret {
         let (place, text) = match self {
             Self::File(file) => (
                 file.display().to_string(),
-                text_file::read(file).map_err(|why| why.to_string()),
+                read_secret(file).map_err(|why| why.to_string()),
             ),
             Self::Variable(name) => (
                 format!("the variable {name}"),
@@ -97,4 +100,18 @@ impl Secret {
             Err(why) => Err(format!("{place}: {why}")),
         }
     }
+}
+
+/// A named pipe that nobody writes to is empty. To wait for a writer would keep a server from starting.
+fn read_secret(file: &Path) -> io::Result<String> {
+    if !std::fs::metadata(file).is_ok_and(|found| found.file_type().is_fifo()) {
+        return text_file::read(file);
+    }
+    let pipe = open(
+        file,
+        OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
+    fcntl_setfl(&pipe, OFlags::empty())?;
+    io::read_to_string(std::fs::File::from(pipe))
 }

@@ -57,6 +57,15 @@ struct Charged {
 }
 
 impl Charge {
+    /// Begins with this share of the memory.
+    pub fn new(share: Share) -> Charge {
+        Charge(Some(Arc::new(Charged {
+            share,
+            largest_message: AtomicUsize::new(0),
+            received: AtomicUsize::new(0),
+        })))
+    }
+
     pub fn of<T>(request: &tonic::Request<T>) -> Charge {
         request.extensions().get().cloned().unwrap_or_default()
     }
@@ -127,11 +136,7 @@ impl Handler for Admission {
             _ => (CALL, MAX_REQUEST, Some(self.timeout)),
         };
         let charge = match self.memory.take(Party::of(request.extensions().get()), bytes) {
-            Ok(share) => Charge(Some(Arc::new(Charged {
-                share,
-                largest_message: AtomicUsize::new(0),
-                received: AtomicUsize::new(0),
-            }))),
+            Ok(share) => Charge::new(share),
             Err(status) => return Box::pin(async { Ok(status.into_http()) }),
         };
         request.extensions_mut().insert(charge.clone());

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream, StreamExt};
-use minfs_client::files::{Files, TransferError, TransferOptions};
+use minfs_client::files::{Delivery, Files, TransferError, TransferOptions};
 use minfs_client::{Client, Error};
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::MAX_CODED_BYTES;
@@ -103,13 +103,20 @@ impl Assembler {
     }
 
     /// Makes the shard or the replica `number` of what other DataServers have. `ticket`: that of the leader's order.
-    pub async fn rebuild(&self, number: BlockId, ticket: Bytes) -> Result<Bytes, Status> {
+    pub async fn rebuild(
+        &self,
+        number: BlockId,
+        ticket: Bytes,
+        others: Vec<Delivery>,
+    ) -> Result<Bytes, Status> {
         let block = self.locate(number.whole(), ticket).await?.block;
         let _memory = self
             .rebuilding
             .acquire_many(block.size.min(MAX_CODED_BYTES) as u32)
             .await;
-        let made = Arc::new(self.files()?.clone()).rebuild(block, number).await;
+        let made = Arc::new(self.files()?.clone())
+            .rebuild_and_deliver(block, number, others)
+            .await;
         made.map_err(|error| match error {
             TransferError::Damaged(why) => Status::data_loss(why),
             other => Status::unavailable(other.to_string()),

@@ -27,7 +27,7 @@ use tokio::time::timeout;
 
 use super::block_store::{BlockReader, WHOLE, read_cached};
 use super::service::{CLIENT_TIMEOUT_FACTOR, Service, blocking};
-use super::shares::{Party, Share, Shares};
+use super::shares::{Party, Share};
 
 /// How long a connection stays open without a request. Clients close theirs earlier.
 const IDLE: Duration = Duration::from_secs(60);
@@ -68,11 +68,6 @@ struct Chunks {
 impl DirectReads {
     pub fn new(service: Service, calls: Calls) -> DirectReads {
         DirectReads { service, calls }
-    }
-
-    /// The memory that all connections and calls share.
-    pub fn memory(&self) -> &Shares {
-        &self.service.memory
     }
 
     /// Answers the requests of one connection. Ends when the client closes it, sends nothing for [`IDLE`], or takes no data.

@@ -9,7 +9,8 @@
 //! Invariant: without a ticket, a block gets other bytes only while the MetaServers say that its write is open. Old clients need
 //! that: an allocation that one of them has given up goes to the next one.
 //!
-//! Invariant: no client writes or deletes a shard, or writes a replica of a coded block. The ticket to read a block reads its shards.
+//! Invariant: no client replaces or deletes a shard, or writes a replica of a coded block. The ticket to read a block reads its
+//! shards. A ticket to write names one shard for each DataServer, and reads that one back.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -60,7 +61,11 @@ impl Guard {
         operation: Operation,
         id: u64,
     ) -> Result<BlockId, Status> {
-        self.permit(caller, ticket, operation, id).map(|(block, _)| block)
+        let block = match BlockId(id) {
+            shard if operation == Operation::Read && shard.is_valid() => shard,
+            _ => block_id(id)?,
+        };
+        self.permit(caller, ticket, operation, block).map(|_| block)
     }
 
     fn permit(
@@ -68,23 +73,19 @@ impl Guard {
         caller: Option<&Caller>,
         ticket: &[u8],
         operation: Operation,
-        id: u64,
-    ) -> Result<(BlockId, Option<WriteLimit>), Status> {
-        let block = match BlockId(id) {
-            shard if operation == Operation::Read && shard.is_valid() => shard,
-            _ => block_id(id)?,
-        };
-        let id = block.whole().0;
+        block: BlockId,
+    ) -> Result<Option<WriteLimit>, Status> {
+        let check = |block: BlockId| self.tickets.check(ticket, operation, block.0).map(|()| None);
         let checked = match (account_of(caller), operation) {
             (Account::Owner, _) => Ok(None),
             (Account::Other, _) if ticket.is_empty() => Err(Status::unauthenticated(NEEDS_TOKEN)),
-            (Account::Other | Account::Any, Operation::Write) => self.tickets.check_write(ticket, id),
+            (Account::Other | Account::Any, Operation::Write) => self.tickets.check_write(ticket, block.0),
             (Account::Other | Account::Any, Operation::Read | Operation::Delete) => {
-                self.tickets.check(ticket, operation, id).map(|()| None)
+                check(block.whole()).or_else(|status| check(block).map_err(|_| status))
             }
         };
         match checked {
-            Ok(limit) => Ok((block, limit)),
+            Ok(limit) => Ok(limit),
             Err(status) if status.code() == Code::Unavailable => Err(status),
             Err(status) => Err(self.refuse(caller, operation, block, status)),
         }
@@ -98,6 +99,20 @@ impl Guard {
         id: u64,
         store: &'w BlockStore,
     ) -> Result<WriteOnce<'w>, Status> {
+        self.check_write_of(caller, ticket, block_id(id)?, store).await
+    }
+
+    /// Checks the write of a block or a shard, as [`Self::check_write`] does.
+    pub async fn check_write_of<'w>(
+        &'w self,
+        caller: Option<&'w Caller>,
+        ticket: &[u8],
+        block: BlockId,
+        store: &'w BlockStore,
+    ) -> Result<WriteOnce<'w>, Status> {
+        if !block.is_valid() {
+            return Err(Status::invalid_argument(format!("not a block id: {block}")));
+        }
         // It is sent to each replica.
         if ticket.len() > MAX_TICKET {
             let why = format!(
@@ -106,21 +121,19 @@ impl Guard {
             );
             return Err(Status::invalid_argument(why));
         }
-        let (block, limit) = self.permit(caller, ticket, Operation::Write, id)?;
+        let limit = self.permit(caller, ticket, Operation::Write, block)?;
         if block.is_patched() {
             let why = format!("block {block} is a patched block, which has no replicas");
             return Err(Status::invalid_argument(why));
         }
-        let _claim = self
-            .needs_ticket(caller)
-            .then(|| Claim::new(&self.writing, block))
-            .transpose()?;
+        let is_final = self.needs_ticket(caller) || block.shard().is_some();
+        let _claim = is_final.then(|| Claim::new(&self.writing, block)).transpose()?;
         let mut stored = None;
         if store.has(block) {
             let store = store.clone();
             match blocking(move || store.read(block)).await? {
                 Ok(reader) => stored = Some(reader),
-                Err(error @ ReadError::Io { .. }) if self.needs_ticket(caller) => {
+                Err(error @ ReadError::Io { .. }) if is_final => {
                     return Err(read_status(&error));
                 }
                 Err(
@@ -235,7 +248,7 @@ impl WriteOnce<'_> {
 
     /// Whether other bytes may replace the block that is here. [`Self::finish`] decides that.
     pub fn may_replace(&self) -> bool {
-        !self.guard.needs_ticket(self.caller)
+        !self.guard.needs_ticket(self.caller) && self.block.shard().is_none()
     }
 
     /// Checks that the block may have `length` bytes. One that is here is compared instead.
@@ -310,7 +323,7 @@ impl WriteOnce<'_> {
     /// Checks that the block is not stored as shards. A ticket to write may outlive the replicas.
     pub async fn check_not_coded(&self) -> Result<(), Status> {
         let (block, states) = (self.block, &self.guard.states);
-        if !states.may_be_coded(block) {
+        if block.shard().is_some() || !states.may_be_coded(block) {
             return Ok(());
         }
         match states.of(block).await {

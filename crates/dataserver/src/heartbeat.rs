@@ -367,7 +367,7 @@ impl HeartbeatSender {
                 self.tls.allow_old_data_servers(&answer.old_locations);
                 self.members.set_old_data_servers(&answer.old_locations);
                 self.rewriter.write_anew(client, answer.rewrite_path);
-                self.orders.enqueue(answer.commands);
+                self.orders.enqueue(answer.commands, &answer.deliveries);
                 self.blank.accept();
             }
             Ok(ClusterCheck::Other { own }) => {

@@ -1,5 +1,5 @@
 //! The ports of this DataServer: the limits of their connections, and their services. The first bytes of a connection say
-//! whether it is for gRPC or for direct reads.
+//! whether it is for gRPC, for direct reads or for direct writes.
 //!
 //! Invariant: after its handshake a connection counts against the memory of its client. Connections alone never take all memory.
 
@@ -30,6 +30,7 @@ use super::StartError;
 use super::admission::Admission;
 use super::copies::CopyCheck;
 use super::direct_reads::DirectReads;
+use super::direct_writes;
 use super::liveness::HealthChecks;
 use super::peers::{CONNECTION_WINDOW, OwnAddress, PING_TIMEOUT, Peers, STREAM_WINDOW};
 use super::service::{CLIENT_TIMEOUT_FACTOR, Service};
@@ -116,7 +117,9 @@ impl Ports {
         (port.max_unverified, port.when_full) = (MAX_HANDSHAKES, WhenFull::Evict);
         let protocols = Protocols {
             grpc: Grpc::new(tls, admission, LIMITS),
-            direct_reads: DirectReads::new(service, self.calls.clone()),
+            direct_reads: DirectReads::new(service.clone(), self.calls.clone()),
+            service,
+            calls: self.calls.clone(),
         };
         Ok(port.serve(Arc::new(protocols), stop))
     }
@@ -151,6 +154,8 @@ impl Ports {
 struct Protocols {
     grpc: Arc<Grpc>,
     direct_reads: DirectReads,
+    service: Service,
+    calls: Calls,
 }
 
 impl Protocol for Protocols {
@@ -164,11 +169,7 @@ impl Protocol for Protocols {
             let Some((mut stream, caller)) = self.grpc.accept(socket, &connection, &stop).await else {
                 return;
             };
-            let _memory = match self
-                .direct_reads
-                .memory()
-                .take(Party::of(Some(&caller)), CONNECTION)
-            {
+            let _memory = match self.service.memory.take(Party::of(Some(&caller)), CONNECTION) {
                 Ok(memory) => memory,
                 Err(status) => return log::debug!("a connection was closed: {}", status.message()),
             };
@@ -180,6 +181,17 @@ impl Protocol for Protocols {
                 .is_none()
             {
                 return;
+            }
+            if begun == minfs_proto::direct_writes::PREFACE && !caller.is_refused() {
+                let served = direct_writes::serve(
+                    (&self.service, &self.calls),
+                    stream,
+                    &caller,
+                    (&connection, &stop),
+                );
+                return served
+                    .await
+                    .unwrap_or_else(|error| log::debug!("direct writes ended: {error}"));
             }
             if begun != PREFACE || caller.is_refused() {
                 let stream = (Bytes::copy_from_slice(&begun), stream);

@@ -23,6 +23,7 @@ mod block_states;
 pub mod block_store;
 mod copies;
 mod direct_reads;
+mod direct_writes;
 mod download;
 mod fetch;
 #[cfg(any(test, feature = "fuzzing"))]

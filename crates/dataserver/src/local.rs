@@ -4,10 +4,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use minfs_client::LocalDataServer;
+use minfs_client::{LocalBlock, LocalDataServer};
 
 use super::blank::Blank;
-use super::block_store::BlockStore;
+use super::block_store::{BlockStore, CachedFile};
 use super::service::block_id;
 
 #[derive(Debug)]
@@ -27,6 +27,11 @@ impl LocalDataServer for Local {
         Some((reader.length(), reader.next(usize::MAX).ok()?))
     }
 
+    fn open(&self, block: u64, length: u64) -> Option<Box<dyn LocalBlock>> {
+        let file = self.store.open_cached(block_id(block).ok()?)?;
+        (file.length() == length).then(|| Box::new(file) as _)
+    }
+
     fn write(&self, block: u64, data: Bytes) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             // The port decides whether a block may be replaced.
@@ -40,5 +45,11 @@ impl LocalDataServer for Local {
             };
             written.await.is_ok()
         })
+    }
+}
+
+impl LocalBlock for CachedFile {
+    fn read_cached(&self, range: &Range<u64>) -> Option<(Bytes, &[u32])> {
+        self.chunks(range)
     }
 }

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use minfs_client::files::Delivery;
 use minfs_daemon::metrics::Labeled;
 use minfs_daemon::metrics::prometheus_client::metrics::counter::Counter;
 use minfs_daemon::metrics::prometheus_client::registry::Registry;
@@ -40,8 +41,9 @@ const MAX_DELETES: usize = 256;
 enum Order {
     /// From this address, with the ticket for the DataServer there.
     CopyFrom(String, Bytes),
-    /// From the block's other form, with the ticket for a MetaServer that says where that is.
-    Rebuild(Bytes),
+    /// From the block's other form, with the ticket for a MetaServer that says where that is. The further shards go to other
+    /// DataServers.
+    Rebuild(Bytes, Vec<Delivery>),
     Delete,
 }
 
@@ -54,7 +56,7 @@ enum Kind {
 impl Order {
     fn kind(&self) -> Kind {
         match self {
-            Order::CopyFrom(..) | Order::Rebuild(_) => Kind::Copy,
+            Order::CopyFrom(..) | Order::Rebuild(..) => Kind::Copy,
             Order::Delete => Kind::Delete,
         }
     }
@@ -230,11 +232,32 @@ impl Orders {
     }
 
     /// Adds the orders from the answer to a heartbeat.
-    pub fn enqueue(&self, commands: Vec<Command>) {
-        let mut dropped = 0;
+    pub fn enqueue(&self, commands: Vec<Command>, deliveries: &[Command]) {
+        let (mut dropped, mut of_blocks) = (0, HashMap::<_, Vec<_>>::new());
+        for Command {
+            block_id,
+            targets,
+            ticket,
+            ..
+        } in deliveries
+        {
+            let shard = BlockId(*block_id);
+            let delivery = |addr: &String| Delivery {
+                shard,
+                addr: addr.clone(),
+                ticket: ticket.clone(),
+            };
+            of_blocks
+                .entry(shard.whole())
+                .or_default()
+                .extend(targets.first().map(delivery));
+        }
         for command in commands {
             match read(&command, &self.shared.tickets) {
-                Ok((block, order)) => {
+                Ok((block, mut order)) => {
+                    if let Order::Rebuild(_, others) = &mut order {
+                        *others = of_blocks.remove(&block.whole()).unwrap_or_default();
+                    }
                     let kind = order.kind();
                     match self.shared.queue().add(block, order) {
                         true => self.shared.wake(kind).notify_one(),
@@ -262,7 +285,10 @@ fn read(command: &Command, tickets: &TicketKeys) -> Result<(BlockId, Order), Str
                 Order::CopyFrom(source.clone(), command.ticket.clone()),
                 Operation::Write,
             ),
-            None => (Order::Rebuild(command.ticket.clone()), Operation::Write),
+            None => (
+                Order::Rebuild(command.ticket.clone(), Vec::new()),
+                Operation::Write,
+            ),
         },
         Err(_) => return Err(format!("action {} is unknown", command.action)),
     };
@@ -325,7 +351,9 @@ impl Shared {
                 Order::CopyFrom(source, ticket) => {
                     results.push(self.copy(*block, source, ticket.clone()).await);
                 }
-                Order::Rebuild(ticket) => results.push(self.rebuild(*block, ticket.clone()).await),
+                Order::Rebuild(ticket, others) => {
+                    results.push(self.rebuild(*block, ticket.clone(), others.clone()).await)
+                }
                 Order::Delete => deletes.push(*block),
             }
         }
@@ -334,17 +362,24 @@ impl Shared {
         results
     }
 
-    async fn rebuild(&self, block: BlockId, ticket: Bytes) -> Result<(), String> {
-        if self.store.has(block) {
+    async fn rebuild(&self, block: BlockId, ticket: Bytes, others: Vec<Delivery>) -> Result<(), String> {
+        if self.store.has(block) && others.is_empty() {
             return Ok(());
         }
-        let data = self.assembler.rebuild(block, ticket).await.map_err(|status| {
-            if status.code() == tonic::Code::DataLoss {
-                log::error!("a shard or replica was not made: {}", status.message());
-            }
-            status.message().to_owned()
-        })?;
+        let data = self
+            .assembler
+            .rebuild(block, ticket, others)
+            .await
+            .map_err(|status| {
+                if status.code() == tonic::Code::DataLoss {
+                    log::error!("a shard or replica was not made: {}", status.message());
+                }
+                status.message().to_owned()
+            })?;
         let stored = async {
+            if self.store.has(block) {
+                return Ok(());
+            }
             let writer = self.store.write(block, data.len() as u64)?.uncached();
             writer.append(vec![data]).await?.finish().await
         };

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tonic::transport::Channel;
 
+use minfs_client::direct_writes::DirectWrites;
 use minfs_client::hangs::{self, HangDetector};
 use minfs_proto::address::{HostPort, InvalidAddress};
 use minfs_proto::blocks::blocks_client::BlocksClient;
@@ -70,6 +71,7 @@ pub(super) struct Peers {
     /// An address that a client names must be one of these.
     pub members: Members,
     pub hangs: HangDetector,
+    pub direct: DirectWrites,
 }
 
 impl Peers {
@@ -78,6 +80,7 @@ impl Peers {
             own_address: Arc::new(own_address),
             old: OldServers::default(),
             members,
+            direct: DirectWrites::new(tls.clone()),
             hangs: HangDetector::new(tls.clone(), hangs::DISK),
             channels: Channels::new(tls, Role::DataServer, |endpoint| {
                 endpoint

@@ -5,9 +5,9 @@
 //! without progress, also on its link, for `stall_timeout` is dropped, so that it cannot block the others. One that hangs is
 //! dropped after about a second, if enough others go on (`liveness`).
 //!
-//! Memory: a sink holds up to [`QUEUE`] pieces in its queue (the same ones for all sinks), plus [`BATCH`]
+//! Memory: a sink holds up to [`QUEUE`] bytes in its queue (the same ones for all sinks), plus [`BATCH`]
 //! bytes on the way to the disk, or a whole block that is small enough for a pack, or up to 1 MiB in hyper's buffers on the
-//! way to another server. Pieces have at most 64 KiB, so that is about 1 MiB per destination for a block of any size.
+//! way to another server. That is about 1 MiB per destination for a block of any size.
 //!
 //! Invariant: a destination considers the block complete only after [`Pipeline::finish`]. If the pipeline is
 //! dropped earlier, the local file is removed, and the calls to other servers are cancelled. They must not
@@ -20,20 +20,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
+use futures::future::OptionFuture;
+use minfs_client::direct_writes::{DirectWrite, DirectWrites};
 use minfs_proto::blocks::QUORUM;
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest};
-use minfs_security::link::{Link, unless_silent};
+use minfs_security::link::{Link, Movement, unless_silent};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
+use tonic::Status;
 
 use super::block_store::BlockWriter;
 use super::liveness::Liveness;
 use super::peers::Peer;
 
-/// The queue length of a sink, in pieces.
-const QUEUE: usize = 8;
+/// The queue length of a sink, in bytes.
+const QUEUE: usize = 512 << 10;
 
 /// The bytes that are collected for one write to the disk.
 pub(super) const BATCH: usize = 256 << 10;
@@ -104,6 +107,8 @@ pub(super) struct Pipeline {
     sinks: Vec<Sink>,
     stall_timeout: Duration,
     liveness: Liveness,
+    /// The most bytes that are fed at once.
+    piece: usize,
 }
 
 /// The result at one destination.
@@ -114,11 +119,12 @@ pub(super) struct Outcome {
 }
 
 impl Pipeline {
-    pub fn new(stall_timeout: Duration, liveness: Liveness) -> Pipeline {
+    pub fn new(stall_timeout: Duration, liveness: Liveness, piece: usize) -> Pipeline {
         Pipeline {
             sinks: Vec::new(),
             stall_timeout,
             liveness,
+            piece,
         }
     }
 
@@ -127,13 +133,26 @@ impl Pipeline {
         self.add(addr, |feed| store(writer, feed));
     }
 
-    /// Adds another server. It stores the block and does not forward it.
-    pub fn add_replica(&mut self, addr: &str, peer: Peer, metadata: &WriteBlockMetadata) {
+    /// Adds another server. It stores the block and does not forward it. It gets a direct write if that is possible.
+    pub fn add_replica(
+        &mut self,
+        addr: &str,
+        (peer, direct): (Peer, Option<DirectWrites>),
+        metadata: &WriteBlockMetadata,
+    ) {
         let metadata = WriteBlockMetadata {
             replica_locations: Vec::new(),
             ..metadata.clone()
         };
-        self.add(addr, |feed| forward(peer, metadata, feed));
+        let direct = direct.filter(|_| metadata.length.is_some() && metadata.crc32c.is_some());
+        let to = addr.to_owned();
+        self.add(addr, |feed| async move {
+            let connection = OptionFuture::from(direct.as_ref().map(|direct| direct.connect(&to))).await;
+            match connection.transpose().map_err(replica_failure)?.flatten() {
+                Some(connection) => forward_directly(connection, metadata, feed).await,
+                None => forward(peer, metadata, feed).await,
+            }
+        });
     }
 
     /// Adds a destination that has the block already. A write to it that has begun is cancelled.
@@ -162,7 +181,7 @@ impl Pipeline {
     where
         T: Future<Output = Result<(), Failure>> + Send + 'static,
     {
-        let (feed, receiver) = mpsc::channel(QUEUE);
+        let (feed, receiver) = mpsc::channel(QUEUE / self.piece);
         self.sinks.push(Sink {
             addr: addr.to_owned(),
             link: Link::to(addr),
@@ -292,7 +311,31 @@ async fn store(mut writer: BlockWriter, mut feed: mpsc::Receiver<Part>) -> Resul
     }
 }
 
-/// Sends the block to another server.
+fn replica_failure(status: Status) -> Failure {
+    Failure::Replica(minfs_security::with_root_cause(&status))
+}
+
+/// Sends the block to another server without gRPC.
+async fn forward_directly(
+    connection: DirectWrite<'_>,
+    metadata: WriteBlockMetadata,
+    mut feed: mpsc::Receiver<Part>,
+) -> Result<(), Failure> {
+    let pieces = futures::stream::poll_fn(|context| {
+        feed.poll_recv(context).map(|part| match part {
+            Some(Part::Data(data)) => Some(Ok(data)),
+            Some(Part::End) => None,
+            None => Some(Err(Status::cancelled("cancelled"))),
+        })
+    });
+    let answer = connection.send(&metadata, pieces, &Movement::default()).await;
+    match answer.map_err(replica_failure)?.success {
+        true => Ok(()),
+        false => Err(Failure::Replica("it did not store the block".to_owned())),
+    }
+}
+
+/// Sends the block to another server through gRPC.
 async fn forward(
     mut peer: Peer,
     metadata: WriteBlockMetadata,
@@ -302,7 +345,7 @@ async fn forward(
     let (abandon, abandoned) = oneshot::channel();
     let call = peer.write_block(body(metadata, feed, ended.clone(), abandon));
     let answer = tokio::select! {
-        answer = call => answer.map_err(|status| Failure::Replica(minfs_security::with_root_cause(&status)))?.into_inner(),
+        answer = call => answer.map_err(replica_failure)?.into_inner(),
         // Dropping the call resets its stream.
         Ok(()) = abandoned => return Err(Failure::Cancelled),
     };

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use minfs_proto::causes::Cause;
 use minfs_proto::dfs::data_server_service_server::DataServerService;
-use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{
     CopyBlockRequest, CopyBlockResponse, DeleteBlockRequest, DeleteBlockResponse, ReadBlockRequest,
     ReadBlockResponse, WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse,
@@ -32,8 +31,8 @@ use super::guard::{Guard, WriteOnce};
 use super::liveness::Liveness;
 use super::peers::Peers;
 use super::pipeline::{Failure, Outcome, Pipeline, disk_failure};
-use super::shares::{Party, Shares};
-use super::upload::Upload;
+use super::shares::{Party, Share, Shares};
+use super::upload::{Body, Upload};
 
 /// The memory for all connections and calls, in bytes. With many concurrent writes it is [`MEMORY_PER_WRITE`] for each.
 const MEMORY: usize = 768 << 20;
@@ -149,11 +148,58 @@ impl Service {
         }
     }
 
+    /// Checks a write, and passes its data to the local disk and to the other replicas. `place` is its share of the writes.
+    pub(super) async fn write<B: Body>(
+        &self,
+        caller: Option<&Caller>,
+        metadata: WriteBlockMetadata,
+        body: &mut B,
+        (place, charge): (Share, &Charge),
+    ) -> Result<WriteBlockResponse, Status> {
+        let (guard, ticket) = (&self.guard, &metadata.ticket);
+        let mut once = match BlockId(metadata.block_id) {
+            shard if B::TAKES_SHARDS && shard.shard().is_some() && metadata.replica_locations.is_empty() => {
+                guard.check_write_of(caller, ticket, shard, &self.store).await?
+            }
+            BlockId(id) => guard.check_write(caller, ticket, id, &self.store).await?,
+        };
+        let _place = match once.limit {
+            Some(limit) => place.pass_to(Party::Named(limit.writer))?,
+            None => place,
+        };
+        let block = once.block;
+        once.check_length(metadata.length.unwrap_or(0))?;
+        let mut check = DeclarationCheck::new(block, &metadata)?;
+        let others = self.others(block, &metadata.replica_locations)?;
+        guard.check_peers(caller, block, &others)?;
+        let mut pipeline = self.pipeline(&once, (metadata, B::PIECE), others, charge).await?;
+        // Every early return drops the pipeline, which removes all partial copies.
+        while let Some(mut data) = body.data().await? {
+            check.add(&data)?;
+            once.add(&data).await?;
+            while let Some(piece) = body.piece(&mut data) {
+                if !pipeline.feed(&piece).await {
+                    return write_response(block, pipeline.cancel().await);
+                }
+            }
+        }
+        check.finish()?;
+        once.finish(check.declared_crc.is_some()).await?;
+        if once.is_stored() {
+            pipeline.add_stored(&self.peers.own_address().advertised);
+        }
+        let rest = body.rest();
+        if !rest.is_empty() {
+            pipeline.feed(&rest).await;
+        }
+        write_response(block, pipeline.finish().await)
+    }
+
     /// Creates the pipeline for one block: the local disk and the other DataServers.
     async fn pipeline(
         &self,
         once: &WriteOnce<'_>,
-        metadata: WriteBlockMetadata,
+        (metadata, piece): (WriteBlockMetadata, usize),
         others: Vec<String>,
         charge: &Charge,
     ) -> Result<Pipeline, Status> {
@@ -163,18 +209,20 @@ impl Service {
         let allowed = once.limit.map(|limit| limit.bytes.into());
         let expected = metadata.length.or(allowed).unwrap_or(DEFAULT_BLOCK_SIZE);
         let own_address = &self.peers.own_address().advertised;
-        let mut pipeline = Pipeline::new(self.stall_timeout, self.liveness.clone());
+        let mut pipeline = Pipeline::new(self.stall_timeout, self.liveness.clone(), piece);
         let accepted = self.blank.check().await;
         let may_store = !once.is_stored() || once.may_replace();
+        let is_rarely_read = match block.shard() {
+            Some(shard) => shard.index >= shard.scheme.data(),
+            // It was forwarded. Readers ask the DataServer first that the writer asked first.
+            None => metadata.replica_locations.is_empty(),
+        };
         match may_store.then(|| accepted.and_then(|()| self.store.write(block, expected))) {
             None => pipeline.add_stored(own_address),
             Some(Ok(_)) if self.liveness.skips(own_address, &others) => {
                 pipeline.add_failed(own_address, Failure::Hangs)
             }
-            // It was forwarded. Readers ask the DataServer first that the writer asked first.
-            Some(Ok(writer)) if metadata.replica_locations.is_empty() => {
-                pipeline.add_local(own_address, writer.uncached())
-            }
+            Some(Ok(writer)) if is_rarely_read => pipeline.add_local(own_address, writer.uncached()),
             Some(Ok(writer)) => pipeline.add_local(own_address, writer),
             Some(Err(e)) => match disk_failure(&e) {
                 // Refuse before the client sends data, so that it can choose another DataServer.
@@ -197,7 +245,7 @@ impl Service {
                 .peers
                 .get(addr)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
-            pipeline.add_replica(addr, peer, &metadata);
+            pipeline.add_replica(addr, (peer, Some(self.peers.direct.clone())), &metadata);
         }
         Ok(pipeline)
     }
@@ -213,49 +261,9 @@ impl DataServerService for Service {
         let (caller, stream) = split(request);
         let place = self.writes.take(Party::of(caller.as_ref()), 1)?;
         let mut upload = Upload::new(stream, charge.clone(), self.stall_timeout * CLIENT_TIMEOUT_FACTOR);
-        let Some(Content::Metadata(metadata)) = upload.message().await?.and_then(|first| first.content)
-        else {
-            return Err(Status::invalid_argument("the first message must be the metadata"));
-        };
-        let mut once = self
-            .guard
-            .check_write(caller.as_ref(), &metadata.ticket, metadata.block_id, &self.store)
-            .await?;
-        let _place = match once.limit {
-            Some(limit) => place.pass_to(Party::Named(limit.writer))?,
-            None => place,
-        };
-        let block = once.block;
-        once.check_length(metadata.length.unwrap_or(0))?;
-        let mut check = DeclarationCheck::new(block, &metadata)?;
-        let others = self.others(block, &metadata.replica_locations)?;
-        self.guard.check_peers(caller.as_ref(), block, &others)?;
-        let mut pipeline = self.pipeline(&once, metadata, others, &charge).await?;
-        // Every early return drops the pipeline, which removes all partial copies.
-        while let Some(message) = upload.message().await? {
-            let Some(Content::ChunkData(mut data)) = message.content else {
-                return Err(Status::invalid_argument(format!(
-                    "block {block}: a message without data"
-                )));
-            };
-            check.add(&data)?;
-            once.add(&data).await?;
-            while let Some(chunk) = upload.chunk(&mut data) {
-                if !pipeline.feed(&chunk).await {
-                    return write_response(block, pipeline.cancel().await);
-                }
-            }
-        }
-        check.finish()?;
-        once.finish(check.declared_crc.is_some()).await?;
-        if once.is_stored() {
-            pipeline.add_stored(&self.peers.own_address().advertised);
-        }
-        let rest = upload.rest();
-        if !rest.is_empty() {
-            pipeline.feed(&rest).await;
-        }
-        write_response(block, pipeline.finish().await)
+        let metadata = upload.metadata().await?;
+        let written = self.write(caller.as_ref(), metadata, &mut upload, (place, &charge));
+        written.await.map(Response::new)
     }
 
     type ReadBlockStream = BoxStream<'static, Result<ReadBlockResponse, Status>>;
@@ -453,10 +461,7 @@ fn too_large(block: BlockId, length: u64) -> Status {
 }
 
 /// Creates the answer for a block from the results of all destinations.
-pub(super) fn write_response(
-    block: BlockId,
-    outcomes: Vec<Outcome>,
-) -> Result<Response<WriteBlockResponse>, Status> {
+pub(super) fn write_response(block: BlockId, outcomes: Vec<Outcome>) -> Result<WriteBlockResponse, Status> {
     let places = outcomes.len();
     let mut failed_replicas = Vec::new();
     let mut full = false;
@@ -470,10 +475,10 @@ pub(super) fn write_response(
         }
     }
     if failed_replicas.len() < places {
-        return Ok(Response::new(WriteBlockResponse {
+        return Ok(WriteBlockResponse {
             success: failed_replicas.is_empty(),
             failed_replicas,
-        }));
+        });
     }
     let message = format!("no DataServer stored block {block}: {}", reasons.join("; "));
     Err(match full {

@@ -80,7 +80,7 @@ impl Blocks for SmallBlocks {
             .await?;
         let results = blocks.into_iter().map(|block| {
             let written = block.and_then(|block| write_response(block.id, block.outcomes));
-            match written.map(Response::into_inner) {
+            match written {
                 Ok(WriteBlockResponse { failed_replicas, .. }) => WriteResult {
                     failed_replicas,
                     ..WriteResult::default()
@@ -338,8 +338,8 @@ impl SmallBlocks {
             ticket: block.ticket,
             ..WriteBlockMetadata::default()
         };
-        let mut pipeline = Pipeline::new(self.0.stall_timeout, self.0.liveness.clone());
-        pipeline.add_replica(addr, peer, &metadata);
+        let mut pipeline = Pipeline::new(self.0.stall_timeout, self.0.liveness.clone(), CHUNK);
+        pipeline.add_replica(addr, (peer, None), &metadata);
         let mut data = block.data;
         while !data.is_empty() && pipeline.feed(&data.split_to(data.len().min(CHUNK))).await {}
         let outcome = pipeline.finish().await.pop();

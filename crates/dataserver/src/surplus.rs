@@ -74,12 +74,15 @@ impl Surplus {
     fn settle(&self, block: BlockId, size: BlockSize) -> Option<u64> {
         let Waiting { blocks, again, .. } = &mut *self.waiting();
         let (length, since) = *blocks.get(&block)?;
-        let has_surplus = size.state() == State::Written && size.bytes < length;
+        let bytes = block
+            .shard()
+            .map_or(size.bytes, |shard| shard.scheme.shard_bytes(size.bytes));
+        let has_surplus = size.state() == State::Written && bytes < length;
         match size.state() == State::Open || has_surplus && since.elapsed() < SLOWEST_DISK {
             true => again.push_back(block),
             false => drop(blocks.remove(&block)),
         }
-        has_surplus.then_some(size.bytes)
+        has_surplus.then_some(bytes)
     }
 
     /// Checks the blocks as they come.
@@ -91,7 +94,7 @@ impl Surplus {
             if blocks.is_empty() {
                 continue;
             }
-            let answer = client.block_sizes(blocks.iter().map(|block| block.0).collect());
+            let answer = client.block_sizes(blocks.iter().map(|block| block.whole().0).collect());
             let sizes = match answer.await {
                 Ok(sizes) => sizes,
                 Err(error) => {

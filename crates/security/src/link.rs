@@ -1,7 +1,7 @@
 //! Tells a slow link from a silent server.
 //!
 //! A call sees its bytes only when they enter a buffer, or when a whole message has come. On a slow link that takes long although
-//! bytes move all the time. So the sockets of gRPC connections note when they move bulk data, and time limits look at that.
+//! bytes move all the time. So the sockets note when they move bulk data, and time limits look at that.
 //!
 //! A link belongs to the process, not to one client: all connections to one address share its [`Link`].
 
@@ -79,7 +79,8 @@ impl Link {
         links.entry(address.to_owned()).or_default().clone()
     }
 
-    pub(crate) fn watch(self, stream: Stream) -> Watched {
+    /// Lets a connection to its server note when it moves bulk data.
+    pub fn watch(self, stream: Stream) -> Watched {
         Watched {
             stream,
             link: self,
@@ -89,7 +90,8 @@ impl Link {
 }
 
 /// A socket that keeps its [`Link`] up to date.
-pub(crate) struct Watched {
+#[derive(Debug)]
+pub struct Watched {
     stream: Stream,
     link: Link,
     is_full: bool,

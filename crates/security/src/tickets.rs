@@ -270,10 +270,24 @@ pub fn ticket_to_write<'k>(
     period: u32,
     keys: impl IntoIterator<Item = &'k TicketKey> + Clone,
 ) -> Vec<u8> {
+    let keys = Vec::from_iter(keys.into_iter().map(|key| (block, key)));
+    ticket_to_write_each(limit, period, keys.into_iter())
+}
+
+/// Like [`ticket_to_write`], with a number of its own for each DataServer: that of its shard.
+pub fn ticket_to_write_each<'k>(
+    limit: WriteLimit,
+    period: u32,
+    keys: impl Iterator<Item = (u64, &'k TicketKey)> + Clone,
+) -> Vec<u8> {
     let operations = Operation::Read as u8 | Operation::Write as u8 | LIMITED;
     let mut ticket = head(operations, period, 6 * TAG + LIMIT);
-    sign(&mut ticket, &message(operations, block), keys.clone());
-    sign(&mut ticket, &limited_message(operations, block, limit), keys);
+    for (block, key) in keys.clone() {
+        sign(&mut ticket, &message(operations, block), [key]);
+    }
+    for (block, key) in keys {
+        sign(&mut ticket, &limited_message(operations, block, limit), [key]);
+    }
     ticket.extend(limit.encode());
     ticket
 }

@@ -23,6 +23,7 @@ use std::time::Instant;
 use minfs_proto::blocks::QUORUM;
 use minfs_proto::ids::ServerId;
 use minfs_proto::refusals;
+use minfs_proto::v1::Wishes;
 use minfs_state::domain::blocks::failure_domains::{DISK_ZONE, FailureDomains, places, spread};
 use minfs_state::domain::blocks::placement;
 use minfs_state::domain::command::{AllocationPlan, Refusal};
@@ -148,7 +149,6 @@ impl Contacts {
             }
             targets.servers = present;
         }
-        targets.count_devices(servers, settings.replicas.at_least as usize);
         targets
     }
 }
@@ -168,14 +168,15 @@ struct Targets {
 }
 
 impl Targets {
-    /// Directories on one device count as one for `cluster.min_write_replicas`, unless there are too few devices anyway.
-    fn count_devices(&mut self, all: &[DataServer], at_least: usize) {
+    /// Gives new blocks at most one replica on each device, if directories share devices. Otherwise two replicas on one device could
+    /// make a writer's quorum. The upkeep adds further replicas. The directories of a device take turns by `start`.
+    fn count_devices(&mut self, all: &[DataServer], wanted: usize, start: u64) {
         let devices = all
             .iter()
             .filter(|known| may_take_later(known))
             .map(|known| &known.zone);
         let devices = BTreeSet::from_iter(devices.filter(|zone| zone.starts_with(DISK_ZONE)));
-        if devices.is_empty() {
+        if devices.len() < 2 {
             return;
         }
         let open = spread(self.servers.iter().map(|(_, place)| *place)).zones;
@@ -183,9 +184,11 @@ impl Targets {
             all.iter()
                 .any(|it| it.server == *server && devices.contains(&it.zone))
         };
-        if open < at_least.min(devices.len()) && self.servers.iter().all(|(server, _)| shares(server)) {
-            let mut seen = BTreeSet::new();
+        if (1..wanted).contains(&open) && self.servers.iter().all(|(server, _)| shares(server)) {
+            let (mut seen, turns) = (BTreeSet::new(), start % self.servers.len() as u64);
+            self.servers.rotate_left(turns as usize);
             self.servers.retain(|(_, place)| seen.insert(place.zone));
+            self.servers.sort_by_key(|(server, _)| *server);
         }
     }
 
@@ -272,16 +275,16 @@ impl AllocationPlanner {
     /// # Errors
     /// Fewer DataServers than `cluster.min_write_replicas` take blocks, or the state cannot be read.
     pub fn plan(&mut self, size: u64, term: u64, now: Instant) -> Result<AllocationPlan, Refusal> {
-        self.plan_as(false, size, term, now)
+        self.plan_as((false, &Wishes::default()), size, term, now)
     }
 
-    /// The same for a write that may be staged.
+    /// The same for a write that may be staged, and whose writer has wishes.
     ///
     /// # Errors
     /// As for [`Self::plan`].
     pub fn plan_as(
         &mut self,
-        is_staged: bool,
+        (is_staged, wishes): (bool, &Wishes),
         size: u64,
         term: u64,
         now: Instant,
@@ -290,11 +293,12 @@ impl AllocationPlanner {
             log::error!("cannot read the DataServers: {error}");
             Refusal::from(refusals::data_servers_unknown(error))
         })?;
-        let targets = self
+        let mut targets = self
             .contacts
             .borrow()
             .targets(term, &servers, &self.settings, (now, is_staged));
         self.last_start = self.last_start.wrapping_add(1);
+        targets.count_devices(&servers, self.settings.replicas.wanted as usize, self.last_start);
         let DataServersSettings {
             block_size, replicas, ..
         } = self.settings;
@@ -309,8 +313,49 @@ impl AllocationPlanner {
                 );
             }
         }
-        placement::plan(&targets.servers, size, block_size, replicas, self.last_start)
-            .ok_or_else(|| self.too_few(targets.servers.len(), targets.full.len()))
+        let among = |fits: &dyn Fn(&DataServer) -> bool| {
+            let fit = BTreeSet::from_iter(
+                servers
+                    .iter()
+                    .filter(|it| fits(it) && !wishes.avoid.contains(&it.addr))
+                    .map(|it| it.server),
+            );
+            Vec::from_iter(
+                targets
+                    .servers
+                    .iter()
+                    .copied()
+                    .filter(|(server, _)| fit.contains(server)),
+            )
+        };
+        // A DataServer that has failed once is better than too few.
+        let needed = QUORUM
+            .min(replicas.wanted as usize)
+            .max(replicas.at_least as usize);
+        let unfailed = (!wishes.avoid.is_empty())
+            .then(|| among(&|_| true))
+            .filter(|left| left.len() >= needed);
+        let eligible = unfailed.as_ref().unwrap_or(&targets.servers);
+        let plan = placement::plan(eligible, size, block_size, replicas, self.last_start)
+            .ok_or_else(|| self.too_few(targets.servers.len(), targets.full.len()))?;
+        let counters = wishes
+            .takes_shards
+            .then(|| self.state.read(|view| view.counters()).ok());
+        let coded = counters.flatten().and_then(|counters| {
+            let scheme = counters.erasure?.scheme;
+            let places = places(servers.iter().map(|known| (&*known.zone, &*known.addr)));
+            let staying = servers
+                .iter()
+                .zip(places)
+                .filter(|(known, _)| may_take_later(known));
+            // Wide blocks and shards came with the same release.
+            let eligible = (
+                &*among(&|known| known.assembles_wide),
+                spread(staying.map(|(_, place)| place)),
+            );
+            placement::plan_shards(eligible, scheme, (&plan, size), self.last_start)
+        });
+        Ok(coded.unwrap_or(plan))
     }
 
     /// The plan of a Write with `inline` bytes of content. It has no DataServers if there is none, or if the MetaServers cannot take
@@ -327,6 +372,7 @@ impl AllocationPlanner {
             block_size: self.settings.block_size,
             replication: self.settings.replicas.wanted,
             servers: Vec::new(),
+            scheme: None,
         })
     }
 

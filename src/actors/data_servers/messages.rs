@@ -120,6 +120,13 @@ pub enum DataServerCommand {
     },
     /// Make a shard of its block, or a replica of a block's shards.
     Rebuild(BlockId),
+    /// Make this shard together with one that a `Rebuild` of the same answer names, and send it to another DataServer.
+    Deliver {
+        /// Which one.
+        shard: BlockId,
+        /// `host:port` of the DataServer that gets it.
+        to: String,
+    },
     /// Write a file anew, in one piece.
     Rewrite {
         /// Its path.

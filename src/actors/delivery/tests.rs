@@ -77,6 +77,7 @@ impl Rig {
                     block_size: 100,
                     replication: 2,
                     servers: servers.map(ServerId).to_vec(),
+                    scheme: None,
                 }),
             };
             self.state.apply(Op::Client(put)).unwrap();

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::refusals;
+use minfs_proto::v1::Shards;
 use minfs_security::tickets::Operation;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::{BlockRun, WriteState};
@@ -31,11 +32,11 @@ pub(super) async fn locate_allocated(
     call: &Call,
     run: BlockRun,
     size: u64,
-) -> Result<Vec<BlockLocations>, Failure> {
+) -> Result<Vec<(BlockLocations, Option<Shards>)>, Failure> {
     let list = |view: &StateView<'_>, mut locator: Locator<'_, '_>, run: &BlockRun| {
         view.spend(run.count)?;
         run.blocks()
-            .map(|block| Ok(locator.allocated(run, block)?))
+            .map(|block| Ok((locator.allocated(run, block)?, locator.shards(run, block)?)))
             .collect()
     };
     list_allocated(backend, call, run, size, list).await

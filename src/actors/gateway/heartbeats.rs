@@ -249,7 +249,8 @@ fn add_tickets(backend: &Backend, id: &str, response: &mut HeartbeatResponse) ->
     response.old_locations = old_locations(backend)?;
     let keys = office.keys_for(id).into_iter();
     response.ticket_keys = keys.map(|(period, key)| TicketKey { period, key }).collect();
-    let sources: HashMap<_, _> = match response.commands.iter().any(|order| !order.targets.is_empty()) {
+    let mut orders = response.commands.iter().chain(&response.deliveries);
+    let sources: HashMap<_, _> = match orders.any(|order| !order.targets.is_empty()) {
         true => {
             let servers = backend.scanner.state.read(|view| view.servers())?;
             servers
@@ -259,6 +260,11 @@ fn add_tickets(backend: &Backend, id: &str, response: &mut HeartbeatResponse) ->
         }
         false => HashMap::new(),
     };
+    for order in &mut response.deliveries {
+        let receiver = order.targets.first().and_then(|addr| sources.get(addr));
+        let key = receiver.and_then(|id| office.key(id, period));
+        order.ticket = ticket(&[Operation::Write], order.block_id, period, &key).into();
+    }
     for order in &mut response.commands {
         let source = order.targets.first().and_then(|addr| sources.get(addr));
         let operations: &[_] = match order.action() {
@@ -296,6 +302,12 @@ fn response(cluster_id: String, orders: Vec<DataServerCommand>) -> (HeartbeatRes
             DataServerCommand::Delete(block) => command(Action::DeleteBlock, block, Vec::new()),
             DataServerCommand::Copy { block, from } => command(Action::CopyBlock, block, vec![from]),
             DataServerCommand::Rebuild(block) => command(Action::CopyBlock, block, Vec::new()),
+            DataServerCommand::Deliver { shard, to } => response.deliveries.push(Command {
+                action: Action::CopyBlock.into(),
+                block_id: shard.0,
+                targets: vec![to],
+                ..Command::default()
+            }),
             DataServerCommand::Rewrite { path } => response.rewrite_path = path,
             DataServerCommand::List(from) => for_changes.list_from = Some(from),
             DataServerCommand::ComeBack => for_changes.has_more = true,

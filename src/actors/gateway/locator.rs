@@ -11,6 +11,7 @@ use minfs_proto::{refusals, v1};
 use minfs_security::old_clients::address_for_old_clients;
 use minfs_security::tickets::{
     Operation, TicketKey, TicketOffice, WriteLimit, fingerprint, ticket, ticket_to_write,
+    ticket_to_write_each,
 };
 use minfs_state::domain::blocks::pieces::runs_of;
 use minfs_state::domain::blocks::replicas::replicas_of;
@@ -168,19 +169,26 @@ impl<'v, 'e> Locator<'v, 'e> {
     /// One block of a run, for readers that know shards.
     pub(super) fn with_shards(&mut self, used: &UsedRun, block: BlockId) -> Result<v1::Block, StorageError> {
         let mut located = super::files::block(self.block(used, block)?, used.bytes_of(block));
-        if let Some(scheme) = used.run.scheme {
-            let mut locations = Vec::new();
-            for holder in replicas_of(self.view, &used.run, block)? {
-                locations.push(
-                    self.server(holder)?
-                        .map(|server| server.addr.clone())
-                        .unwrap_or_default(),
-                );
-            }
-            let scheme = scheme.number();
-            located.shards = Some(v1::Shards { scheme, locations });
-        }
+        located.shards = self.shards(&used.run, block)?;
         Ok(located)
+    }
+
+    /// Where the shards of a block are, if it is coded.
+    pub(super) fn shards(
+        &mut self,
+        run: &BlockRun,
+        block: BlockId,
+    ) -> Result<Option<v1::Shards>, StorageError> {
+        let Some(scheme) = run.scheme else {
+            return Ok(None);
+        };
+        let mut locations = Vec::new();
+        for holder in replicas_of(self.view, run, block)? {
+            let server = self.server(holder)?;
+            locations.push(server.map(|server| server.addr.clone()).unwrap_or_default());
+        }
+        let scheme = scheme.number();
+        Ok(Some(v1::Shards { scheme, locations }))
     }
 
     /// One block of a run, with its replicas. A patched or a coded block has DataServers that assemble it, or none.
@@ -238,6 +246,10 @@ impl<'v, 'e> Locator<'v, 'e> {
         block: BlockId,
         replicas: &[ServerId],
     ) -> Result<Vec<u8>, StorageError> {
+        let holders = match (&self.tickets, run.scheme) {
+            (Some(Tickets { write: Some(_), .. }), Some(_)) => replicas_of(self.view, run, block)?,
+            _ => Vec::new(),
+        };
         let Some(mut tickets) = self.tickets.take_if(|_| self.old_port.is_none()) else {
             return Ok(Vec::new());
         };
@@ -253,12 +265,23 @@ impl<'v, 'e> Locator<'v, 'e> {
         let own = (block.is_patched() || run.scheme.is_some())
             .then(|| tickets.office.key(NO_DATA_SERVER, tickets.period));
         let keys = keys.chain(own.iter().flatten());
-        let made = match tickets.write {
-            Some((size, writer)) => {
+        let made = match (tickets.write, run.scheme) {
+            (Some((size, writer)), None) => {
                 let bytes = u32::try_from(allocated_bytes(run, size, block)).unwrap_or(u32::MAX);
                 ticket_to_write(WriteLimit { bytes, writer }, block.0, tickets.period, keys)
             }
-            None => ticket(tickets.operations, block.0, tickets.period, keys),
+            // Each DataServer takes only its own shard. The MetaServers recognize the ticket by the block.
+            (Some((size, writer)), Some(scheme)) => {
+                let bytes =
+                    u32::try_from(scheme.shard_bytes(allocated_bytes(run, size, block))).unwrap_or(u32::MAX);
+                let shards = holders.iter().enumerate();
+                let shards = shards.filter_map(|(index, holder)| {
+                    Some((scheme.shard(block, index).0, tickets.keys.get(holder)?))
+                });
+                let own = own.iter().flatten().map(|key| (block.0, key));
+                ticket_to_write_each(WriteLimit { bytes, writer }, tickets.period, shards.chain(own))
+            }
+            (None, _) => ticket(tickets.operations, block.0, tickets.period, keys),
         };
         self.tickets = Some(tickets);
         Ok(made)

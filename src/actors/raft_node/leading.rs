@@ -5,11 +5,13 @@
 
 use actix::prelude::*;
 use minfs_proto::refusals;
+use minfs_proto::v1::Wishes;
 use minfs_raft::types::{Batch, BatchOutcome};
+use minfs_state::domain::blocks::placement::MIN_CODED_BYTES;
 use minfs_state::domain::command::{
     AllocationPlan, ClientOp, Command, LeaseOp, MountOp, Op, Outcome, Refusal,
 };
-use minfs_state::domain::formats::{WITH_LIMITS, WITH_OBJECT_LOCK};
+use minfs_state::domain::formats::{WITH_CODED_WRITES, WITH_LIMITS, WITH_OBJECT_LOCK};
 use minfs_state::domain::state::Tenure;
 use minfs_state::encoding::{drop_newer_fields, encode_batch, format_of};
 
@@ -88,11 +90,21 @@ impl RaftNodeActor {
                         ClientOp::Stage { .. } | ClientOp::Allocate { staged: true, .. }
                     );
                     match op {
-                        ClientOp::Allocate { size, plan, .. } | ClientOp::Stage { size, plan, .. }
-                            if plan.is_none() =>
-                        {
-                            *plan =
-                                Some(shared.plan(*size, || planner.plan_as(is_staged, *size, term, now))?);
+                        ClientOp::Allocate {
+                            size, plan, wishes, ..
+                        }
+                        | ClientOp::Stage {
+                            size, plan, wishes, ..
+                        } => {
+                            let mut wishes = std::mem::take(wishes);
+                            wishes.takes_shards &=
+                                is_staged && format >= WITH_CODED_WRITES && *size >= MIN_CODED_BYTES;
+                            let mut new = || planner.plan_as((is_staged, &wishes), *size, term, now);
+                            *plan = Some(match plan.take() {
+                                Some(plan) => plan,
+                                None if wishes == Wishes::default() => shared.plan(*size, new)?,
+                                None => new()?,
+                            });
                         }
                         ClientOp::Put { content, plan, .. } if plan.is_none() && !content.is_empty() => {
                             let size = content.len() as u64;

@@ -31,6 +31,7 @@ fn stored() -> (TestState, DataServerReports) {
             block_size: 4,
             replication: 3,
             servers: (1..=3).map(ServerId).collect(),
+            scheme: None,
         };
         let Ok(Outcome::Allocated { inode, .. }) = state.apply(allocate(path, 4, Some(plan))) else {
             panic!("{path} has no blocks");

@@ -14,6 +14,7 @@ use minfs_daemon::durable;
 use minfs_proto::admin::GetNodeStatusResponse;
 use rustix::fs::Access;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -43,7 +44,7 @@ pub(super) fn read(set: &DiskSet) -> Option<Witness> {
 /// with its disk, and miss that the other one goes on alone. The root file system is never away.
 async fn write(path: PathBuf, witness: &Witness, data_disks: Vec<String>) -> io::Result<()> {
     let text = serde_json::to_vec(witness)?;
-    let written = spawn_blocking(move || {
+    change(move || {
         let dir = path.parent().unwrap_or(&path);
         if std::fs::read(&path).is_ok_and(|stored| stored == text) {
             return Ok(rustix::fs::access(dir, Access::WRITE_OK)?);
@@ -54,8 +55,32 @@ async fn write(path: PathBuf, witness: &Witness, data_disks: Vec<String>) -> io:
         }
         durable::create_dir_all(dir)?;
         durable::replace_file(&path, &text)
-    });
-    timeout(TIMEOUT, written).await??
+    })
+    .await
+}
+
+/// Changes the file on another thread, because its disk may hang. A change that has timed out must not overtake a later one.
+async fn change(change: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    static TURN: Mutex<()> = Mutex::const_new(());
+    let changed = async {
+        let turn = TURN.lock().await;
+        spawn_blocking(move || {
+            let _turn = turn;
+            change()
+        })
+        .await?
+    };
+    let hangs = |_| io::Error::new(io::ErrorKind::TimedOut, "its disk hangs");
+    timeout(TIMEOUT, changed).await.map_err(hangs)?
+}
+
+/// Removes the file. Without it, no disk serves alone after a restart.
+async fn remove(path: PathBuf) -> io::Result<()> {
+    change(move || match std::fs::remove_file(&path) {
+        Err(_) if !path.try_exists()? => Ok(()),
+        removed => removed,
+    })
+    .await
 }
 
 /// Where the file may be, the best place first: where the labels say, and in the directories for the state of services and users.
@@ -152,8 +177,7 @@ pub(super) async fn leave_only(
     };
     if let Some(file) = file
         && let Err(error) = write(PathBuf::from(&file), &only, Vec::new()).await
-        && std::fs::remove_file(&file).is_err()
-        && Path::new(&file).try_exists().unwrap_or(true)
+        && remove(PathBuf::from(&file)).await.is_err()
         && !is_asked
     {
         return Err(format!(

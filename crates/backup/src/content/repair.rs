@@ -14,6 +14,7 @@ use minfs_client::view::Shortage;
 use minfs_proto::admin::{
     LocateBlocksRequest, MAX_LOCATED, MAX_PLACED, PlaceLostBlocksRequest, StoredBlocks,
 };
+use minfs_proto::shards::Scheme;
 
 use super::bundle::Stored;
 use super::index::NO_BUNDLE;
@@ -44,7 +45,7 @@ impl Place {
         Box::pin(async move {
             let (client, index) = (files.client(), self.index(manifest).await?);
             let stored = index.entries.iter().filter(|entry| entry.bundle != NO_BUNDLE);
-            let lost = place_lost(client, manifest, stored.map(|entry| entry.block).collect()).await?;
+            let lost = place_lost(client, manifest, stored.map(|entry| entry.block).collect(), true).await?;
             check_room(client, &lost).await?;
             let (bundles, _) =
                 index.by_bundle(|block| lost.binary_search_by_key(&block, |lost| lost.id).is_ok());
@@ -65,13 +66,20 @@ impl Place {
     }
 }
 
-/// Returns those of the sorted `blocks` that have no good replica. They have DataServers that take them.
-async fn place_lost(client: &Client, manifest: &Manifest, mut blocks: Vec<Stored>) -> Result<Vec<Stored>> {
+/// Returns those of the sorted `blocks` that have no good replica. They have DataServers that take them. With `takes_shards`, coded
+/// blocks stay coded.
+async fn place_lost(
+    client: &Client,
+    manifest: &Manifest,
+    mut blocks: Vec<Stored>,
+    takes_shards: bool,
+) -> Result<Vec<Stored>> {
     let (mut lost, begun) = (Vec::new(), Instant::now());
     for ranges in requests(&blocks) {
         let request = PlaceLostBlocksRequest {
             cluster_id: manifest.cluster.clone(),
             blocks: ranges,
+            takes_shards,
         };
         lost.extend(loop {
             match client.place_lost_blocks(request.clone()).await {
@@ -89,7 +97,7 @@ async fn place_lost(client: &Client, manifest: &Manifest, mut blocks: Vec<Stored
     Ok(blocks)
 }
 
-/// Fails unless the DataServers have the space for all replicas of the `lost` blocks.
+/// Fails unless the DataServers have the space for all replicas and shards of the `lost` blocks.
 async fn check_room(client: &Client, lost: &[Stored]) -> Result<()> {
     let (mut needed, mut content) = (0, 0);
     for blocks in lost.chunks(MAX_LOCATED) {
@@ -99,8 +107,10 @@ async fn check_room(client: &Client, lost: &[Stored]) -> Result<()> {
             with_content: false,
         };
         for block in client.locate_blocks(request).await? {
-            needed += block.size * block.locations.len() as u64;
-            content += block.size;
+            let scheme = block.shards.and_then(|shards| Scheme::from_number(shards.scheme));
+            let each = scheme.map_or(block.size, |scheme| scheme.shard_bytes(block.size));
+            needed += each * scheme.map_or(block.locations.len(), Scheme::width) as u64;
+            content += each;
         }
     }
     match Shortage::of(&client.upkeep().await?, needed, content) {
@@ -172,7 +182,7 @@ async fn store(
             tokio::time::sleep(10 * REPORTS.1).await;
             blocks.sort_unstable_by_key(|(block, _)| block.id);
             let failed = blocks.iter().map(|(block, _)| *block).collect();
-            let lost = place_lost(files.client(), manifest, failed).await?;
+            let lost = place_lost(files.client(), manifest, failed, false).await?;
             blocks.retain(|(block, _)| lost.iter().any(|lost| lost.id == block.id));
         }
     }
@@ -183,7 +193,7 @@ async fn store(
 async fn await_reports(client: &Client, manifest: &Manifest, mut unreported: Vec<Stored>) -> Result<()> {
     let begun = Instant::now();
     loop {
-        unreported = place_lost(client, manifest, unreported).await?;
+        unreported = place_lost(client, manifest, unreported, true).await?;
         match unreported.len() {
             0 => return Ok(()),
             count if begun.elapsed() > REPORTS.0 => {

@@ -27,6 +27,7 @@ use super::nearest::Nearest;
 use super::small_blocks::SmallBlocks;
 use super::window::{TWO_BLOCKS, Window};
 use crate::Client;
+use crate::direct_writes::DirectWrites;
 use crate::hangs::{self, HangDetector};
 use crate::retry::describe;
 
@@ -81,6 +82,7 @@ struct Connection {
 #[derive(Debug)]
 pub(super) struct DataServers {
     connections: Mutex<HashMap<String, Connection>>,
+    pub(super) direct_writes: DirectWrites,
     /// These take one block a call.
     pub(super) old: OldServers,
     /// Limits the calls with one small block each. Small files have no other limit.
@@ -101,6 +103,7 @@ impl DataServers {
         Self {
             single_calls: Semaphore::new(jobs),
             connections: Mutex::default(),
+            direct_writes: DirectWrites::new(client.options().tls.clone()),
             old: OldServers::default(),
             hangs: HangDetector::new(client.options().tls.clone(), hangs::PROCESS),
             nearest: Nearest::new(client.clone()),
@@ -168,6 +171,8 @@ impl DataServers {
 
     /// Records a failure of `addr`. From now on it is tried last.
     pub(super) fn mark_failed(&self, addr: &str) {
+        // A direct write has made no entry.
+        let _ = self.with_connection(addr, |_| ());
         if let Some(connection) = self.connections().get_mut(addr) {
             connection.failed = Some(Instant::now());
         }

@@ -46,6 +46,21 @@ pub(super) struct BlockData {
 }
 
 impl BlockData {
+    /// Whole chunks of a block, if each has its checksum. The last one may be shorter.
+    pub(super) fn verified(data: Bytes, mut checksums: impl Iterator<Item = u32>) -> Option<BlockData> {
+        let crc32c = data.chunks(CHUNK).try_fold(0, |before, chunk| {
+            let expected = checksums
+                .next()
+                .filter(|expected| *expected == crc32c::crc32c(chunk))?;
+            Some(combined(before, expected, chunk.len()))
+        })?;
+        Some(BlockData {
+            length: data.len() as u64,
+            chunks: vec![data],
+            crc32c,
+        })
+    }
+
     /// Adds the next chunk. Its CRC-32C is fast to compute as long as the chunk is in the processor's cache.
     pub(super) fn push(&mut self, chunk: Bytes) {
         let crc32c = crc32c::crc32c(&chunk);

@@ -25,6 +25,7 @@ mod data_servers;
 mod error;
 mod hash;
 mod local_path;
+mod md5_lanes;
 mod nearest;
 mod open_writes;
 mod pace;
@@ -46,6 +47,7 @@ use std::time::Duration;
 use minfs_security::hex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+pub use self::blocks::Delivery;
 pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, plain_mode_of, time_of};
 use self::data_servers::DataServers;
 pub use self::error::TransferError;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use minfs_proto::v1::{Allocated, LocateResponse, Target};
+use minfs_proto::v1::{Allocated, LocateResponse, Target, Wishes};
 use tokio::time::{Duration, Instant};
 
 use super::open_writes::OpenWrite;
@@ -84,9 +84,12 @@ impl Requests {
         client: &Client,
         target: impl Into<Target>,
         before: u64,
-        size: u64,
+        (size, wishes): (u64, Wishes),
     ) -> Result<(Allocated, OpenWrite)> {
-        let allocate = allocation(target, before, size)?;
+        let mut allocate = allocation(target, before, size)?;
+        if let Operation::Allocate(allocate) = &mut allocate {
+            allocate.wishes = Some(wishes);
+        }
         let allocated = allocated(self.change(client, vec![allocate]).await?)?;
         let open = OpenWrite::new(client, &allocated);
         Ok((allocated, open))

@@ -17,7 +17,7 @@ use super::directory::{
 use super::key::Keys;
 use super::{Error, Result, fscrypt};
 use crate::durable::{self, with_path};
-use crate::free_space::FreeSpace;
+use crate::free_space::{FreeSpace, NEEDED_INODES};
 
 /// In the `lock` of NEW: the path of OLD.
 const SOURCE: &str = "source";
@@ -59,12 +59,13 @@ fn lock(dir: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// The bytes that a copy of `path` takes.
-fn size_of(path: &Path, depth: usize) -> u64 {
+/// The bytes and the inodes that a copy of `path` takes.
+fn size_of(path: &Path, depth: usize) -> (u64, u64) {
     let below = fs::read_dir(path).into_iter().flatten().flatten();
     let below = below.take_while(|_| depth < MAX_DEPTH);
-    let own = fs::metadata(path).map_or(0, |found| found.len().next_multiple_of(4096));
-    own + below.map(|entry| size_of(&entry.path(), depth + 1)).sum::<u64>()
+    let own = fs::metadata(path).map_or((0, 0), |found| (found.len().next_multiple_of(4096), 1));
+    let sizes = below.map(|entry| size_of(&entry.path(), depth + 1));
+    sizes.fold(own, |(bytes, inodes), size| (bytes + size.0, inodes + size.1))
 }
 
 /// Converts.
@@ -122,7 +123,16 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
     }
     // Without support this fails before NEW has anything.
     fscrypt::add_key(&to.0, &[0; 64])?;
-    let (needed, free) = (size_of(&data, 0), FreeSpace::of(&to.0)?.bytes + size_of(&work, 0));
+    let ((needed, files), copied, disk) = (size_of(&data, 0), size_of(&work, 0), FreeSpace::of(&to.0)?);
+    let (free, lacking) = (
+        disk.bytes + copied.0,
+        (files + NEEDED_INODES).saturating_sub(disk.inodes.saturating_add(copied.1)),
+    );
+    if lacking > 0 {
+        return Err(refused(format!(
+            "the copy needs {lacking} more free inodes in {name} (df -i). Nothing was copied"
+        )));
+    }
     if needed > free {
         let (needed, missing) = (needed.div_ceil(1 << 20), (needed - free).div_ceil(1 << 20));
         return Err(refused(format!(

@@ -24,6 +24,7 @@
 //!   another program changed the directory.
 
 mod batch;
+mod buffers;
 mod direct;
 mod disk;
 mod files;
@@ -52,6 +53,7 @@ use minfs_proto::ids::BlockId;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+pub(crate) use self::buffers::Buffer;
 pub(crate) use self::disk::{Disk, DiskFailure};
 pub(crate) use self::footer::read_cached;
 pub use self::footer::{CHUNK, Damage, MAX_BLOCK};
@@ -62,6 +64,7 @@ pub use self::packs::Compaction;
 use self::packs::Packs;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::packs::fuzzing::fuzz_pack;
+pub(crate) use self::read::CachedFile;
 pub use self::read::{BlockReader, ReadError, WHOLE};
 pub use self::rescan::Rescanned;
 pub use self::space::{Space, space};
@@ -269,6 +272,11 @@ impl BlockStore {
     /// threads. `None`: ask [`Self::read_range`].
     pub fn read_cached(&self, block: BlockId, range: &Range<u64>) -> Option<BlockReader> {
         BlockReader::cached(&self.inner, block, range)
+    }
+
+    /// Opens the file of a block if that needs no disk, for several reads. `None` also for a block in a pack.
+    pub(crate) fn open_cached(&self, block: BlockId) -> Option<CachedFile> {
+        CachedFile::open(&self.inner, block)
     }
 
     /// Compares the directories with the index. See [`Rescanned`].

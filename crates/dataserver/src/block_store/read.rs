@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use minfs_daemon::durable;
+use minfs_proto::blocks::chunks_of;
 use minfs_proto::ids::BlockId;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
 use super::Inner;
-use super::footer::{CHUNK, Damage, Fault, Footer, read_cached_part, read_part};
+use super::buffers::Buffer;
+use super::footer::{CHUNK, Damage, Fault, Footer, read_cached, read_cached_part, read_part};
 use super::index::{Stamp, State};
 use super::layout::Kind;
 use super::packs::{Content, PackFile, Place};
@@ -111,12 +113,7 @@ impl BlockReader {
                 Some(Self::in_memory(content.length.into(), content.pieces))
             }
             State::File(_) => {
-                let (path, flags) = (
-                    store.layout.file(block, Kind::Good),
-                    OFlags::RDONLY | OFlags::CLOEXEC,
-                );
-                let file = File::from(openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?);
-                let footer = Footer::read(&file, block, read_cached_part).ok()?;
+                let CachedFile { file, footer } = CachedFile::open(store, block)?;
                 let pieces = footer.data(&file, range, read_cached_part).ok()?;
                 Some(Self::in_memory(footer.length, pieces))
             }
@@ -169,6 +166,37 @@ impl BlockReader {
             }
             Source::File(file, rest) => file.next(rest, limit),
         }
+    }
+}
+
+/// An open block file that is read only as far as the page cache has it.
+#[derive(Debug)]
+pub(crate) struct CachedFile {
+    file: File,
+    footer: Footer,
+}
+
+impl CachedFile {
+    pub(super) fn open(store: &Inner, block: BlockId) -> Option<CachedFile> {
+        let is_file = matches!(store.index().get(block), Some(State::File(_))) && !store.is_closed();
+        let path = is_file.then(|| store.layout.file(block, Kind::Good))?;
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
+        let file = File::from(openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?);
+        let footer = Footer::read(&file, block, read_cached_part).ok()?;
+        Some(CachedFile { file, footer })
+    }
+
+    /// The length of the block in bytes.
+    pub fn length(&self) -> u64 {
+        self.footer.length
+    }
+
+    /// The chunks that cover `range`, and the checksums that they must have. Nothing is verified here.
+    pub fn chunks(&self, range: &Range<u64>) -> Option<(Bytes, &[u32])> {
+        let Range { start, end } = chunks_of(range, self.footer.length);
+        let mut buffer = Buffer::of((end - start) as usize);
+        let checksums = &self.footer.checksums[start as usize / CHUNK..(end as usize).div_ceil(CHUNK)];
+        read_cached(&self.file, &mut buffer, start).then(|| (buffer.freeze(), checksums))
     }
 }
 

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use minfs_daemon::durable;
 use minfs_proto::ids::BlockId;
 
+use super::buffers::Buffer;
 use super::direct::Direct;
 use super::disk::drop_cache;
 use super::footer::{Checksums, Footer, MAX_BLOCK};
@@ -57,6 +58,11 @@ impl TemporaryFile {
             Some(direct) => pieces
                 .iter()
                 .try_for_each(|piece| direct.append(&self.file, piece)),
+            // One large write would take large folios, which are slow to get.
+            None if pieces.iter().any(|piece| piece.len() > Buffer::SIZE) => {
+                let mut parts = pieces.iter().flat_map(|piece| piece.chunks(Buffer::SIZE));
+                parts.try_for_each(|part| self.file.write_all(part))
+            }
             None => write_all(&self.file, pieces),
         };
         written.map_err(|e| durable::with_path(&self.path, &e))

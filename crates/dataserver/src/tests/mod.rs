@@ -2,6 +2,7 @@
 //! `small_blocks` calls with several blocks, `direct_reads` reads without gRPC, `limits` what one client can take.
 
 mod direct_reads;
+mod direct_writes;
 mod disks;
 mod leader;
 mod limits;

@@ -137,10 +137,13 @@ pub(crate) async fn copy_object(
         key_to_write(&call, bucket, &request.headers).await?,
         key_of_source(&call, &request.headers)?,
     );
-    let is_read = input.checksum_algorithm.is_some() || of_copy.is_some() || of_source.is_some();
-    let what = if is_read { Find::Content } else { Find::Attributes };
-    let (to_read, source, copy_source_version_id) =
-        source(&asker, &input.copy_source, (&request.headers, of_source), what).await?;
+    let (to_read, source, copy_source_version_id) = source(
+        &asker,
+        &input.copy_source,
+        (&request.headers, of_source),
+        Find::Content,
+    )
+    .await?;
     let expected = expected_by(&request.headers);
     let attributes = attributes_of_copy(&input, sent, &source)?;
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -69,8 +70,8 @@ impl Content for Read {
     }
 }
 
-/// Copies `source`. The copy gets the headers, the metadata and the tags of `attributes`, and a checksum of `algorithm`. For
-/// that, the source must have been found with its content.
+/// Copies `source`. The copy gets the headers, the metadata and the tags of `attributes`, and a checksum of `algorithm`. The
+/// source must have been found with its content.
 pub(crate) async fn copy(
     session: &Session,
     source: &Object,
@@ -108,6 +109,7 @@ pub(crate) async fn copy(
         ))
         .await;
     }
+    check_not_lost(source, 0).await?;
     // Without an MD5, the copy would get an ETag of its own.
     if source.node.md5.is_empty() && source.size() > 0 {
         let content = attributes.content.get_or_insert_default();
@@ -142,6 +144,19 @@ pub(crate) async fn copy(
         versioning,
         stored,
     ))
+}
+
+/// Fails as a `GET` would if the block with the byte `at` of `source` is lost. A copy only shares the blocks, so it would replace a good object
+/// with one that cannot be read. DataServers that are away or slow do not hold it up.
+pub(super) async fn check_not_lost(source: &Object, at: u64) -> Result<()> {
+    const PATIENCE: Duration = Duration::from_secs(1);
+    let Some(opened) = source.opened.as_ref().filter(|_| source.size() > at) else {
+        return Ok(());
+    };
+    match tokio::time::timeout(PATIENCE, opened.stream(at..at + 1).next()).await {
+        Ok(Some(Err(error))) if !error.may_pass() => Err(error.into()),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// The checksum that the client wants the copy to have, if the object has another one. The content must be read for it.

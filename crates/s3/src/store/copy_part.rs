@@ -60,6 +60,7 @@ async fn copy_blocks(
     let Some(blocks) = blocks else {
         return Ok(None);
     };
+    copy::check_not_lost(source, range.start).await?;
     let node = &source.node;
     let etag = etag_of_range(source, range);
     let mtime_ms = now_ms();

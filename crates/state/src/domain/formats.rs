@@ -9,7 +9,7 @@
 
 /// The newest format of commands and records. The state uses it as soon as all members can read it
 /// ([`RaiseFormat`](crate::domain::command::UpkeepOp::RaiseFormat)).
-pub const FORMAT: u32 = 15;
+pub const FORMAT: u32 = 16;
 
 /// The oldest format that this server reads. It writes this one until all members can read a newer one.
 pub const OLDEST_FORMAT: u32 = 5;
@@ -131,3 +131,6 @@ pub const WITH_GUARDED_BUCKETS: u32 = 15;
 pub const WITH_ARRIVAL_STAMPS: u32 = 15;
 /// A gateway can limit a command so that no link leads it into a bucket whose policy has a `Deny`.
 pub const WITH_KEY_LIMITS: u32 = 15;
+
+/// An allocation can have a scheme, so that its writer stores shards.
+pub const WITH_CODED_WRITES: u32 = 16;

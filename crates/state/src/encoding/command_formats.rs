@@ -104,6 +104,11 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
         ClientOp::Mount(op) => format_of_mount_op(op),
         ClientOp::Write(write) if write.clears_setuid => WITH_SETUID_CLEARING,
         ClientOp::Write(write) if write.is_same_save => WITH_INTERIM_VERSIONS,
+        ClientOp::Allocate { plan: Some(plan), .. } | ClientOp::Stage { plan: Some(plan), .. }
+            if plan.scheme.is_some() =>
+        {
+            WITH_CODED_WRITES
+        }
         ClientOp::Stage { ahead: true, .. } => WITH_LEASES,
         ClientOp::Stage { ahead: false, .. } | ClientOp::Write(_) => WITH_MOUNTS,
         ClientOp::Copy { purpose, .. } => match purpose {

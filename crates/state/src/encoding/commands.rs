@@ -81,7 +81,9 @@ pub fn digest(op: &Op) -> u64 {
     for op in op.client_ops() {
         let mut operation = operation_to_proto(op);
         match &mut operation.operation {
-            Some(Operation::Allocate(allocate)) => (allocate.plan, allocate.before) = (None, 0),
+            Some(Operation::Allocate(allocate)) => {
+                (allocate.plan, allocate.before, allocate.wishes) = (None, 0, None)
+            }
             Some(Operation::Put(put)) => {
                 put.plan = None;
                 // Its hash is as good, and the content is not copied.
@@ -91,7 +93,7 @@ pub fn digest(op: &Op) -> u64 {
                 action: Some(v1::lease::Action::Reserve(reserve)),
             })) => reserve.lacks_space = false,
             Some(Operation::Copy(copy)) => (copy.restores, copy.undeletes) = (false, false),
-            Some(Operation::Stage(stage)) => stage.plan = None,
+            Some(Operation::Stage(stage)) => (stage.plan, stage.wishes) = (None, None),
             Some(Operation::Write(write)) => write.plan = None,
             Some(Operation::Finalize(finalize)) => finalize.crc32c = None,
             Some(Operation::Compose(compose)) => compose.crc32c = None,

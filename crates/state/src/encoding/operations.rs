@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 
 use minfs_proto::blocks::MAX_INLINE_BYTES;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::limits::MAX_AVOIDED;
 use minfs_proto::object_keys::MAX_KEY_BYTES;
 use minfs_proto::path::{CleanPath, MAX_NAME_BYTES, MAX_PATH_BYTES};
+use minfs_proto::shards::Scheme;
 use minfs_proto::v1;
 use minfs_proto::v1::operation::Operation as P;
 
@@ -109,12 +111,14 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             before,
             plan,
             staged,
+            wishes,
         } => P::Allocate(v1::Allocate {
             target: target(at),
             size: *size,
             plain: !staged,
             plan: plan.as_ref().map(plan_to_proto),
             before: *before,
+            wishes: wishes_to_proto(wishes),
         }),
         ClientOp::Abandon { inode, first } => P::Abandon(v1::Abandon {
             inode: inode.0,
@@ -221,7 +225,9 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             ahead,
             size,
             plan,
+            wishes,
         } => P::Stage(v1::Stage {
+            wishes: wishes_to_proto(wishes),
             ahead: *ahead,
             file: handle_to_proto(file),
             size: *size,
@@ -348,6 +354,7 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
             ahead: stage.ahead,
             size: stage.size,
             plan: stage.plan.map(plan_from_proto),
+            wishes: wishes_from_proto(stage.wishes),
         },
         P::Write(write) => ClientOp::Write(Box::new(write_from_proto(write)?)),
         P::Lease(lease) => ClientOp::Mount(MountOp::Lease(super::leases::lease_from_proto(lease)?)),
@@ -439,7 +446,19 @@ pub(super) fn plan_to_proto(plan: &AllocationPlan) -> v1::AllocationPlan {
         block_size: plan.block_size,
         replication: plan.replication,
         servers: plan.servers.iter().map(|server| server.0).collect(),
+        scheme: plan.scheme.map_or(0, Scheme::number),
     }
+}
+
+/// Without wishes, a command has the bytes that it has in every release.
+fn wishes_to_proto(wishes: &v1::Wishes) -> Option<v1::Wishes> {
+    Some(wishes.clone()).filter(|wishes| *wishes != v1::Wishes::default())
+}
+
+fn wishes_from_proto(wishes: Option<v1::Wishes>) -> v1::Wishes {
+    let mut wishes = wishes.unwrap_or_default();
+    wishes.avoid.truncate(MAX_AVOIDED);
+    wishes
 }
 
 pub(super) fn plan_from_proto(plan: v1::AllocationPlan) -> AllocationPlan {
@@ -447,6 +466,7 @@ pub(super) fn plan_from_proto(plan: v1::AllocationPlan) -> AllocationPlan {
         block_size: plan.block_size,
         replication: plan.replication,
         servers: plan.servers.into_iter().map(ServerId).collect(),
+        scheme: Scheme::from_number(plan.scheme),
     }
 }
 
@@ -476,6 +496,7 @@ fn allocate_from_proto(allocate: v1::Allocate) -> Result<ClientOp, DecodeError> 
         before: allocate.before,
         plan: allocate.plan.map(plan_from_proto),
         staged: !allocate.plain,
+        wishes: wishes_from_proto(allocate.wishes),
     })
 }
 

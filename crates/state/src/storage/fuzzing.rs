@@ -248,7 +248,9 @@ fn allocate(raw: &str, size: u64, staged: bool) -> Op {
             block_size: 4,
             replication: 2,
             servers: [1, 2, 3].map(ServerId).to_vec(),
+            scheme: None,
         }),
         staged,
+        wishes: Default::default(),
     })
 }

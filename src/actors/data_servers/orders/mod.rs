@@ -30,6 +30,7 @@ use std::time::{Duration, Instant};
 
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_state::domain::upkeep::block_set::BlockSet;
+use minfs_state::domain::upkeep::replica_map::fragment_bytes;
 
 use self::pace::Pace;
 use self::removals::Removals;
@@ -47,6 +48,9 @@ pub const MIN_COPY_BYTES: u64 = 256 << 10;
 /// After this time a copy counts as failed. All copies that the DataServer got with the same answer must be done by
 /// then: it needs 4.3 MiB/s, or 17 small blocks a second.
 pub const COPY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// After this time a shard that another DataServer should deliver is ordered again. DataServers of 0.5.0 deliver none.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The most copies that wait. The next plan finds the others again.
 pub const MAX_WAITING: usize = 10_000;
@@ -299,8 +303,45 @@ impl Orders {
         removals.extend(self.garbage.hand_out(server, receiver, room, now, |_| false));
         let once: BTreeSet<BlockId> = removals.into_iter().collect();
         let mut commands: Vec<_> = once.into_iter().map(DataServerCommand::Delete).collect();
-        commands.extend(self.copies_to(server, live, now));
+        let copies = self.copies_to(server, live, now);
+        commands.extend(self.deliveries(&copies, live, now));
+        commands.extend(copies);
         commands
+    }
+
+    /// Lets the DataServer that makes a shard also make the other shards that its block lacks. So the block is read only once.
+    fn deliveries(
+        &mut self,
+        orders: &[DataServerCommand],
+        live: &LiveServers,
+        now: Instant,
+    ) -> Vec<DataServerCommand> {
+        let form = |number: BlockId| number.shard().map(|shard| (shard.block, shard.scheme));
+        let rebuilt = BTreeSet::from_iter(orders.iter().filter_map(|order| match order {
+            DataServerCommand::Rebuild(number) => form(*number),
+            _ => None,
+        }));
+        if rebuilt.is_empty() {
+            return Vec::new();
+        }
+        let is_delivered = |repair: &mut Repair| {
+            let lacks = live
+                .get(&repair.to)
+                .is_some_and(|receiver| !receiver.has(repair.block));
+            lacks && repair.from.is_empty() && form(repair.block).is_some_and(|it| rebuilt.contains(&it))
+        };
+        let deliver = |repair: Repair| {
+            let copying = Copying {
+                from: None,
+                bytes: fragment_bytes(form(repair.block).map(|(_, scheme)| scheme), repair.bytes),
+                expires: now + DELIVERY_TIMEOUT,
+                is_relocation: repair.is_relocation,
+            };
+            self.copying.insert((repair.to, repair.block), copying);
+            let (shard, to) = (repair.block, live[&repair.to].addr.clone());
+            DataServerCommand::Deliver { shard, to }
+        };
+        self.waiting.extract_if(.., is_delivered).map(deliver).collect()
     }
 
     fn copies_to(&mut self, server: ServerId, live: &LiveServers, now: Instant) -> Vec<DataServerCommand> {

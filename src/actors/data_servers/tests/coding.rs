@@ -1,5 +1,7 @@
 //! Runs the leader's passes and orders on a real state, beside simulated DataServers, while the scheme of erasure coding changes.
 //!
+//! In half of the runs a client writes the file as shards. Its writes end after any number of shards, and the missing ones may come late.
+//!
 //! Orders are carried out late, and in any order. Disks are wiped, the leader changes, and the state goes back to a backup. After
 //! each step every block must be readable, and a delete must leave it a whole form. At rest each has the wanted form and no other.
 
@@ -7,16 +9,18 @@ use std::collections::BTreeMap;
 
 use minfs_proto::reports::{BlockChanges, digest_of};
 use minfs_proto::shards::Scheme;
+use minfs_state::domain::blocks::failure_domains::{FailureDomains, spread};
+use minfs_state::domain::blocks::placement::plan_shards;
 use minfs_state::domain::blocks::replicas::replicas_of;
 use minfs_state::domain::command::Outcome;
-use minfs_state::domain::state::Erasure;
+use minfs_state::domain::state::{Erasure, Storage};
 use minfs_state::domain::upkeep::balance::Relocations;
 use minfs_state::domain::upkeep::fsck::{FsckPlan, FsckSettings, Ledger, Policy, Replica};
 use minfs_state::domain::upkeep::replica_map::testing::holds;
 use minfs_state::domain::upkeep::replica_map::{ReplicaMap, ReportedServer, number_of};
 use minfs_state::domain::upkeep::slices::read_runs;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 
 use super::super::health::Space;
@@ -40,6 +44,12 @@ enum Bug {
     IgnoresOtherForms,
     /// A report shows what is about to be deleted.
     ReportsDoomed,
+    /// A writer is content with as many shards as a reader needs.
+    AcknowledgesTooEarly,
+    /// A writer's shards are placed without regard to hosts.
+    WritesIgnoreHosts,
+    /// A shard that its writer has left out is awaited for ever.
+    AwaitsUnwritten,
 }
 
 #[derive(Default)]
@@ -59,6 +69,12 @@ struct World {
     servers: BTreeMap<ServerId, Simulated>,
     view: LeaderView,
     ledger: Ledger,
+    /// How many commands have made the file. Each backup has these.
+    written: usize,
+    /// The first block of the file.
+    first: u64,
+    /// Shards that a writer has given up, and that may still arrive.
+    late: Vec<(ServerId, u64)>,
     /// A plan on its way, and whether something was lost since it was made.
     planned: Option<(FsckPlan, bool)>,
     /// Whether a disk was wiped, and its blocks may not have been repaired.
@@ -93,6 +109,9 @@ impl World {
                 .collect(),
             view: new_view(),
             ledger: Ledger::with_regions_per_pass(3),
+            written: 0,
+            first: 0,
+            late: Vec::new(),
             planned: None,
             is_hurt: false,
             now: Instant::now(),
@@ -101,23 +120,121 @@ impl World {
             bug,
         };
         (1..=SERVERS).for_each(|n| drop(world.apply(register_data_server(n))));
-        let plan = AllocationPlan {
+        if seed % 2 == 0 || !world.write_shards() {
+            world.write(None);
+        }
+        world.written = world.log.len();
+        world
+    }
+
+    /// Returns whether the write was acknowledged.
+    fn write_shards(&mut self) -> bool {
+        let scheme = schemes()[self.dice.random_range(1..4)];
+        let replication = 3;
+        self.apply(UpkeepOp::SetErasure(
+            scheme.map(|scheme| Erasure { scheme, replication }),
+        ));
+        self.write(scheme)
+    }
+
+    /// Writes the file as a client does. Returns whether the write was acknowledged.
+    fn write(&mut self, scheme: Option<Scheme>) -> bool {
+        let mut plan = AllocationPlan {
             block_size: SIZE,
             replication: 3,
             servers: [1, 4, 6, 7].map(ServerId).to_vec(),
+            scheme: None,
         };
+        if let Some(scheme) = scheme {
+            let place = |server: ServerId| FailureDomains {
+                zone: 0,
+                host: if self.bug == Some(Bug::WritesIgnoreHosts) {
+                    server.0
+                } else {
+                    host_of(server)
+                },
+            };
+            let eligible = Vec::from_iter(self.servers.keys().map(|server| (*server, place(*server))));
+            let (domains, start) = (
+                spread(eligible.iter().map(|(_, place)| *place)),
+                self.dice.random_range(0..7),
+            );
+            plan = plan_shards((&eligible, domains), scheme, (&plan, BLOCKS * SIZE), start).unwrap();
+        }
         let Some(Outcome::Allocated { inode, blocks }) =
-            world.apply(allocate("/f", BLOCKS * SIZE, Some(plan)))
+            self.apply(allocate("/f", BLOCKS * SIZE, Some(plan)))
         else {
             panic!("no blocks");
         };
+        let (mut stored, mut late, mut is_acknowledged) = (Vec::new(), Vec::new(), true);
         for block in blocks.blocks() {
-            blocks
-                .placed(block)
-                .for_each(|server| world.server(server).disk.extend([block.0]));
+            let mut all = Vec::from_iter(
+                blocks
+                    .placed(block)
+                    .enumerate()
+                    .map(|(index, to)| (to, number_of(block, scheme, index).0)),
+            );
+            all.shuffle(&mut self.dice);
+            if let Some(scheme) = scheme {
+                let lowest = if self.dice.random_bool(0.8) {
+                    scheme.data()
+                } else {
+                    0
+                };
+                late.extend(all.split_off(self.dice.random_range(lowest..=scheme.width())));
+                is_acknowledged &= all.len()
+                    >= scheme.write_quorum() - usize::from(self.bug == Some(Bug::AcknowledgesTooEarly));
+            }
+            stored.extend(all);
         }
-        world.apply(finalize("/f", inode, BLOCKS * SIZE)).unwrap();
-        world
+        self.first = blocks.first.0;
+        if is_acknowledged {
+            stored
+                .iter()
+                .for_each(|(server, number)| self.server(*server).disk.extend([*number]));
+            (self.is_hurt, self.late) = (!late.is_empty(), late);
+            self.apply(finalize("/f", inode, BLOCKS * SIZE)).unwrap();
+            self.now_ms = self.now_ms.max(self.written_ms());
+        } else {
+            // Its shards are garbage, which another simulation collects.
+            self.apply(UpkeepOp::AbandonWrites {
+                runs: vec![blocks.first],
+            });
+        }
+        is_acknowledged
+    }
+
+    fn blocks(&self) -> impl Iterator<Item = BlockId> + use<> {
+        (self.first..self.first + BLOCKS).map(BlockId)
+    }
+
+    fn written_ms(&self) -> i64 {
+        match self
+            .state
+            .reader()
+            .read(|view| view.run_of(BlockId(self.first)))
+            .unwrap()
+            .unwrap()
+            .storage()
+        {
+            Storage::Replicated { since_ms } | Storage::Coded { since_ms } => since_ms,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// An acknowledged block survives the loss of any disk. With all its shards or replicas, it survives the loss of any host.
+    fn check_write(&self) -> Result<(), String> {
+        let survives = |block, is_lost: &dyn Fn(ServerId) -> bool| self.margin(block, is_lost).is_some();
+        let is_safe = |block| {
+            self.servers
+                .keys()
+                .all(|lost| survives(block, &|server| server == *lost))
+                && (self.is_hurt || (1..=4).all(|host| survives(block, &|server| host_of(server) == host)))
+        };
+        self.blocks()
+            .all(is_safe)
+            .then_some(())
+            .ok_or_else(|| "one loss would lose a new block".to_owned())
     }
 
     fn apply(&mut self, op: impl Into<Op>) -> Option<Outcome> {
@@ -165,7 +282,10 @@ impl World {
     fn replica_map(&self) -> ReplicaMap {
         let reported = |&server: &ServerId| {
             let (reported, mut it) = (self.view.reported(server), holds(server.0, &[], &[]));
-            it.reported_ms = reported.map(|(_, at_ms)| at_ms);
+            it.reported_ms = reported.map(|(_, at_ms)| match self.bug {
+                Some(Bug::AwaitsUnwritten) => self.written_ms(),
+                _ => at_ms,
+            });
             it.blocks = reported
                 .map(|([blocks, _], _)| blocks.clone())
                 .unwrap_or_default();
@@ -232,6 +352,11 @@ impl World {
         }
         let live = self.live();
         for order in self.view.orders.hand_out(server, &live, self.now) {
+            // It arrives at any time, or never.
+            if let DataServerCommand::Deliver { shard, to } = order {
+                self.late.push((ServerId(to.parse().unwrap()), shard.0));
+                continue;
+            }
             let (DataServerCommand::Delete(block)
             | DataServerCommand::Rebuild(block)
             | DataServerCommand::Copy { block, .. }) = order
@@ -306,7 +431,7 @@ impl World {
             .ledger
             .check((&map, records), (settings, &Relocations::new()), self.now, read);
         let mut plan = checked.unwrap().plan;
-        for block in (1..=BLOCKS).map(BlockId) {
+        for block in self.blocks() {
             let (scheme, places) = self.recorded(block);
             if self.bug == Some(Bug::TrustsTheRecord) && scheme.is_some() {
                 plan.keepers.clear();
@@ -378,7 +503,7 @@ impl World {
             12..17 => self.change_leader(),
             17..21 => {
                 self.log
-                    .truncate(self.dice.random_range(SERVERS as usize + 2..=self.log.len()));
+                    .truncate(self.dice.random_range(self.written..=self.log.len()));
                 self.state = TestState::empty();
                 self.log.iter().for_each(|op| drop(self.state.apply(op.clone())));
                 self.change_leader();
@@ -390,7 +515,10 @@ impl World {
                     .values()
                     .all(|it| it.deleting.is_empty() && it.orders.is_empty()) =>
             {
-                if (1..=BLOCKS).all(|block| self.margin(BlockId(block), |other| other == server).is_some()) {
+                if self
+                    .blocks()
+                    .all(|block| self.margin(block, |other| other == server).is_some())
+                {
                     self.server(server).disk.clear();
                     self.is_hurt = true;
                     self.beat(server);
@@ -403,15 +531,22 @@ impl World {
             }
             250..500 => self.work(server),
             500..650 if server != slow => self.end_deletes(server)?,
+            650..800 if !self.late.is_empty() => self.arrive(),
             _ => self.beat(server),
         }
         Ok(())
     }
 
+    /// A shard that a writer or another DataServer has sent arrives, or is lost.
+    fn arrive(&mut self) {
+        let (server, number) = self.late.swap_remove(self.dice.random_range(0..self.late.len()));
+        let arrives = self.dice.random_bool(0.8);
+        self.server(server).disk.extend(arrives.then_some(number));
+    }
+
     /// Whether each block has the wanted form where its record says, and nothing else is stored.
     fn is_at_rest(&self) -> bool {
-        let (forms, places): (Vec<_>, Vec<_>) =
-            (1..=BLOCKS).map(|block| self.recorded(BlockId(block))).unzip();
+        let (forms, places): (Vec<_>, Vec<_>) = self.blocks().map(|block| self.recorded(block)).unzip();
         let stored = self
             .servers
             .iter()
@@ -425,6 +560,7 @@ impl World {
     }
 
     fn run(mut self) -> Result<(), String> {
+        self.check_write()?;
         for _ in 0..4 {
             // Its deletes hang.
             let slow = ServerId(self.dice.random_range(1..=SERVERS));
@@ -446,8 +582,8 @@ impl World {
         Err(format!(
             "no rest at {:?}: {:x?} {:x?} {disks:x?}",
             self.wanted(),
-            self.recorded(BlockId(1)),
-            self.recorded(BlockId(2))
+            self.recorded(BlockId(self.first)),
+            self.recorded(BlockId(self.first + 1))
         ))
     }
 }
@@ -469,6 +605,9 @@ fn the_simulation_of_coding_finds_planted_bugs() {
         (Bug::IgnoresHosts, "has deleted"),
         (Bug::IgnoresOtherForms, "no rest"),
         (Bug::ReportsDoomed, "has deleted"),
+        (Bug::AcknowledgesTooEarly, "a new block"),
+        (Bug::WritesIgnoreHosts, "a new block"),
+        (Bug::AwaitsUnwritten, "no rest"),
     ] {
         let is_found = |seed| {
             World::new(seed, Some(bug))

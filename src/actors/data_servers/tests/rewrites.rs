@@ -43,6 +43,7 @@ async fn each_data_server_writes_one_file_anew_at_a_time() {
         block_size: 4,
         replication: 1,
         servers: vec![ServerId(1)],
+        scheme: None,
     };
     let allocated = harness.state.apply(allocate("/f", 3, Some(plan)));
     let Ok(Outcome::Allocated { inode, .. }) = allocated else {

@@ -185,6 +185,7 @@ impl World {
             servers: (0..SERVERS)
                 .map(|n| ServerId((first + n) % SERVERS + 1))
                 .collect(),
+            scheme: None,
         };
         match self.state.apply(allocate(path, blocks, Some(plan))).unwrap() {
             Outcome::Allocated { inode, blocks } => (inode, blocks),

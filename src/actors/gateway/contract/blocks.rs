@@ -64,6 +64,7 @@ pub(super) async fn locate_or_allocate(
         before: 0,
         plan: None, // the leader adds it
         staged: request.staged,
+        wishes: Default::default(),
     };
     if let Some(id) = call.request_id()? {
         // A repeated allocation gets the first answer, even when nothing can be allocated now.

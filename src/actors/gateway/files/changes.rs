@@ -291,13 +291,18 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size)
         Outcome::LockConflict { session, lock } => P::LockConflict(conflict_to_proto(session, &lock)),
         Outcome::Allocated { inode, blocks } => {
             let located = locate_allocated(backend, call, blocks.clone(), size.bytes).await?;
-            let located = located.into_iter().map(|located| {
+            let located = located.into_iter().map(|(mut located, shards)| {
                 // Clients fill the room of a block, so it must not be more than the ticket allows.
                 let room = match located.ticket.is_empty() && !size.is_exact {
                     true => blocks.block_size,
                     false => allocated_bytes(&blocks, size.bytes, BlockId(located.block_id)),
                 };
-                block(located, room)
+                // No replica may go to the DataServers of a coded block.
+                located.locations.retain(|_| shards.is_none());
+                v1::Block {
+                    shards,
+                    ..block(located, room)
+                }
             });
             P::Allocated(v1::Allocated {
                 inode: inode.0,

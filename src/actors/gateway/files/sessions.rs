@@ -111,7 +111,7 @@ pub(super) async fn renew(
         plan: Some(v1::AllocationPlan {
             block_size: backend.settings.block_size,
             replication: backend.settings.replication,
-            servers: Vec::new(),
+            ..v1::AllocationPlan::default()
         }),
     })
 }

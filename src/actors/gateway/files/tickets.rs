@@ -63,7 +63,7 @@ fn renewed(
     for replica in replicas_of(view, &used.run, id)? {
         holders.extend(view.server(replica)?.map(|server| server.id));
     }
-    let own = id.is_patched().then_some(NO_DATA_SERVER);
+    let own = (id.is_patched() || used.run.scheme.is_some()).then_some(NO_DATA_SERVER);
     let ids = holders.iter().map(String::as_str).chain(own);
     let Some(operations) = office.recognize(&block.ticket, id.0, ids) else {
         return Ok(None);
@@ -143,6 +143,7 @@ mod tests {
             block_size: 4,
             replication: 1,
             servers: vec![state.servers()[0].server],
+            scheme: None,
         };
         state.apply(create("/f")).unwrap();
         let Ok(Outcome::Allocated { inode, blocks }) = state.apply(allocate("/f", 4, Some(plan))) else {

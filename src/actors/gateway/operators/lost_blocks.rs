@@ -1,6 +1,8 @@
 //! PlaceLostBlocks: finds the blocks of a backup that the cluster has lost, and gives them DataServers that take them.
 //!
-//! A coded block gets replicas again. Invariants: a block that running DataServers can deliver is never placed anew. Nor is one that the backup lacks: its
+//! A coded block stays coded if its scheme fits and the caller writes shards. Otherwise it gets replicas.
+//!
+//! Invariants: a block that running DataServers can deliver is never placed anew. Nor is one that the backup lacks: its
 //! record must go on naming the DataServers that may come back with it.
 
 use std::ops::Range;
@@ -33,7 +35,11 @@ pub(super) async fn place_lost_blocks(
     call: &Call,
     request: PlaceLostBlocksRequest,
 ) -> Result<PlaceLostBlocksResponse, Failure> {
-    let PlaceLostBlocksRequest { cluster_id, blocks } = request;
+    let PlaceLostBlocksRequest {
+        cluster_id,
+        blocks,
+        takes_shards,
+    } = request;
     let count = blocks
         .iter()
         .map(|range| range.count)
@@ -55,7 +61,7 @@ pub(super) async fn place_lost_blocks(
     }
     let reports = backend.neighbours.registry.reports(call).await?;
     super::check_complete(&reports)?;
-    let mut search = Search::new(&reports);
+    let mut search = Search::new(&reports, takes_shards);
     let search = backend.scanner.scan_large(call, move |view| {
         blocks.iter().try_for_each(|range| search.examine(view, range))?;
         Ok(search)
@@ -78,6 +84,7 @@ pub(super) async fn place_lost_blocks(
 /// The search for lost blocks, and its result.
 struct Search {
     replica_map: ReplicaMap,
+    takes_shards: bool,
     lost: Vec<u64>,
     /// The new places, and the records that they write.
     commands: Vec<(Vec<BlockRun>, u64)>,
@@ -86,9 +93,10 @@ struct Search {
 }
 
 impl Search {
-    fn new(reports: &DataServerReports) -> Self {
+    fn new(reports: &DataServerReports, takes_shards: bool) -> Self {
         Search {
             replica_map: ReplicaMap::from(reports),
+            takes_shards,
             lost: Vec::new(),
             commands: Vec::new(),
             switches: Vec::new(),
@@ -138,10 +146,13 @@ impl Search {
             self.lost.push(block.0);
             let takes_it = |server: &ServerId| {
                 let reported = self.replica_map.server(*server);
-                reported.is_some_and(|reported| takes(reported, block))
+                reported.is_some_and(|reported| {
+                    takes(reported, block) && (found.scheme.is_none() || reported.takes_shards)
+                })
             };
+            let keeps_form = |scheme| self.takes_shards && self.replica_map.is_spread(scheme, found.expected);
             match homeless.last_mut() {
-                _ if found.scheme.is_none() && found.expected.iter().all(takes_it) => {}
+                _ if found.scheme.is_none_or(keeps_form) && found.expected.iter().all(takes_it) => {}
                 Some(last) if last.end == block.0 => last.end += 1,
                 Some(_) | None => homeless.push(block.0..block.0 + 1),
             }
@@ -159,6 +170,22 @@ impl Search {
 
     /// Plans new places for `count` blocks of `run`. That writes so many `records`.
     fn place(&mut self, run: &BlockRun, first: BlockId, count: u64, records: u64) -> Result<(), Refusal> {
+        let scheme = run.scheme.filter(|_| self.takes_shards);
+        let servers = scheme.and_then(|_| self.replica_map.choose(scheme, run.replication, first));
+        let has_room = |server: &ServerId| {
+            self.replica_map
+                .server(*server)
+                .is_some_and(|it| takes(it, first))
+        };
+        if let Some(servers) = servers.filter(|servers| servers.iter().all(has_room)) {
+            self.switches.push(BlockRun {
+                first,
+                count,
+                servers,
+                ..*run
+            });
+            return Ok(());
+        }
         let servers = self.replica_map.servers().iter();
         let eligible = servers.filter(|reported| takes(reported, first));
         let eligible: Vec<_> = eligible

@@ -43,6 +43,7 @@ fn written(file: &str, inode: u64) -> [Op; 2] {
         block_size: BLOCK,
         replication: 3,
         servers: (1..=3).map(ServerId).collect(),
+        scheme: None,
     };
     [allocate(file, 4, Some(plan)), finalize(file, InodeId(inode), 4)]
 }

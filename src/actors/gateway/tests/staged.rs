@@ -316,6 +316,7 @@ async fn the_proposal_of_a_staged_write_is_marked() {
         size: 5,
         plan: None,
         staged: true,
+        wishes: Default::default(),
     });
     let [first, Op::Client(ClientOp::Finalize { staged, .. })] = &ops[..] else {
         panic!("{ops:?}");

@@ -213,6 +213,7 @@ impl Harness {
             block_size: 4,
             replication: 2,
             servers: servers.iter().copied().map(ServerId).collect(),
+            scheme: None,
         };
         match self.state.apply(allocate(path, blocks * 4, Some(plan))).unwrap() {
             Outcome::Allocated { inode, blocks } => (inode, blocks),

@@ -59,6 +59,7 @@ fn build(steps: &[Step]) -> TestState {
                     block_size: 4,
                     replication: 1,
                     servers: ids(&[1, 2]),
+                    scheme: None,
                 };
                 let allocated = state.apply(allocate(&path(name), blocks * 4, Some(plan)));
                 match (&allocated, finalized) {

@@ -96,8 +96,9 @@ pub(super) struct Directory {
     bytes: Option<Option<u64>>,
     files: Option<Option<u64>>,
     pub(super) bucket: Option<Wanted>,
-    /// Why its lifecycle rules cannot be read now. That opens nothing, so a server starts without this entry.
-    pub(super) unreadable: Option<String>,
+    /// Why its lifecycle rules or its policy cannot be read now. A server starts without this entry, unless that leaves a bucket open.
+    pub(super) unreadable_rules: Option<String>,
+    pub(super) unreadable_policy: Option<String>,
 }
 
 impl Directory {
@@ -111,7 +112,8 @@ impl Directory {
             bytes: read("quota", bytes)?,
             files: read("quota_files", files)?,
             bucket,
-            unreadable: None,
+            unreadable_rules: None,
+            unreadable_policy: None,
         })
     }
 
@@ -260,15 +262,17 @@ fn bucket(path: &Path, name: &str, entry: BucketEntry) -> Result<Directory, Stri
             _ => truth(&word).ok_or(format!("versioning is true or false, and not {word:?}")),
         });
     let lifecycle = document("lifecycle", entry.lifecycle, entry.lifecycle_file);
+    let policy = document("policy", entry.policy, entry.policy_file);
     let wanted = Wanted {
         versioning: versioning.transpose()?,
         object_lock: entry.object_lock,
         lifecycle: lifecycle.clone().unwrap_or_default(),
-        policy: document("policy", entry.policy, entry.policy_file)?,
+        policy: policy.clone().unwrap_or_default(),
         notifications: entry.notifications,
     };
     Ok(Directory {
-        unreadable: lifecycle.err(),
+        unreadable_rules: lifecycle.err(),
+        unreadable_policy: policy.err(),
         ..Directory::new(entry.quota, entry.quota_files, Some(wanted))?
     })
 }

@@ -222,6 +222,9 @@ fn of_directory(
     let settings = bucket.steps(present).map(|all| {
         steps.extend(all.into_iter().map(|it| step(it.what, it.prunes, it.operations)));
     });
+    if let Some(why) = &wanted.unreadable_policy {
+        return (steps, Err((why.clone(), exists)));
+    }
     let policy = present.policy(bucket.policy.as_ref()).map(|policy| {
         steps.extend(policy.map(|it| Step {
             closes: exists,
@@ -230,7 +233,7 @@ fn of_directory(
     });
     let leaves_open = exists && (prune || bucket.policy.is_some());
     let refused = policy.map_err(|why| (format!("policy: {why}"), leaves_open));
-    let settings = wanted.unreadable.clone().map_or(settings, Err);
+    let settings = wanted.unreadable_rules.clone().map_or(settings, Err);
     (steps, refused.and(settings.map_err(|why| (why, false))))
 }
 

@@ -99,7 +99,11 @@ async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Re
         && let Ok(upkeep) = client.upkeep().await
     {
         let coded = super::erasure::coded(client).await.unwrap_or_default();
-        if let Some(shortage) = Shortage::of_all(&upkeep, replicas, coded.coded_bytes) {
+        // With another factor, coded blocks go back to replicas.
+        let stays_coded = coded.replaced_bytes == coded.coded_bytes.saturating_mul(replicas.into());
+        if let Some(shortage) =
+            Shortage::of_all(&upkeep, replicas, if stays_coded { coded.coded_bytes } else { 0 })
+        {
             let why = format!(
                 "for {replicas} replicas, {shortage}. Nothing was changed: add space, or name directories"
             );

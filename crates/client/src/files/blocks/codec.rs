@@ -3,16 +3,37 @@
 //! A shard holds data or parity. All shards of a block end with the same trailer. It has the CRC-32C of each part
 //! without its padding, the block's length, and [`VERSION`] with the scheme. The codec has no hand in the trailer.
 //!
-//! Invariants: parity is returned only if other code than the one that made it gets the data back from it. Decoded bytes are
-//! returned only if they match the trailer.
+//! Invariants: parity is returned only if the data can be decoded from it. Code without vector instructions also checks a sample
+//! of it. Decoded bytes are returned only if they match the trailer.
+
+use std::ops::Range;
 
 use bytes::{BufMut, Bytes};
 use minfs_proto::shards::Scheme;
 use rusty_erasure::{Coder, Matrix};
 
-use crate::files::hash::BlockData;
+use crate::files::hash::{BlockData, combined};
 
 const VERSION: u8 = 1;
+
+/// So many bytes of each shard are checked without vector instructions. To check all would double a write's CPU time.
+const SAMPLE: usize = 2 << 10;
+
+/// A shard that was just made.
+pub(in crate::files) struct NewShard {
+    /// Data or parity.
+    pub part: Bytes,
+    pub trailer: Bytes,
+    /// Of both together.
+    pub crc32c: u32,
+}
+
+impl NewShard {
+    /// All its bytes.
+    pub fn bytes(&self) -> Bytes {
+        [&self.part[..], &self.trailer].concat().into()
+    }
+}
 
 /// A coder with the best instructions of this processor, and one without any vector instructions.
 fn coders(scheme: Scheme) -> Option<(Coder, Coder)> {
@@ -36,39 +57,79 @@ fn trailer(scheme: Scheme, size: u64, checksums: impl Iterator<Item = u32>) -> V
     trailer
 }
 
-/// One shard of a block that is not empty. `None`: the codec has failed its check.
-pub(in crate::files) fn encode(scheme: Scheme, index: usize, block: Vec<u8>) -> Option<Bytes> {
-    encode_with(&coders(scheme)?, scheme, index, block)
+/// All shards of a block that is not empty, and had the checksum `crc32c` when it arrived. `None`: a check has failed.
+pub(in crate::files) fn encode_all(scheme: Scheme, block: &Bytes, crc32c: u32) -> Option<Vec<NewShard>> {
+    encode_all_with(&coders(scheme)?, scheme, block, crc32c)
 }
 
-fn encode_with(
+fn encode_all_with(
     (fast, plain): &(Coder, Coder),
     scheme: Scheme,
-    index: usize,
-    mut block: Vec<u8>,
-) -> Option<Bytes> {
-    let size = block.len() as u64;
-    let part = scheme.part_bytes(size) as usize;
-    block.resize(part * scheme.data(), 0);
-    let parts = block.chunks(part).enumerate();
-    let checksums = parts.map(|(index, part)| crc32c::crc32c(&part[..unpadded(scheme, size, index)]));
-    let mut shard = Vec::with_capacity(scheme.shard_bytes(size) as usize);
-    match block.chunks(part).nth(index) {
-        Some(own) => shard.extend_from_slice(own),
-        None => {
-            let mut known = Vec::from_iter(block.chunks(part).map(Some));
-            known.resize(scheme.width(), None);
-            shard.resize(part, 0);
-            fast.recover(&known, &[index], &mut [&mut shard]).ok()?;
-            // No coefficient of a Cauchy matrix is 0, so each wrong byte of the parity shows here.
-            let (first, mut again) = (known[0].take()?, vec![0; part]);
-            known[index] = Some(&shard);
-            plain.recover(&known, &[0], &mut [&mut again]).ok()?;
-            (again == first).then_some(())?;
-        }
+    block: &Bytes,
+    crc32c: u32,
+) -> Option<Vec<NewShard>> {
+    let (size, data) = (block.len() as u64, scheme.data());
+    let length = scheme.part_bytes(size) as usize;
+    // Of each part: the checksum without its padding, and with it.
+    let (mut parts, mut checksums, mut padded, mut whole) = (Vec::new(), Vec::new(), Vec::new(), 0);
+    for index in 0..data {
+        let start = block.len().min(index * length);
+        let own = block.slice(start..start + unpadded(scheme, size, index));
+        let (checksum, padding) = (crc32c::crc32c(&own), vec![0; length - own.len()]);
+        whole = combined(whole, checksum, own.len());
+        checksums.push(checksum);
+        padded.push(crc32c::crc32c_append(checksum, &padding));
+        parts.push(if padding.is_empty() {
+            own
+        } else {
+            [&own[..], &padding].concat().into()
+        });
     }
-    shard.extend(trailer(scheme, size, checksums));
-    Some(shard.into())
+    (whole == crc32c).then_some(())?;
+    let rooms = |length| vec![vec![0; length]; scheme.parity()];
+    let mut parity = rooms(length);
+    fast.encode(&slices(&parts, 0..length), &mut mutable(&mut parity))
+        .ok()?;
+    // These checksums come before the check. So the DataServers also refuse parity that changes after it.
+    padded.extend(parity.iter().map(|part| crc32c::crc32c(part)));
+    parts.extend(parity.into_iter().map(Bytes::from));
+
+    // Without as many data shards as there is parity, decoding needs every byte of the parity.
+    let (mut known, mut again) = (
+        Vec::from_iter(parts.iter().map(|part| Some(&part[..]))),
+        rooms(length),
+    );
+    known[..scheme.parity()].fill(None);
+    let missing = Vec::from_iter(0..scheme.parity());
+    fast.recover(&known, &missing, &mut mutable(&mut again)).ok()?;
+    again
+        .iter()
+        .zip(&padded)
+        .all(|(part, expected)| crc32c::crc32c(part) == *expected)
+        .then_some(())?;
+
+    let start = rand::random_range(0..=length.saturating_sub(SAMPLE));
+    let sample = slices(&parts, start..length.min(start + SAMPLE));
+    plain
+        .verify(&sample[..data], &sample[data..])
+        .ok()?
+        .then_some(())?;
+
+    let trailer = Bytes::from(trailer(scheme, size, checksums.into_iter()));
+    let shard = |(part, checksum)| NewShard {
+        part,
+        trailer: trailer.clone(),
+        crc32c: crc32c::crc32c_append(checksum, &trailer),
+    };
+    Some(parts.into_iter().zip(padded).map(shard).collect())
+}
+
+fn slices(parts: &[Bytes], range: Range<usize>) -> Vec<&[u8]> {
+    parts.iter().map(|part| &part[range.clone()]).collect()
+}
+
+fn mutable(parts: &mut [Vec<u8>]) -> Vec<&mut [u8]> {
+    parts.iter_mut().map(Vec::as_mut_slice).collect()
 }
 
 /// The block of `size` bytes that these shards have, by index. `None`: too few of them agree.
@@ -114,8 +175,9 @@ pub(in crate::files) fn decode(scheme: Scheme, size: u64, shards: &[Option<Bytes
                     (0..scheme.width()).map(|index| Some(&agrees(Some(index).filter(is_used)?)?[..part]));
                 let mut made = Vec::from_iter(missing.iter().map(|_| vec![0; part]));
                 if !missing.is_empty() {
-                    let mut into = Vec::from_iter(made.iter_mut().map(Vec::as_mut_slice));
-                    coder.recover(&Vec::from_iter(known), &missing, &mut into).ok()?;
+                    coder
+                        .recover(&Vec::from_iter(known), &missing, &mut mutable(&mut made))
+                        .ok()?;
                 }
                 let (mut made, mut block) = (made.into_iter(), BlockData::default());
                 for (index, found) in found.iter().enumerate() {
@@ -134,6 +196,13 @@ mod tests {
         (0..size).map(|n| (n * n / 3 + 7 * n + 1) as u8).collect()
     }
 
+    fn encode(scheme: Scheme, index: usize, block: Vec<u8>) -> Option<Bytes> {
+        let crc32c = crc32c::crc32c(&block);
+        let made = encode_all(scheme, &block.into(), crc32c)?.swap_remove(index);
+        assert_eq!(made.crc32c, crc32c::crc32c(&made.bytes()));
+        Some(made.bytes())
+    }
+
     fn shards(scheme: Scheme, block: &[u8]) -> Vec<Option<Bytes>> {
         (0..scheme.width())
             .map(|index| encode(scheme, index, block.to_vec()))
@@ -144,6 +213,16 @@ mod tests {
         let block = decode(scheme, size as u64, shards)?;
         assert_eq!(block.crc32c, crc32c::crc32c(&block.chunks.concat()));
         Some(block.chunks.concat())
+    }
+
+    #[test]
+    fn changed_data_and_a_wrong_coder_are_noticed() {
+        let (scheme, block) = ("4+2".parse().unwrap(), Bytes::from(content(10_000)));
+        let crc32c = crc32c::crc32c(&block);
+        assert!(encode_all(scheme, &block, crc32c ^ 1).is_none());
+        // It decodes its own parity, so only the sample shows that this is not the parity of the format.
+        let other = Coder::new(Matrix::reed_solomon(4, 2).unwrap()).unwrap();
+        assert!(encode_all_with(&(other, coders(scheme).unwrap().1), scheme, &block, crc32c).is_none());
     }
 
     /// The checksums are of the parity from `gf_gen_cauchy1_matrix` and `ec_encode_data` of Intel's ISA-L.
@@ -208,17 +287,5 @@ mod tests {
                 assert_eq!(decoded(scheme, 4000, &all), None);
             }
         }
-    }
-
-    #[test]
-    fn the_parity_of_a_lying_codec_is_refused() {
-        let scheme = "4+2".parse().unwrap();
-        let lying = Coder::new(Matrix::reed_solomon(4, 2).unwrap()).unwrap();
-        let coders = (lying, coders(scheme).unwrap().1);
-        let made = |index| encode_with(&coders, scheme, index, content(4000));
-        assert_eq!(
-            (made(3), made(4), made(5)),
-            (encode(scheme, 3, content(4000)), None, None)
-        );
     }
 }

@@ -7,15 +7,17 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES, Scheme};
 use minfs_proto::v1::Block;
+use minfs_security::link::{Movement, unless_silent};
+use tokio::time::timeout;
 
 use super::codec;
-use super::read::{ROUNDS, StoredRead};
+use super::read::{ROUNDS, SECOND_SOURCE_AFTER, StoredRead};
 use crate::files::data_servers::ReadFailure;
 use crate::files::error::NO_REPLICA;
 use crate::files::hash::BlockData;
@@ -62,8 +64,19 @@ impl Stripe {
 
     /// A whole shard. With `has_others`, it does not wait for a DataServer that hangs.
     pub(in crate::files) async fn shard(&self, index: usize, has_others: bool) -> Result<Bytes, ReadFailure> {
+        self.shard_noting(index, has_others, Movement::default()).await
+    }
+
+    /// Reads a whole shard, and notes in `moved` when its bytes arrive.
+    async fn shard_noting(
+        &self,
+        index: usize,
+        has_others: bool,
+        moved: Movement,
+    ) -> Result<Bytes, ReadFailure> {
         let size = self.scheme.shard_bytes(self.block.size);
         let (mut read, mut shard) = (self.read(index, 0..size), Vec::with_capacity(size as usize));
+        read.moved = moved;
         while read.left() > 0 {
             let data = read.next_of_shard(&self.locations[index], has_others).await?;
             data.chunks
@@ -89,14 +102,26 @@ impl Stripe {
                 )
             });
             let (mut order, mut reads) = (order.into_iter(), FuturesUnordered::new());
+            let (moved, mut silences) = (Movement::default(), 0);
             failures.clear();
             loop {
                 // With enough shards that do not decode, one of them is wrong.
                 let lacking = needed.saturating_sub(shards.iter().flatten().count()).max(1);
-                for index in order.by_ref().take(lacking.saturating_sub(reads.len())) {
-                    reads.push(async move { (index, self.shard(index, round == 0).await) });
+                for index in order
+                    .by_ref()
+                    .take((lacking + silences).saturating_sub(reads.len()))
+                {
+                    reads.push(
+                        self.shard_noting(index, round == 0, moved.clone())
+                            .map(move |shard| (index, shard)),
+                    );
                 }
-                match reads.next().await {
+                // While all reads are silent, one more shard is asked for each time.
+                let Some(next) = unless_silent(SECOND_SOURCE_AFTER, &[&moved], reads.next()).await else {
+                    silences += 1;
+                    continue;
+                };
+                match next {
                     Some((index, Ok(shard))) => shards[index] = Some(shard),
                     Some((index, Err(failure))) => failures.push((index, failure)),
                     None => break,
@@ -173,7 +198,8 @@ impl CodedRead {
         let requests = parts
             .filter(|_| self.failed.is_empty())
             .map(|(index, read)| async move {
-                read.request_shard(&locations[*index]).await.err().map(|_| *index)
+                let requested = timeout(SECOND_SOURCE_AFTER, read.request_shard(&locations[*index])).await;
+                (!matches!(requested, Ok(Ok(())))).then_some(*index)
             });
         let (requests, failed) = (join_all(requests), &mut self.failed);
         Box::pin(async move { failed.extend(requests.await.into_iter().flatten()) })
@@ -195,11 +221,12 @@ impl CodedRead {
             let reads = self.parts.iter_mut().take(count).map(|(index, read)| async move {
                 let mut data = BlockData::default();
                 while read.left() > 0 && (takes_all || data.length == 0) {
-                    data.append(
-                        read.next_of_shard(&locations[*index], true)
-                            .await
-                            .map_err(|_| *index)?,
-                    );
+                    let silent = read.until_silent(&locations[*index]);
+                    data.append(tokio::select! {
+                        biased;
+                        next = read.next_of_shard(&locations[*index], true) => next.map_err(|_| *index)?,
+                        () = silent => return Err(*index),
+                    });
                 }
                 Ok::<_, usize>(data)
             });

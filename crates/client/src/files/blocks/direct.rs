@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::files::data_servers::{CONNECT_TIMEOUT, time_limit};
-use crate::files::hash::{BlockData, combined};
+use crate::files::hash::BlockData;
 
 /// How much is read at a time, in bytes: so much stays in the processor's cache until it is checked.
 const PART: usize = 4 * CHUNK;
@@ -150,27 +150,13 @@ impl DirectRead {
             moved.note();
         }
         self.time_left = self.time_left.saturating_sub(began.elapsed());
-        let mut crc32c = 0;
-        for chunk in part.chunks(CHUNK) {
-            let expected = self.checksums.get_u32();
-            if crc32c::crc32c(chunk) != expected {
-                return Err(NotRead::AskAgain);
-            }
-            crc32c = combined(crc32c, expected, chunk.len());
-        }
+        let checksums = std::iter::from_fn(|| self.checksums.try_get_u32().ok());
+        let data = BlockData::verified(part.freeze(), checksums).ok_or(NotRead::AskAgain)?;
         self.range.start += length;
         if let Some(stream) = self.stream.take_if(|_| self.range.is_empty()) {
             self.connections.idle().push((stream, Instant::now()));
         }
-        let chunks = vec![part.freeze()];
-        Ok((
-            at,
-            BlockData {
-                chunks,
-                length,
-                crc32c,
-            },
-        ))
+        Ok((at, data))
     }
 }
 

@@ -3,7 +3,7 @@
 //! - `read`: chooses the transport of a read, and has the retry over replicas
 //! - `patched`: reads a patched block from its extents
 //! - `coded`: reads an erasure-coded block from its shards. `rebuild`: makes a shard. `codec`: the arithmetic of both
-//! - `write`: chooses the transport of a write, and has its quorum
+//! - `write`: chooses the transport of a write, and has its quorum. `write_shards`: writes an erasure-coded block
 //! - `direct`: reads without gRPC
 
 mod codec;
@@ -13,6 +13,7 @@ mod patched;
 mod read;
 mod rebuild;
 mod write;
+mod write_shards;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,11 +23,12 @@ use futures::future::BoxFuture;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 
-pub(super) use self::codec::{decode, encode};
+pub(super) use self::codec::{decode, encode_all};
 pub(super) use self::coded::Stripe;
 pub(super) use self::direct::DirectReads;
 use self::patched::PatchedRead;
 pub(super) use self::read::{Piece, StoredRead};
+pub use self::rebuild::Delivery;
 pub(super) use self::write::{NotStored, Payload};
 use super::{Files, TransferError, pace};
 

@@ -14,17 +14,19 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES};
 use minfs_proto::dfs::ReadBlockRequest;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
-use minfs_security::link::Movement;
+use minfs_security::link::{Link, Movement, unless_silent};
 use tokio::time::timeout;
 
 use super::coded::{CodedRead, Stripe};
 use super::direct::{DirectRead, NotRead};
+use crate::LocalBlock;
 use crate::files::data_servers::{ReadFailure, read_failure, time_limit, wrong_length};
 use crate::files::error::NO_REPLICA;
 use crate::files::hash::BlockData;
@@ -33,6 +35,9 @@ use crate::files::{Files, Permit, TransferError};
 
 /// The number of attempts with all replicas of a block.
 pub(super) const ROUNDS: u32 = 3;
+
+/// A read that is silent for so long is also sent to another source.
+pub(super) const SECOND_SOURCE_AFTER: Duration = Duration::from_secs(1);
 
 /// Bytes of a block in memory.
 #[derive(Default)]
@@ -54,6 +59,8 @@ pub(in crate::files) struct StoredRead {
     is_within_memory: bool,
     /// Up to this size, a block that is read whole shares its call with others.
     most_shared: usize,
+    /// The block at a DataServer in this process, while the page cache has it.
+    local: Option<Box<dyn LocalBlock>>,
     /// What the first of `replicas` is sending.
     direct: Option<DirectRead>,
     /// Those that have not failed in this round, and what the others said.
@@ -61,7 +68,7 @@ pub(in crate::files) struct StoredRead {
     failures: Vec<(String, ReadFailure)>,
     /// 0: the replicas are not in order yet.
     round: u32,
-    moved: Movement,
+    pub(super) moved: Movement,
     /// It takes the place of the replicas.
     coded: Option<Box<CodedRead>>,
 }
@@ -78,6 +85,7 @@ impl StoredRead {
             permit: None,
             is_within_memory: false,
             most_shared: MAX_BLOCK_BYTES,
+            local: None,
             direct: None,
             failures: Vec::new(),
             round: 0,
@@ -119,7 +127,8 @@ impl StoredRead {
         if self.block.content.is_empty()
             && let Ok(addr) = self.replica().await
             && self.read_locally(&addr, 1).is_none()
-            && let Err(failure) = unless(self.hangs(&addr), self.begin_directly(&addr)).await
+            // If the replica is silent, `next` asks two.
+            && let Ok(Err(failure)) = timeout(SECOND_SOURCE_AFTER, unless(self.hangs(&addr), self.begin_directly(&addr))).await
         {
             self.replica_failed(failure);
         }
@@ -139,10 +148,66 @@ impl StoredRead {
         }
         loop {
             let addr = self.replica().await?;
-            match unless(self.hangs(&addr), self.next_from(&addr)).await {
+            match unless(self.hangs(&addr), self.next_from_either(&addr)).await {
                 Ok(data) => return Ok(self.piece(data)),
                 Err(failure) => self.replica_failed(failure),
             }
+        }
+    }
+
+    fn next_boxed(&mut self) -> BoxFuture<'_, Result<Piece, TransferError>> {
+        Box::pin(self.next())
+    }
+
+    /// The next bytes from `addr`. If it is silent, the next replica is asked, too, and the faster one goes on. A DataServer can
+    /// answer its health checks while the read of one block hangs.
+    async fn next_from_either(&mut self, addr: &str) -> Result<BlockData, ReadFailure> {
+        if self.replicas.len() < 2 {
+            return self.next_from(addr).await;
+        }
+        let (files, block, wanted) = (self.files.clone(), self.block.clone(), self.wanted.clone());
+        let (silent, has_memory) = (
+            self.until_silent(addr),
+            self.is_within_memory || self.permit.is_some(),
+        );
+        let others = self.replicas.iter().skip(1).cloned().collect();
+        let second = async move {
+            silent.await;
+            // This read asks a third replica in the same way. It has only one round.
+            let mut read = Box::new(StoredRead::new(files, block, wanted));
+            (read.is_within_memory, read.replicas, read.round) = (has_memory, others, ROUNDS);
+            match read.next_boxed().await {
+                Ok(piece) => (read, piece),
+                Err(_) => std::future::pending().await,
+            }
+        };
+        let (read, Piece { data, permit }) = tokio::select! {
+            biased;
+            first = self.next_from(addr) => return first,
+            second = second => second,
+        };
+        (self.wanted, self.direct) = (read.wanted, read.direct);
+        self.permit = self.permit.take().or(read.permit).or(permit);
+        let faster = self
+            .replicas
+            .iter()
+            .position(|it| Some(it) == read.replicas.front());
+        self.replicas.rotate_left(faster.unwrap_or(0));
+        Ok(data)
+    }
+
+    /// Returns when nothing has come from `addr` for [`SECOND_SOURCE_AFTER`]. A slow link is not silent, so it gets no second read.
+    pub(super) fn until_silent(&self, addr: &str) -> impl Future<Output = ()> + use<> {
+        // A call that is shared with other blocks moves only as a whole.
+        let (moved, shared) = (self.moved.clone(), self.is_small().then(|| addr.to_owned()));
+        async move {
+            let link = shared.map(|addr| Link::to(&addr).received).unwrap_or_default();
+            unless_silent(
+                SECOND_SOURCE_AFTER,
+                &[&moved, &link],
+                std::future::pending::<()>(),
+            )
+            .await;
         }
     }
 
@@ -348,7 +413,7 @@ impl StoredRead {
 
     /// Up to `most` next bytes from a DataServer in this process. Once it has had to read its disk, it goes on with a direct read,
     /// which reads ahead.
-    fn read_locally(&self, addr: &str, most: u64) -> Option<BlockData> {
+    fn read_locally(&mut self, addr: &str, most: u64) -> Option<BlockData> {
         let local = self
             .files
             .data_servers
@@ -357,6 +422,14 @@ impl StoredRead {
             .filter(|_| self.direct.is_none())?;
         let Range { start, end } = self.wanted;
         let range = start..end.min((start / most + 1) * most);
+        if self.local.is_none() && self.left() > CHUNK as u64 {
+            self.local = local.open(self.block.id, self.block.size);
+        }
+        if let Some(open) = &self.local {
+            let (data, checksums) = open.read_cached(&range)?;
+            let data = BlockData::verified(data, checksums.iter().copied())?;
+            return Some(data.part(start - start % CHUNK as u64, &range));
+        }
         let (length, pieces) = local.read_cached(self.block.id, &range)?;
         let mut data = BlockData::default();
         pieces.into_iter().for_each(|piece| data.push(piece));

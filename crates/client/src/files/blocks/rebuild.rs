@@ -6,15 +6,29 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use minfs_proto::blocks::{CHUNK, GetChecksumsRequest};
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::MAX_CODED_BYTES;
 use minfs_proto::v1::Block;
+use minfs_security::link::Movement;
 use tokio::time::timeout;
 
 use super::{StoredRead, Stripe, codec};
+use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
+
+/// A shard that one DataServer makes for another one.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delivery {
+    /// Its number.
+    pub shard: BlockId,
+    /// `host:port` of the DataServer that gets it.
+    pub addr: String,
+    /// The ticket to write it there.
+    pub ticket: Bytes,
+}
 
 /// Runs on a thread of its own with a low priority, so that clients of the DataServer need not wait for the processor.
 async fn in_background<T: Send + 'static>(
@@ -38,8 +52,20 @@ impl Files {
     /// differ, or the codec has failed its check.
     pub fn rebuild(
         self: Arc<Self>,
+        block: Block,
+        number: BlockId,
+    ) -> BoxFuture<'static, Result<Bytes, TransferError>> {
+        self.rebuild_and_deliver(block, number, Vec::new())
+    }
+
+    /// Like [`Self::rebuild`], and sends `others` of the same scheme to their DataServers. Their failures are only logged: the leader
+    /// orders what its reports lack.
+    #[doc(hidden)]
+    pub fn rebuild_and_deliver(
+        self: Arc<Self>,
         mut block: Block,
         number: BlockId,
+        others: Vec<Delivery>,
     ) -> BoxFuture<'static, Result<Bytes, TransferError>> {
         Box::pin(async move {
             let (id, size) = (block.id, block.size);
@@ -49,30 +75,52 @@ impl Files {
                 )));
             }
             block.content.clear();
-            let content = match Stripe::of(&self, &block) {
+            let (content, crc32c) = match Stripe::of(&self, &block) {
                 Some(stripe) => {
-                    let chunks = stripe.decode(&[]).await?.chunks;
-                    in_background(move || chunks.concat()).await?
+                    let data = stripe.decode(&[]).await?;
+                    in_background(move || (data.chunks.concat(), data.crc32c)).await?
                 }
                 None => self.agreed_content(&block).await?,
             };
             let Some(shard) = number.shard() else {
                 return Ok(content.into());
             };
-            let made = in_background(move || codec::encode(shard.scheme, shard.index, content));
+            let made = in_background(move || codec::encode_all(shard.scheme, &content.into(), crc32c));
             let failed = || {
                 TransferError::Damaged(format!(
                     "block {id}: the parity is wrong: check this machine's memory"
                 ))
             };
-            made.await?.ok_or_else(failed)
+            let (made, servers) = (made.await?.ok_or_else(failed)?, &self.data_servers);
+            let deliver = async |Delivery {
+                                     shard: number,
+                                     addr,
+                                     ticket,
+                                 }| {
+                let other = number
+                    .shard()
+                    .filter(|other| (other.block, other.scheme) == (shard.block, shard.scheme));
+                if let Some(other) = other
+                    && let Err(status) = servers
+                        .write_shard(&addr, number, &made[other.index], ticket, &Movement::default())
+                        .await
+                {
+                    log::debug!(
+                        "shard {} of block {id} to {addr}: {}",
+                        other.index,
+                        status.message()
+                    );
+                }
+            };
+            join_all(others.into_iter().map(deliver)).await;
+            Ok(made[shard.index].bytes())
         })
     }
 
-    /// Reads one replica, and compares the checksums of all.
-    async fn agreed_content(self: &Arc<Self>, block: &Block) -> Result<Vec<u8>, TransferError> {
+    /// Reads one replica, and compares the checksums of all. Returns it with the CRC-32C that it had when it arrived.
+    async fn agreed_content(self: &Arc<Self>, block: &Block) -> Result<(Vec<u8>, u32), TransferError> {
         let read = || StoredRead::new(self.clone(), block.clone(), 0..block.size).within_memory();
-        let (id, chunks) = (block.id, read().rest().await?.data.chunks);
+        let (id, BlockData { chunks, crc32c, .. }) = (block.id, read().rest().await?.data);
         let (checksums, content) = in_background(move || {
             let content = chunks.concat();
             (Vec::from_iter(content.chunks(CHUNK).map(crc32c::crc32c)), content)
@@ -83,7 +131,7 @@ impl Files {
                 Some(stored) => stored == checksums,
                 // An old DataServer tells them only with the bytes.
                 None => match read().rest_from(addr).await {
-                    Ok(replica) => replica.crc32c == crc32c::crc32c(&content),
+                    Ok(replica) => replica.crc32c == crc32c,
                     Err(why) => {
                         return Err(TransferError::DataServers(format!("block {id} on {addr}: {why}")));
                     }
@@ -95,7 +143,7 @@ impl Files {
                 )));
             }
         }
-        Ok(content)
+        Ok((content, crc32c))
     }
 
     async fn checksums_at(&self, addr: &str, block: &Block) -> Option<Vec<u32>> {

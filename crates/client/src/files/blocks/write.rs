@@ -18,8 +18,9 @@ use minfs_proto::causes::Cause;
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse};
 use minfs_proto::refusals;
+use minfs_proto::shards::Scheme;
 use minfs_proto::v1::Block;
-use minfs_security::link::{Link, unless_silent};
+use minfs_security::link::{Link, Movement, unless_silent};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
@@ -34,8 +35,9 @@ use crate::retry::describe;
 const ROUNDS: u32 = 3;
 
 /// One block before it is sent.
+#[derive(Clone)]
 pub(in crate::files) struct Payload {
-    data: Bytes,
+    pub(in crate::files) data: Bytes,
     pub(in crate::files) crc32c: u32,
 }
 
@@ -51,6 +53,8 @@ pub(in crate::files) struct NotStored {
     pub(in crate::files) error: TransferError,
     /// A DataServer has said that its disk is full, so waiting will probably not help.
     pub(in crate::files) is_full: bool,
+    /// The DataServers that have not stored it.
+    pub(in crate::files) failed: Vec<String>,
 }
 
 impl NotStored {
@@ -68,6 +72,7 @@ impl From<TransferError> for NotStored {
         NotStored {
             error,
             is_full: false,
+            failed: Vec::new(),
         }
     }
 }
@@ -79,7 +84,7 @@ impl From<NotStored> for TransferError {
 }
 
 impl Files {
-    /// Writes a block whose place is known to its DataServers. Returns how many of its replicas are missing.
+    /// Writes a block whose place is known to its DataServers. Returns how many of its replicas or shards are missing.
     ///
     /// # Errors
     /// [`TransferError::DataServers`]: fewer stored it than must have it.
@@ -96,7 +101,15 @@ impl Files {
         replication: u32,
         payload: Payload,
     ) -> BoxFuture<'_, Result<usize, NotStored>> {
-        Box::pin(async move { self.write_in_rounds(&block, replication, &payload).await })
+        Box::pin(async move {
+            let Some(shards) = &block.shards else {
+                return self.write_in_rounds(&block, replication, &payload).await;
+            };
+            let scheme = Scheme::from_number(shards.scheme).filter(|it| it.width() == shards.locations.len());
+            let unknown = || TransferError::DataServers(format!("block {} has an unknown scheme", block.id));
+            self.write_shards(&block, (scheme.ok_or_else(unknown)?, &shards.locations), &payload)
+                .await
+        })
     }
 
     async fn write_in_rounds(
@@ -147,6 +160,13 @@ impl Files {
         Err(NotStored {
             error,
             is_full: write.is_full,
+            failed: Vec::from_iter(
+                block
+                    .locations
+                    .iter()
+                    .filter(|addr| !write.stored_on.contains(*addr))
+                    .cloned(),
+            ),
         })
     }
 }
@@ -284,7 +304,8 @@ impl DataServers {
         written
     }
 
-    /// Chooses the transport: a small block shares a call with others, and a large one is a stream of chunks.
+    /// Chooses the transport: a small block shares a call with others, and a large one is a direct write. An old DataServer
+    /// gets a stream of chunks.
     async fn write_once(
         &self,
         addr: &str,
@@ -331,12 +352,16 @@ impl DataServers {
             crc32c: Some(crc32c),
             ticket: ticket.clone(),
         };
+        let link = Link::to(addr).sent;
+        let turn = self.writes.enter(length, link.clone()).await;
+        if let Some(answer) = self.write_directly(addr, &metadata, &[data], &turn.moved).await? {
+            turn.end();
+            return Ok(answer);
+        }
         let data = data.clone();
         let chunks = (0..data.len())
             .step_by(CHUNK)
             .map(move |at| Content::ChunkData(data.slice(at..data.len().min(at + CHUNK))));
-        let link = Link::to(addr).sent;
-        let turn = self.writes.enter(length, link.clone()).await;
         let (moved, (sending, all_sent)) = (turn.moved.clone(), oneshot::channel::<()>());
         let mover = moved.clone();
         let messages = std::iter::once(Content::Metadata(metadata))
@@ -374,9 +399,33 @@ impl DataServers {
         };
         answer.map(Response::into_inner)
     }
+
+    /// Sends `pieces` as one block or shard. `None`: the DataServer takes no direct writes.
+    pub(super) async fn write_directly(
+        &self,
+        addr: &str,
+        metadata: &WriteBlockMetadata,
+        pieces: &[&Bytes],
+        moved: &Movement,
+    ) -> Result<Option<WriteBlockResponse>, Status> {
+        let (link, late) = (Link::to(addr).sent, Status::deadline_exceeded);
+        let connected = unless_silent(self.stall, &[&link], self.direct_writes.connect(addr)).await;
+        let Some(connection) = connected.ok_or_else(|| late(self.stalled()))?? else {
+            return Ok(None);
+        };
+        let pieces = stream::iter(Vec::from_iter(pieces.iter().map(|piece| Ok(Bytes::clone(piece)))));
+        let (sent, length) = (
+            connection.send(metadata, pieces, moved),
+            metadata.length.unwrap_or(0),
+        );
+        while_moving(self.stall, length, &[moved, &link], sent)
+            .await
+            .map_err(late)?
+            .map(Some)
+    }
 }
 
 /// Whether a DataServer refused the ticket of a block only for its age.
-fn is_expired(status: &Status, block: &Block) -> bool {
+pub(super) fn is_expired(status: &Status, block: &Block) -> bool {
     status.code() == Code::Unauthenticated && !block.ticket.is_empty()
 }

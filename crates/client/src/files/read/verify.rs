@@ -12,7 +12,7 @@ use minfs_proto::v1::{Block, Target};
 use super::get::{hash_for, verified};
 use super::located::{Located, Placed, changed};
 use crate::Moment;
-use crate::files::blocks::{BlockRead, StoredRead, Stripe, decode, encode, stored_blocks};
+use crate::files::blocks::{BlockRead, StoredRead, Stripe, decode, encode_all, stored_blocks};
 use crate::files::data_servers::ReadFailure;
 use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
@@ -180,8 +180,10 @@ impl Verifier {
             Some(data) => data,
             None => stripe.decode(&[]).await.map_err(|error| error.of_file(name))?,
         };
+        let expected =
+            encode_all(stripe.scheme, &data.chunks.concat().into(), data.crc32c).unwrap_or_default();
         for (index, shard) in shards.into_iter().enumerate() {
-            if shard.is_some() && shard != encode(stripe.scheme, index, data.chunks.concat()) {
+            if shard.is_some() && shard != expected.get(index).map(|expected| expected.bytes()) {
                 let (id, addr) = (block.id, &stripe.locations[index]);
                 let why = format!(
                     "{name}: damaged: shard {index} of block {id} on {addr} does not match the others"

@@ -103,7 +103,9 @@ async fn one_replica_is_enough_with_replication_1() {
     let content = bytes(64 * KIB * 3);
     assert_eq!(test.put(&content, "/f").await.unwrap().under_replicated_blocks, 0);
     assert!(test.get("/f").await.unwrap() == content);
-    test.data[2].fail_always(DataFault::Refuse(Code::Internal));
+    test.data
+        .iter()
+        .for_each(|data| data.fail_always(DataFault::Refuse(Code::Internal)));
     assert!(test.put(&content, "/g").await.is_err());
 }
 

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use minfs_proto::causes::Cause;
 use minfs_proto::limits::MAX_LAYERS;
+use minfs_proto::v1::Wishes;
 use minfs_proto::v1::{self, Block, ExpectedBlock, Extent, Write};
 
 use super::Result;
@@ -104,7 +105,10 @@ impl Files {
             ..block.clone()
         };
         let (data, mut staged) = (self.read_block(&packed, 0..size).await?, Staged::default());
-        for allocated in self.allocate_for(patch, vec![size], &mut staged).await? {
+        for allocated in self
+            .allocate_for(patch, vec![(size, Wishes::default())], &mut staged)
+            .await?
+        {
             for (block, within) in placed(&allocated) {
                 let part = data.slice(within.start as usize..within.end as usize);
                 let stored = self.write_block(block.clone(), allocated.replication, Payload::new(part));
@@ -153,7 +157,10 @@ impl Files {
             at = block.offset + block.size;
         }
         let (mut staged, size) = (Staged::default(), range.end - range.start);
-        for allocated in self.allocate_for(patch, vec![size], &mut staged).await? {
+        for allocated in self
+            .allocate_for(patch, vec![(size, Wishes::default())], &mut staged)
+            .await?
+        {
             for (block, within) in placed(&allocated) {
                 let data = opened.read_at(range.start + within.start, block.size as usize);
                 let stored =

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
 use minfs_proto::v1::write_range::Source;
-use minfs_proto::v1::{self, Allocated, Block, Stage, StagedBytes, Time, Write, WriteRange};
+use minfs_proto::v1::{self, Allocated, Block, Stage, StagedBytes, Time, Wishes, Write, WriteRange};
 use tokio::time::sleep;
 
 use super::compact::Tried;
@@ -102,7 +102,7 @@ impl Files {
     /// # Errors
     /// Also those that may pass.
     pub fn try_stage<'a>(&'a self, patch: &'a Patch) -> Work<'a, Staged> {
-        Box::pin(async move { Ok(self.stage_once(patch).await?) })
+        Box::pin(async move { Ok(self.stage_once(patch, None).await?) })
     }
 
     /// Carries out `patch`, whose content is `staged`. Compacts the file if it has too many extents or pieces for that.
@@ -145,12 +145,13 @@ impl Files {
     }
 
     pub(crate) async fn stage_patiently(&self, patch: &Patch) -> Result<Staged> {
-        let (mut tries, mut when_full) = (0_u32, 0);
+        let (mut tries, mut when_full, mut avoid) = (0_u32, 0, None);
         loop {
-            let failed = match self.stage_once(patch).await {
+            let mut failed = match self.stage_once(patch, avoid).await {
                 Err(failed) => failed,
                 Ok(staged) => return Ok(staged),
             };
+            avoid = Some(std::mem::take(&mut failed.failed));
             when_full += u32::from(failed.is_full);
             if !failed.error.may_pass() || when_full >= TRIES_WHEN_FULL {
                 return Err(failed.into_refusal());
@@ -163,9 +164,19 @@ impl Files {
         }
     }
 
-    async fn stage_once(&self, patch: &Patch) -> Result<Staged, NotStored> {
-        let groups = allocations(Span::all(&patch.content), patch.block_size.max(1));
-        let sizes = groups.iter().map(|spans| spans.iter().map(Span::len).sum());
+    /// `avoid`: the DataServers that have failed, if this is not the first try. Only the first one writes shards.
+    async fn stage_once(&self, patch: &Patch, avoid: Option<Vec<String>>) -> Result<Staged, NotStored> {
+        let block_size = patch.block_size.max(1);
+        let groups = allocations(Span::all(&patch.content), block_size);
+        let sizes = groups.iter().map(|spans| {
+            // Other bytes become extents of a patched block, which is soon rewritten.
+            let begins_block = matches!(&spans[..], [only] if only.offset.is_multiple_of(block_size));
+            let wishes = Wishes {
+                takes_shards: begins_block && avoid.is_none(),
+                avoid: avoid.clone().unwrap_or_default(),
+            };
+            (spans.iter().map(Span::len).sum(), wishes)
+        });
         let mut staged = Staged::default();
         let allocations = self.allocate_for(patch, sizes.collect(), &mut staged).await?;
         let mut stores = Vec::new();
@@ -202,7 +213,7 @@ impl Files {
     pub(super) async fn allocate_for(
         &self,
         patch: &Patch,
-        sizes: Vec<u64>,
+        sizes: Vec<(u64, Wishes)>,
         staged: &mut Staged,
     ) -> Result<Vec<Allocated>> {
         let mut file = patch.write.file.clone().unwrap_or_default();
@@ -210,7 +221,7 @@ impl Files {
             target.directory = directory;
         }
         let client = self.client.failing_when_full(patch.ahead_in.is_none());
-        let stage = |size| {
+        let stage = |(size, wishes)| {
             let (file, ahead) = (Some(file.clone()), patch.ahead_in.is_some());
             self.requests.change(
                 &client,
@@ -219,6 +230,7 @@ impl Files {
                     size,
                     plan: None,
                     ahead,
+                    wishes: Some(wishes),
                 })],
             )
         };

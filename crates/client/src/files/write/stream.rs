@@ -64,7 +64,7 @@ impl Files {
     ) -> BoxFuture<'a, crate::Result<Begun>> {
         Box::pin(async move {
             let mut begun = self.begun(path, size);
-            match (begun.draft.log.allocate(size).await?, size) {
+            match (begun.draft.log.allocate_first(size).await?, size) {
                 (room, Some(size)) if room < size => {
                     Err(refusals::beyond_largest_file(size, room, path).into())
                 }

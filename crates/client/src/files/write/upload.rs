@@ -5,30 +5,40 @@
 //!
 //! Invariant: a block in transfer has a task of its own. So it gives back its permit also while nobody polls the upload, and one task
 //! can write to any number of uploads in turn.
+//!
+//! A block whose DataServers fail is placed anew. A file takes only the beginning of an allocation, so the blocks behind it must
+//! move, too. Each task therefore keeps its bytes until the block before it is stored. After a failure, the allocation is cut before
+//! the failed block, and the bytes that the tasks have kept go into a new one.
 
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use futures::TryStreamExt;
+use futures::future::{OptionFuture, try_join_all};
+use futures::{TryFutureExt, TryStreamExt};
 use md5::{Digest, Md5};
-use minfs_proto::blocks::MAX_BLOCK_BYTES;
-use minfs_proto::limits::MAX_ALLOCATED_BLOCKS;
+use md5_many::Md5State;
+use minfs_proto::blocks::{MAX_BLOCK_BYTES, QUORUM};
+use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, MAX_AVOIDED};
 use minfs_proto::refusals;
-use minfs_proto::v1::{Allocated, Block, LocateResponse, Node, Part, Target, WritePart, part};
-use tokio::task::{JoinError, JoinHandle, JoinSet, spawn_blocking};
+use minfs_proto::v1::{Allocated, Block, LocateResponse, Node, Part, Target, Wishes, WritePart, part};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 use super::{Result, Work};
 use crate::Error;
-use crate::files::blocks::Payload;
+use crate::files::blocks::{NotStored, Payload};
 use crate::files::hash::combined;
 use crate::files::open_writes::OpenWrite;
-use crate::files::{Files, Opened, Permit, Progress, TransferError, hex};
+use crate::files::{Files, Opened, Permit, Progress, TransferError, hex, md5_lanes, writes_given_up};
 
 /// Up to so many bytes, a file is small.
 pub(super) const SMALL: u64 = MAX_BLOCK_BYTES as u64;
 
 /// More bytes are hashed on a thread of their own.
 const HASHED_HERE: usize = 64 << 10;
+
+/// How many new places are tried for the same bytes, and for all bytes of an upload. Each adds parts to the file.
+const NEW_PLACES: (usize, usize) = (3, 100);
 
 /// Content that is written, and not yet part of a file. See [`Files::finish`].
 #[derive(Debug, Default)]
@@ -115,12 +125,12 @@ impl Written {
 /// The MD5 of what was sent. Each block is hashed while the next one arrives.
 enum Hashing {
     Off,
-    Here(Md5),
-    There(JoinHandle<Md5>),
+    Here(Md5State),
+    There(oneshot::Receiver<Md5State>),
 }
 
 impl Hashing {
-    async fn take(&mut self) -> Result<Option<Md5>> {
+    async fn take(&mut self) -> Result<Option<Md5State>> {
         match std::mem::replace(self, Hashing::Off) {
             Hashing::Off => Ok(None),
             Hashing::Here(md5) => Ok(Some(md5)),
@@ -131,11 +141,26 @@ impl Hashing {
     async fn add(&mut self, data: Bytes) -> Result<()> {
         *self = match self.take().await? {
             None => Hashing::Off,
-            Some(md5) if data.len() <= HASHED_HERE => Hashing::Here(md5.chain_update(data)),
-            Some(md5) => Hashing::There(spawn_blocking(move || md5.chain_update(data))),
+            Some(mut md5) if data.len() <= HASHED_HERE => {
+                md5.update(&data);
+                Hashing::Here(md5)
+            }
+            Some(md5) => Hashing::There(md5_lanes::update(md5, data)),
         };
         Ok(())
     }
+}
+
+/// The bytes of a block that is stored, and how many of its replicas are missing.
+type Stored = (usize, usize);
+
+/// A block that needs a new place.
+struct Homeless {
+    /// Its allocation, and its position there.
+    at: (usize, usize),
+    data: Bytes,
+    /// `None`: it was stored, but a block before it was not.
+    failure: Option<NotStored>,
 }
 
 /// Bytes on their way into new blocks.
@@ -155,8 +180,12 @@ pub(super) struct Upload<'p> {
     permit: Option<Permit>,
     /// The number of blocks of the last allocation that were sent.
     used: usize,
-    /// Each returns its bytes, and how many of its replicas are missing.
-    sending: JoinSet<Result<(usize, usize)>>,
+    sending: JoinSet<Result<Stored, Homeless>>,
+    /// Gets a message when the last block that was sent is stored, with all before it.
+    last_stored: Option<oneshot::Receiver<()>>,
+    /// The DataServers that have failed, and how many new places were allocated for that.
+    avoided: Vec<String>,
+    new_places: usize,
     md5: Hashing,
     sent: Written,
 }
@@ -174,6 +203,9 @@ impl<'p> Upload<'p> {
             permit: None,
             used: 0,
             sending: JoinSet::new(),
+            last_stored: None,
+            avoided: Vec::new(),
+            new_places: 0,
             md5: Hashing::Off,
             sent: Written::default(),
         }
@@ -181,7 +213,7 @@ impl<'p> Upload<'p> {
 
     /// The same, which also computes the MD5 of its bytes.
     pub(super) fn with_md5(self) -> Self {
-        let md5 = Hashing::Here(Md5::new());
+        let md5 = Hashing::Here(Md5State::new());
         Self { md5, ..self }
     }
 
@@ -220,17 +252,37 @@ impl<'p> Upload<'p> {
         usize::try_from(limit.max(1)).unwrap_or(usize::MAX)
     }
 
+    /// Allocates blocks before any byte has come. Without a size the file may be small, so it gets no shards.
+    pub(super) async fn allocate_first(&mut self, size: Option<u64>) -> crate::Result<u64> {
+        self.allocate_behind(0, size, size.is_some()).await
+    }
+
     /// Allocates blocks for `size` more bytes, or as many as one allocation can have. Returns the room in them.
-    pub(super) async fn allocate(&mut self, size: Option<u64>) -> crate::Result<u64> {
+    async fn allocate(&mut self, size: Option<u64>) -> crate::Result<u64> {
+        self.allocate_behind(self.sent.size, size, true).await
+    }
+
+    /// Allocates blocks for the bytes of this upload from `offset` on.
+    async fn allocate_behind(
+        &mut self,
+        offset: u64,
+        size: Option<u64>,
+        takes_shards: bool,
+    ) -> crate::Result<u64> {
         let (files, part) = (&self.files, self.files.part);
-        let before = self.before + self.sent.size;
+        let before = self.before + offset;
         // An empty file replaces another one in the same way: its write uses none of the blocks. Without a size, each allocation is as
         // large as all before it, so there are few.
         let mut asked = size.map_or(before.max(part), |size| size.max(1));
         let (allocated, open) = loop {
-            let allocated = files
-                .requests
-                .allocate(&files.client, self.target.clone(), before, asked);
+            let wishes = Wishes {
+                takes_shards,
+                avoid: self.avoided.clone(),
+            };
+            let allocated =
+                files
+                    .requests
+                    .allocate(&files.client, self.target.clone(), before, (asked, wishes));
             match allocated.await {
                 // No file may have so many bytes.
                 Err(Error::InvalidArgument(_)) if size.is_none() && asked > part / 16 => asked /= 2,
@@ -259,6 +311,7 @@ impl<'p> Upload<'p> {
     /// Waits until the next block may be in memory, and returns how many bytes fill it. For callers that fetch these bytes next: the
     /// permit is held until they are sent.
     pub(super) async fn reserve(&mut self) -> Result<usize> {
+        self.collect(self.ahead - 1).await?;
         self.allocate_expected().await?;
         if let Some(size) = self.next_block().map(|block| block.size)
             && self.left() != Some(0)
@@ -332,6 +385,8 @@ impl<'p> Upload<'p> {
     /// Sends the blocks of `data`. Holds a rest that fills no block, unless the content ends with it.
     async fn send(&mut self, mut data: Bytes, is_end: bool) -> Result<()> {
         while !data.is_empty() && (is_end || data.len() >= self.limit()) {
+            // This may give the present allocation up.
+            self.collect(self.ahead - 1).await?;
             let length = data.len() as u64;
             let Some(block) = self.next_block().cloned() else {
                 let left = self.left().filter(|left| *left >= length);
@@ -356,23 +411,35 @@ impl<'p> Upload<'p> {
         let payload = Payload::new(data);
         self.sent.crc32c = combined(self.sent.crc32c, payload.crc32c, length);
         self.sent.size += length as u64;
+        let at = (self.sent.allocations.len() - 1, self.used);
         self.used += 1;
         let replication = self.sent.allocations.last().map_or(0, |it| it.replication);
-        let files = self.files.clone();
+        let (files, (stored, is_stored)) = (self.files.clone(), oneshot::channel());
+        let before = self.last_stored.replace(is_stored);
         let write = async move {
-            let _permit = permit;
-            Ok((length, files.write_block(block, replication, payload).await?))
+            let (_permit, data) = (permit, payload.data.clone());
+            let written = files.write_block(block, replication, payload).await;
+            match (written, OptionFuture::from(before).await) {
+                (Ok(missing), None | Some(Ok(()))) => {
+                    let _ = stored.send(());
+                    Ok((length, missing))
+                }
+                (written, _) => Err(Homeless {
+                    at,
+                    data,
+                    failure: written.err(),
+                }),
+            }
         };
         // The only block of a small file needs no task.
         match is_last && self.sending.is_empty() {
-            true => self.count(write.await?),
+            true => self.settle(write.await).await?,
             false => drop(self.sending.spawn(write)),
         }
         Ok(())
     }
 
     async fn permit_for(&mut self, size: u64) -> Result<Permit> {
-        self.collect(self.ahead - 1).await?;
         match self.permit.take() {
             Some(reserved) => Ok(reserved),
             None => self.files.permit(size).await,
@@ -381,22 +448,112 @@ impl<'p> Upload<'p> {
 
     /// Counts the blocks that are stored, and waits until at most `most` are in transfer.
     async fn collect(&mut self, most: usize) -> Result<()> {
-        while let Some(stored) = match self.sending.len() > most {
+        while let Some(ended) = match self.sending.len() > most {
             true => self.sending.join_next().await,
             false => self.sending.try_join_next(),
         } {
-            self.count(stored.map_err(died)??);
+            self.settle(ended.map_err(died)?).await?;
         }
         Ok(())
     }
 
-    fn count(&mut self, (bytes, missing_replicas): (usize, usize)) {
+    async fn settle(&mut self, ended: Result<Stored, Homeless>) -> Result<()> {
+        match ended {
+            Ok(stored) => self.count(stored),
+            Err(homeless) => Box::pin(self.place_anew(homeless)).await?,
+        }
+        Ok(())
+    }
+
+    /// Stores a block that has failed, and all behind it, as replicas in a new allocation. Fails with the first failure if there is
+    /// no better place.
+    async fn place_anew(&mut self, homeless: Homeless) -> Result<()> {
+        let mut all = vec![homeless];
+        while let Some(ended) = self.sending.join_next().await {
+            match ended.map_err(died)? {
+                Ok(stored) => self.count(stored),
+                Err(homeless) => all.push(homeless),
+            }
+        }
+        all.sort_by_key(|homeless| homeless.at);
+        let (mut at, failure) = (all[0].at, all[0].failure.take());
+        let data = Bytes::from(Vec::from_iter(all.into_iter().map(|homeless| homeless.data)).concat());
+        let NotStored {
+            mut error,
+            mut failed,
+            ..
+        } = failure.unwrap_or_else(|| died("a block was given up").into());
+        (self.last_stored, self.permit) = (None, None);
+        for _ in 0..NEW_PLACES.0 {
+            if failed.is_empty() || self.new_places == NEW_PLACES.1 {
+                break;
+            }
+            // A DataServer that takes no shards may take replicas.
+            let was_coded = self.sent.allocations[at.0].blocks[at.1].shards.is_some();
+            self.new_places += 1;
+            self.avoided.retain(|addr| !failed.contains(addr));
+            self.avoided.splice(..0, failed.iter().cloned());
+            self.avoided.truncate(MAX_AVOIDED);
+            self.give_up_from(at).await;
+            let (size, offset) = (data.len() as u64, self.sent.size - data.len() as u64);
+            if !self
+                .allocate_behind(offset, Some(size), false)
+                .await
+                .is_ok_and(|room| room >= size)
+            {
+                break;
+            }
+            at = (self.sent.allocations.len() - 1, 0);
+            let Allocated {
+                blocks, replication, ..
+            } = &mut self.sent.allocations[at.0];
+            let others = blocks[0].locations.iter().filter(|addr| !failed.contains(addr));
+            if !was_coded && others.count() < QUORUM.min(*replication as usize) {
+                break;
+            }
+            let mut rest = data.clone();
+            let writes = blocks.iter_mut().map(|block| {
+                let part = rest.split_to(rest.len().min(block.size as usize));
+                // Later bytes go into another allocation, so the last block must not count as full.
+                block.size = part.len() as u64;
+                let (length, written) = (
+                    part.len(),
+                    self.files
+                        .write_block(block.clone(), *replication, Payload::new(part)),
+                );
+                written.map_ok(move |missing| (length, missing))
+            });
+            match try_join_all(Vec::from_iter(writes)).await {
+                Ok(stored) => {
+                    self.used = stored.len();
+                    stored.into_iter().for_each(|stored| self.count(stored));
+                    return Ok(());
+                }
+                // The failure of the replicas says more, for example that the disks are full.
+                Err(again) if was_coded => (error, failed) = (again.error, again.failed),
+                Err(again) => failed = again.failed,
+            }
+        }
+        Err(error)
+    }
+
+    /// Cuts the allocations before a block.
+    async fn give_up_from(&mut self, (allocation, block): (usize, usize)) {
+        self.sent.allocations[allocation].blocks.truncate(block);
+        let kept = allocation + usize::from(block > 0);
+        self.sent.allocations.truncate(kept);
+        self.sent.open.truncate(kept);
+        // Until then they count for quotas.
+        writes_given_up().await;
+    }
+
+    fn count(&mut self, (bytes, missing_replicas): Stored) {
         self.sent.under_replicated_blocks += u64::from(missing_replicas > 0);
         (self.progress)(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 }
 
-fn died(task: JoinError) -> TransferError {
+fn died(task: impl ToString) -> TransferError {
     TransferError::DataServers(task.to_string())
 }
 

@@ -56,6 +56,7 @@ pub(super) fn perform_client_op<T: Tables>(
             before,
             plan,
             staged,
+            wishes: _,
         } => {
             let request = allocations::Request {
                 size: *size,
@@ -154,6 +155,7 @@ pub(super) fn perform_client_op<T: Tables>(
             ahead,
             size,
             plan,
+            wishes: _,
         } => write_at::stage(tables, cause, (file, *ahead), *size, plan.as_ref()),
         ClientOp::Write(write) => {
             allowed!(locks::check_not_revoked(tables, cause, &write.file)?);

@@ -86,6 +86,43 @@ pub fn spread_of(scheme: Option<Scheme>, places: impl Iterator<Item = FailureDom
     }
 }
 
+/// Whether shards at these places survive the loss of any host and of any zone, where the cluster has several such `domains`.
+pub fn spreads_shards(
+    scheme: Scheme,
+    places: impl Iterator<Item = FailureDomains> + Clone,
+    domains: Spread,
+) -> bool {
+    let survives = |domains: usize, key: fn(FailureDomains) -> u32| {
+        domains < 2
+            || counts_of(places.clone().map(key))
+                .values()
+                .all(|count| *count <= scheme.parity())
+    };
+    survives(domains.zones, |place| place.zone) && survives(domains.hosts, |place| place.host)
+}
+
+/// Takes so many DataServers from `rest` for the replicas or shards of one block: each in the zone and on the host that have the
+/// fewest so far. Among equals, the earlier one comes first. `None`: there are too few.
+pub fn take_spread(
+    rest: &mut Vec<(ServerId, FailureDomains)>,
+    scheme: Option<Scheme>,
+    count: usize,
+) -> Option<Vec<ServerId>> {
+    let mut chosen: Vec<(ServerId, FailureDomains)> = Vec::new();
+    for _ in 0..count {
+        let neighbours = |at: &usize| {
+            let shares = |key: fn(FailureDomains) -> u32| {
+                chosen.iter().filter(|it| key(it.1) == key(rest[*at].1)).count()
+            };
+            let (zone, host) = (shares(|place| place.zone), shares(|place| place.host));
+            (scheme.is_some_and(|scheme| host >= scheme.parity()), zone, host)
+        };
+        let best = (0..rest.len()).min_by_key(neighbours)?;
+        chosen.push(rest.remove(best));
+    }
+    Some(chosen.into_iter().map(|(server, _)| server).collect())
+}
+
 /// How many replicas or shards each of these domains has.
 pub fn counts_of(domains: impl Iterator<Item = u32>) -> BTreeMap<u32, usize> {
     let mut counts = BTreeMap::new();

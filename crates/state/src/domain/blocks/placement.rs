@@ -12,11 +12,14 @@
 
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::refusals;
-use minfs_proto::shards::Scheme;
+use minfs_proto::shards::{MAX_CODED_BYTES, Scheme};
 
-use super::failure_domains::{FailureDomains, arrange};
+use super::failure_domains::{FailureDomains, Spread, arrange, spreads_shards, take_spread};
 use crate::domain::command::{AllocationPlan, Refusal};
 use crate::domain::state::BlockRun;
+
+/// A smaller run keeps its replicas: its shards would cost more seeks and files than they save space. In bytes.
+pub const MIN_CODED_BYTES: u64 = 256 << 10;
 
 /// The number of replicas of a new file's blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +52,46 @@ pub fn plan(
         block_size,
         replication: wanted,
         servers,
+        scheme: None,
+    })
+}
+
+/// Gives a plan for `size` bytes a scheme, and DataServers for its shards. `None`: the `eligible` ones cannot spread the shards over
+/// the `domains` that the cluster has.
+pub fn plan_shards(
+    (eligible, domains): (&[(ServerId, FailureDomains)], Spread),
+    scheme: Scheme,
+    (plan, size): (&AllocationPlan, u64),
+    start: u64,
+) -> Option<AllocationPlan> {
+    let (width, blocks) = (scheme.width(), blocks_in(size, plan.block_size));
+    if eligible.len() < width || size < MIN_CODED_BYTES || plan.block_size > MAX_CODED_BYTES {
+        return None;
+    }
+    let place = |server: &ServerId| {
+        eligible
+            .iter()
+            .find(|(it, _)| it == server)
+            .map(|(_, place)| *place)
+    };
+    let is_spread = |servers: &Vec<ServerId>| {
+        let places = Vec::from_iter(servers.iter().filter_map(place));
+        let of_block = |block| places.iter().copied().cycle().skip(block).take(width);
+        (0..places.len().min(blocks as usize)).all(|block| spreads_shards(scheme, of_block(block), domains))
+    };
+    let all = arrange(eligible, width, start);
+    let used = usize::try_from(blocks.saturating_add(width as u64 - 1)).unwrap_or(usize::MAX);
+    // If a stretch of the whole list is not spread, all blocks share the best DataServers.
+    let best = || {
+        let mut rest = Vec::from_iter(all.iter().filter_map(|server| Some((*server, place(server)?))));
+        take_spread(&mut rest, Some(scheme), width).filter(is_spread)
+    };
+    Some(AllocationPlan {
+        servers: Some(Vec::from_iter(all.iter().copied().take(used)))
+            .filter(is_spread)
+            .or_else(best)?,
+        scheme: Some(scheme),
+        ..*plan
     })
 }
 
@@ -74,7 +117,7 @@ impl AllocationPlan {
         let distinct: std::collections::BTreeSet<_> = self.servers.iter().collect();
         self.block_size > 0
             && self.replication > 0
-            && !self.servers.is_empty()
+            && self.servers.len() >= self.scheme.map_or(1, Scheme::width)
             && distinct.len() == self.servers.len()
     }
 }
@@ -253,6 +296,7 @@ mod tests {
             block_size: 1,
             replication: 2,
             servers: servers(2),
+            scheme: None,
         };
         assert!(sound.is_sound());
         for unsound in [

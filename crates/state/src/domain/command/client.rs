@@ -5,6 +5,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::shards::Scheme;
+use minfs_proto::v1::Wishes;
 
 use super::{Handle, MountOp, Target, VersionChange, Write};
 use crate::domain::state::{BucketLock, Checksums, Quota, Special, Stamp};
@@ -106,6 +108,8 @@ pub enum ClientOp {
         plan: Option<AllocationPlan>,
         /// Keeps the blocks and their inode outside the tree until they are finalized.
         staged: bool,
+        /// What the writer asks of the plan. The leader empties it before the log.
+        wishes: Wishes,
     },
     /// Gives up a staged write, and frees its blocks.
     Abandon {
@@ -228,6 +232,8 @@ pub enum ClientOp {
         size: u64,
         /// The leader fills it in.
         plan: Option<AllocationPlan>,
+        /// What the writer asks of the plan. The leader empties it before the log.
+        wishes: Wishes,
     },
     /// Changes bytes of a file in place.
     Write(Box<Write>),
@@ -334,6 +340,8 @@ pub struct AllocationPlan {
     pub replication: u32,
     /// See [`crate::domain::blocks::placement`].
     pub servers: Vec<ServerId>,
+    /// The writer stores shards of this scheme, and no replicas.
+    pub scheme: Option<Scheme>,
 }
 
 impl Target {

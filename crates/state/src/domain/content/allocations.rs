@@ -12,6 +12,7 @@
 use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, STREAM_PART, STREAM_START};
 use minfs_proto::refusals;
+use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES};
 
 use crate::domain::blocks::epoch::{is_earlier, stored_limit};
 use crate::domain::blocks::placement::blocks_in;
@@ -158,8 +159,9 @@ pub(crate) fn next_run<T: ReadTables>(
     if count >= stored_limit(&counters).saturating_sub(counters.next_block) {
         return Ok(Err(refusals::no_block_numbers().into()));
     }
+    let can_be_coded = counters.next_block + count <= CODED_BELOW && plan.block_size <= MAX_CODED_BYTES;
     Ok(Ok(BlockRun {
-        scheme: None,
+        scheme: plan.scheme.filter(|_| can_be_coded),
         first: BlockId(counters.next_block),
         count,
         block_size: plan.block_size,
@@ -172,6 +174,9 @@ pub(crate) fn next_run<T: ReadTables>(
 pub(crate) fn take_numbers<T: Tables>(tables: &mut T, run: &BlockRun) -> Result<(), T::Error> {
     let mut counters = tables.counters()?;
     counters.next_block = run.first.0 + run.count;
+    if run.scheme.is_some() {
+        counters.coded_below = counters.next_block;
+    }
     tables.put_counters(counters)
 }
 

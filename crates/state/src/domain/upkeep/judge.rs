@@ -137,13 +137,11 @@ impl<'j> Judgement<'j> {
             _ if self.view.reports(server, index, true) => ReplicaState::Good,
             _ if self.view.reports(server, index, false) => ReplicaState::Damaged,
             (None, _) | (_, None) => ReplicaState::Unreported,
-            // It was reported before the record named it.
-            _ if self.view.scheme.is_some() => ReplicaState::Lost,
             // The replication was raised after the write, so no client has sent this one.
             _ if self
                 .replica_map
                 .written_replicas
-                .is_some_and(|written| index >= written) =>
+                .is_some_and(|written| index >= written && self.view.scheme.is_none()) =>
             {
                 ReplicaState::Lost
             }

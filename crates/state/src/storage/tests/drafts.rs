@@ -303,6 +303,7 @@ fn a_plan() -> impl Strategy<Value = Option<AllocationPlan>> {
             block_size,
             replication,
             servers: servers.into_iter().map(ServerId).collect(),
+            scheme: None,
         });
     prop_oneof![30 => plan.prop_map(Some), 1 => Just(None)]
 }

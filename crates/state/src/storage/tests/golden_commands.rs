@@ -274,8 +274,10 @@ fn writes() -> Vec<(ClientOp, Vec<u8>)> {
             block_size: 4,
             replication: 2,
             servers: vec![ServerId(9), ServerId(200)],
+            scheme: None,
         }),
         staged,
+        wishes: Default::default(),
     };
     // 4 plan { 1 block_size, 2 replication, 3 servers, packed }
     let plan = &nested(0x22, &[b"\x08\x04", b"\x10\x02", b"\x1a\x03\x09\xc8\x01"]);
@@ -326,7 +328,31 @@ fn writes() -> Vec<(ClientOp, Vec<u8>)> {
         composition(),
         verified(),
         with_content(),
+        coded(),
     ]
+}
+
+/// An allocation of shards, and its encoding.
+fn coded() -> (ClientOp, Vec<u8>) {
+    let allocate = ClientOp::Allocate {
+        before: 0,
+        target: target("/a"),
+        size: 1,
+        plan: Some(AllocationPlan {
+            block_size: 4,
+            replication: 2,
+            servers: [1, 2, 3].map(ServerId).to_vec(),
+            scheme: "2+1".parse().ok(),
+        }),
+        staged: true,
+        wishes: Default::default(),
+    };
+    // 4 plan { ..., 4 scheme }
+    let plan = &nested(0x22, &[b"\x08\x04\x10\x02\x1a\x03\x01\x02\x03", b"\x20\x21"]);
+    (
+        allocate,
+        nested(0x52, &[&target_bytes(0x0a, "/a"), b"\x10\x01", plan]),
+    )
 }
 
 /// A write with a CRC-32C, and its encoding.
@@ -369,6 +395,7 @@ fn with_content() -> (ClientOp, Vec<u8>) {
             block_size: 4,
             replication: 2,
             servers: vec![ServerId(9), ServerId(200)],
+            scheme: None,
         }),
     };
     // 1 target, 2 content, 3 md5, 4 crc32c, 5 attributes, 6 condition, 7 plan

@@ -270,8 +270,10 @@ fn allocate(raw: &str, size: u64, block_size: u64, servers: &[u32]) -> Op {
             block_size,
             replication: servers.len().min(2) as u32,
             servers: servers.iter().copied().map(ServerId).collect(),
+            scheme: None,
         }),
         staged: false,
+        wishes: Default::default(),
     })
 }
 
@@ -287,6 +289,7 @@ fn put(raw: &str, content: &'static [u8], servers: &[u32]) -> Op {
             block_size: 8,
             replication: servers.len().min(2) as u32,
             servers: servers.iter().copied().map(ServerId).collect(),
+            scheme: None,
         }),
     })
 }

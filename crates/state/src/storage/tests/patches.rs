@@ -76,6 +76,7 @@ impl Mount {
             block_size: self.block_size,
             replication: 2,
             servers: [1, 2, 3].map(ServerId).into(),
+            scheme: None,
         })
     }
 
@@ -88,6 +89,7 @@ impl Mount {
                 file,
                 size,
                 plan,
+                wishes: Default::default(),
             }
             .into(),
         )?));

@@ -245,6 +245,7 @@ fn a_refusal_changes_only_the_applied_index() {
         size: 1,
         plan: None,
         staged: false,
+        wishes: Default::default(),
     });
     let unnamed = Op::Upkeep(UpkeepOp::RegisterDataServer {
         id: String::new(),
@@ -481,6 +482,7 @@ fn replicas_are_added_up_to_the_replication_of_the_file() {
         block_size: 1,
         replication: 3,
         servers: vec![ServerId(1), ServerId(2)],
+        scheme: None,
     };
     let allocate = Op::Client(ClientOp::Allocate {
         before: 0,
@@ -488,6 +490,7 @@ fn replicas_are_added_up_to_the_replication_of_the_file() {
         size: 2,
         plan: Some(plan),
         staged: false,
+        wishes: Default::default(),
     });
     apply_op(&mut storage, allocate).unwrap();
     let add = |block, to| {

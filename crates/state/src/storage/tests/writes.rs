@@ -76,6 +76,7 @@ fn a_staged_allocation_is_refused_for_an_invalid_path() {
         size: 1,
         plan: None,
         staged: true,
+        wishes: Default::default(),
     });
     assert_refused(
         &mut storage,

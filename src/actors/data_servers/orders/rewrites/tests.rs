@@ -39,6 +39,7 @@ impl Leader {
             block_size,
             replication: 1,
             servers: vec![ServerId(1)],
+            scheme: None,
         };
         let Ok(Outcome::Allocated { inode, .. }) = self.state.apply(allocate(&part, size, Some(plan))) else {
             panic!("{part} is not allocated")

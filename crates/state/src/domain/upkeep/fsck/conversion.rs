@@ -15,6 +15,7 @@ use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES, Scheme};
 
 use super::{Copy, FsckPlan, RunCheck, lowest};
+use crate::domain::blocks::placement::MIN_CODED_BYTES;
 use crate::domain::state::{BlockRun, Erasure, Storage, UsedRun};
 use crate::domain::upkeep::judge::{Health, Judgement};
 use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer, number_of};
@@ -25,9 +26,6 @@ const GROUP: u64 = 256;
 
 /// The most blocks that a plan converts. They have both forms meanwhile.
 pub(super) const MAX_CONVERSIONS: usize = 4 * GROUP as usize;
-
-/// A smaller run keeps its replicas: its shards would cost more seeks and files than they save space. In bytes.
-const MIN_RUN_BYTES: u64 = 256 << 10;
 
 /// Which blocks are erasure-coded.
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +96,7 @@ impl Conversion {
             Storage::Replicated { since_ms } => {
                 let blocks = run.first.0..run.first.0 + run.count;
                 let fits = blocks.end <= CODED_BELOW && used.bytes_of(run.first) <= MAX_CODED_BYTES;
-                (fits && used.bytes_in(blocks) >= MIN_RUN_BYTES).then_some(())?;
+                (fits && used.bytes_in(blocks) >= MIN_CODED_BYTES).then_some(())?;
                 // A time in the future is that of a wrong clock.
                 policy.now_ms.abs_diff(since_ms) >= policy.delay_ms
             }

@@ -415,7 +415,10 @@ impl RunCheck<'_> {
                 .server(server)
                 .is_none_or(|it| it.reported_ms.is_some())
         };
-        let is_stored = matches!(self.used.storage(), Storage::Replicated { .. });
+        let is_stored = matches!(
+            self.used.storage(),
+            Storage::Replicated { .. } | Storage::Coded { .. }
+        );
         self.unfinished.is_timed |= is_stored && judged.with(ReplicaState::Unreported).any(awaits);
         let left = (judged.view.servers_with(true).count() + 1).saturating_sub(judged.view.needed());
         if judged.health >= Health::UnderReplicated && left > 0 {

@@ -7,7 +7,7 @@ use minfs_proto::shards::Scheme;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{ReplicaMap, ReportedServer};
-use crate::domain::blocks::failure_domains::{FailureDomains, counts_of};
+use crate::domain::blocks::failure_domains::{counts_of, spreads_shards, take_spread};
 use crate::domain::state::ServerStatus;
 
 impl ReplicaMap {
@@ -15,16 +15,9 @@ impl ReplicaMap {
     /// survives the loss of any host and of any zone, where there are several.
     pub fn is_spread(&self, scheme: Scheme, servers: &[ServerId]) -> bool {
         let places = || self.places(servers.iter().copied());
-        let survives = |domains: usize, key: fn(FailureDomains) -> u32| {
-            domains < 2
-                || counts_of(places().map(key))
-                    .values()
-                    .all(|count| *count <= scheme.parity())
-        };
         places().count() == scheme.width()
             && counts_of(servers.iter().map(|server| server.0)).len() == scheme.width()
-            && survives(self.domains.zones, |place| place.zone)
-            && survives(self.domains.hosts, |place| place.host)
+            && spreads_shards(scheme, places(), self.domains)
     }
 
     /// Whether there are enough hosts and zones for [`Self::is_spread`] to hold.
@@ -77,22 +70,9 @@ impl ReplicaMap {
         let mut rest = Vec::from_iter(self.servers.iter().filter(takes));
         // Rendezvous hashing: a DataServer that comes or goes changes few choices.
         rest.sort_by_cached_key(|it| xxh3_64_with_seed(&first.0.to_le_bytes(), it.server.0.into()));
-        let mut chosen: Vec<&ReportedServer> = Vec::new();
-        for _ in 0..scheme.map_or_else(|| self.replicas_needed(replication), Scheme::width) {
-            let neighbours = |at: &usize| {
-                let shares = |key: fn(FailureDomains) -> u32| {
-                    chosen
-                        .iter()
-                        .filter(|it| key(it.place) == key(rest[*at].place))
-                        .count()
-                };
-                let (zone, host) = (shares(|place| place.zone), shares(|place| place.host));
-                (scheme.is_some_and(|scheme| host >= scheme.parity()), zone, host)
-            };
-            let best = (0..rest.len()).min_by_key(neighbours)?;
-            chosen.push(rest.remove(best));
-        }
-        let servers = Vec::from_iter(chosen.iter().map(|it| it.server));
+        let mut rest = Vec::from_iter(rest.iter().map(|it| (it.server, it.place)));
+        let count = scheme.map_or_else(|| self.replicas_needed(replication), Scheme::width);
+        let servers = take_spread(&mut rest, scheme, count)?;
         scheme
             .is_none_or(|scheme| self.is_spread(scheme, &servers))
             .then_some(servers)

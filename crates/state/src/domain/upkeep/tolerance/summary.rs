@@ -189,8 +189,12 @@ fn remedy(
 /// The loss of one host or zone that the MetaServers do not survive. On a single host, that of one MetaServer.
 fn majority_at_risk(site: &Site) -> Option<String> {
     if let [only] = &site.voters[..] {
+        let advice = match site.recovers {
+            true => "give the server all its disks, or further ones (--data)",
+            false => "add two with `minfs node add`",
+        };
         return Some(format!(
-            "All files would be lost with the only MetaServer, {} on host {}: add two with `minfs node add`",
+            "All files would be lost with the only MetaServer, {} on host {}: {advice}",
             only.name, only.host
         ));
     }

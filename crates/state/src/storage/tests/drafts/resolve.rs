@@ -198,6 +198,7 @@ impl Paths<'_> {
                 size,
                 plan,
                 staged,
+                wishes: Default::default(),
             },
             Draft::Finalize {
                 at,
@@ -321,6 +322,7 @@ impl Paths<'_> {
             block_size: 8,
             replication: 2,
             servers: vec![ServerId(1), ServerId(2)],
+            scheme: None,
         };
         let (inode, first) = (self.model.present.next_inode, self.model.present.next_block);
         let allocate = ClientOp::Allocate {
@@ -329,6 +331,7 @@ impl Paths<'_> {
             size: size.max(1),
             plan: Some(plan),
             staged: true,
+            wishes: Default::default(),
         };
         let finalize = ClientOp::Finalize {
             target,

@@ -157,6 +157,7 @@ impl Mount {
                 block_size: 1 << 20,
                 replication: 2,
                 servers: [1, 2].map(ServerId).into(),
+                scheme: None,
             }),
         };
         self.returned(rig, ClientOp::Write(Box::new(write)));

@@ -132,6 +132,7 @@ impl Model {
                         block_size: 8,
                         replication: 1,
                         servers: vec![ServerId(1)],
+                        scheme: None,
                     }),
                 };
                 let written = rig.step(session, ClientOp::Write(Box::new(write)).into());

@@ -75,6 +75,7 @@ fn write(file: &Handle, content: Option<&'static str>, (amends, is_same_save): (
             block_size: 8,
             replication: 2,
             servers: [1, 2].map(ServerId).into(),
+            scheme: None,
         }),
     })))
 }

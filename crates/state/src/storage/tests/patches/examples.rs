@@ -222,6 +222,7 @@ fn a_write_needs_the_right_to_write_its_file_and_to_read_what_it_shares() {
             file: foreign,
             size,
             plan,
+            wishes: Default::default(),
         }
         .into(),
         plain(mount.cut("/b/f", 1)),

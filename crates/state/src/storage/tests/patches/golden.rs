@@ -68,6 +68,7 @@ fn the_commands_of_patched_blocks_do_not_change() {
         block_size: 4,
         replication: 2,
         servers: vec![ServerId(3)],
+        scheme: None,
     });
     // 1 target { 2 path }, 2 inode
     let handle = nested(0x0a, &[&nested(0x0a, &[b"\x12\x02/f"]), b"\x10\x07"]);
@@ -130,6 +131,7 @@ fn the_commands_of_patched_blocks_do_not_change() {
         file,
         size: 5,
         plan,
+        wishes: Default::default(),
     }
     .into();
     for (op, tag, bytes) in [(stage, b"\xda", of_stage), (plain(write), b"\xe2", of_write)] {

@@ -252,6 +252,7 @@ impl World {
                     block_size: 8,
                     replication: 2,
                     servers: [1, 2].map(ServerId).into(),
+                    scheme: None,
                 }),
             })),
         };

@@ -1,0 +1,223 @@
+//! Sends blocks and shards to DataServers without gRPC. [`minfs_proto::direct_writes`] has the format.
+//!
+//! Clients use it, and so do DataServers that forward a block. The callers have the time limits of a write, and its retries.
+
+use std::collections::{HashMap, VecDeque};
+use std::io::{self, ErrorKind, IoSlice};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes};
+use futures::{FutureExt, Stream, StreamExt};
+use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockResponse};
+use minfs_proto::direct_writes::{ANSWER, COMMIT, MAX_MESSAGE, PREFACE, PROGRESS, READY, head, result_of};
+use minfs_proto::old_servers::OldServers;
+use minfs_security::link::{Link, Movement, Watched};
+use minfs_security::{Role, Tls};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+use tonic::Status;
+
+/// Limit for opening a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Connections without requests are used again for this long. The server keeps them longer.
+const IDLE: Duration = Duration::from_secs(30);
+
+/// The most pieces of one write to the socket.
+const PIECES: usize = 4;
+
+/// The connections that wait for their next request, by address.
+type Idle = HashMap<String, Vec<(Watched, Instant)>>;
+
+/// The connections for direct writes. Clones share them.
+#[derive(Clone, Debug)]
+pub struct DirectWrites {
+    tls: Tls,
+    idle: Arc<Mutex<Idle>>,
+    /// These did not know direct writes a moment ago.
+    old: OldServers,
+}
+
+/// A connection that is ready for one write.
+#[derive(Debug)]
+pub struct DirectWrite<'w> {
+    writes: &'w DirectWrites,
+    addr: &'w str,
+    stream: Watched,
+}
+
+impl DirectWrites {
+    /// Opens no connection yet.
+    pub fn new(tls: Tls) -> Self {
+        DirectWrites {
+            tls,
+            idle: Arc::default(),
+            old: OldServers::default(),
+        }
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Idle> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A waiting connection that the server has not closed.
+    fn waiting(&self, addr: &str) -> Option<Watched> {
+        let mut idle = self.idle();
+        idle.retain(|_, streams| {
+            streams.retain(|(_, since)| since.elapsed() < IDLE);
+            !streams.is_empty()
+        });
+        let streams = idle.get_mut(addr)?;
+        std::iter::from_fn(|| streams.pop())
+            .find_map(|(mut stream, _)| stream.read_u8().now_or_never().is_none().then_some(stream))
+    }
+
+    /// A connection to the DataServer at `addr`. `None`: it takes blocks only through gRPC.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE`: it cannot be reached.
+    pub async fn connect<'w>(&'w self, addr: &'w str) -> Result<Option<DirectWrite<'w>>, Status> {
+        if self.old.contains(addr) {
+            return Ok(None);
+        }
+        let stream = match self.waiting(addr) {
+            Some(stream) => stream,
+            None => {
+                let connected = timeout(CONNECT_TIMEOUT, self.tls.connect_to(addr, Role::DataServer)).await;
+                let late = |_| Status::unavailable(format!("no connection within {CONNECT_TIMEOUT:?}"));
+                let mut stream = Link::to(addr).watch(connected.map_err(late)?.map_err(broken)?);
+                let greeting = async {
+                    stream.write_all(&PREFACE).await?;
+                    stream.flush().await?;
+                    stream.read_u8().await
+                };
+                if !matches!(greeting.await, Ok(READY)) {
+                    self.old.add(addr);
+                    return Ok(None);
+                }
+                stream
+            }
+        };
+        Ok(Some(DirectWrite {
+            writes: self,
+            addr,
+            stream,
+        }))
+    }
+
+    /// Makes the next write to `addr` try a direct one again. A server that was killed looks like an old one for a moment.
+    pub fn forget(&self, addr: &str) {
+        self.old.remove(addr);
+    }
+}
+
+impl DirectWrite<'_> {
+    /// Sends a block that `metadata` declares, and waits for the answer. The block is complete when `pieces` end; an error among
+    /// them cancels the write. `moved` notes each sign of progress.
+    ///
+    /// # Errors
+    /// What the call `WriteBlock` would return, or the error of `pieces`.
+    pub async fn send(
+        mut self,
+        metadata: &WriteBlockMetadata,
+        pieces: impl Stream<Item = Result<Bytes, Status>> + Unpin,
+        moved: &Movement,
+    ) -> Result<WriteBlockResponse, Status> {
+        let response = {
+            let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
+            let link = Link::to(self.addr).sent;
+            let mut answer = std::pin::pin!(receive_answer(&mut reader, [moved, &link]));
+            tokio::select! {
+                biased;
+                sent = send_request(&mut writer, metadata, pieces, moved) => match sent? {
+                    Ok(()) => answer.await?,
+                    // The server may have said why it has closed the connection.
+                    Err(error) => return Err(answer.await.err().unwrap_or_else(|| broken(error))),
+                },
+                // Only a failure comes so early.
+                early = &mut answer => return early.map(|response| WriteBlockResponse { success: false, ..response }),
+            }
+        };
+        let mut idle = self.writes.idle();
+        let streams = idle.entry(self.addr.to_owned()).or_default();
+        streams.push((self.stream, Instant::now()));
+        Ok(response)
+    }
+}
+
+fn broken(error: io::Error) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+/// The outer error is that of `pieces`.
+async fn send_request(
+    writer: &mut (impl AsyncWrite + Unpin),
+    metadata: &WriteBlockMetadata,
+    mut pieces: impl Stream<Item = Result<Bytes, Status>> + Unpin,
+    moved: &Movement,
+) -> Result<io::Result<()>, Status> {
+    let mut queue = VecDeque::from([Bytes::from(head(metadata))]);
+    loop {
+        // What is ready goes out together, and nothing waits for what is not.
+        let ready = (queue.len() < PIECES).then(|| pieces.next().now_or_never());
+        let piece = match ready.flatten() {
+            Some(piece) => piece,
+            None => match write_all(writer, &mut queue, moved).await {
+                Ok(()) => pieces.next().await,
+                failed => return Ok(failed),
+            },
+        };
+        let Some(piece) = piece.transpose()? else {
+            queue.push_back(Bytes::from_static(&[COMMIT]));
+            return Ok(write_all(writer, &mut queue, moved).await);
+        };
+        queue.extend(Some(piece).filter(|piece| !piece.is_empty()));
+    }
+}
+
+/// Empties the queue.
+async fn write_all(
+    writer: &mut (impl AsyncWrite + Unpin),
+    queue: &mut VecDeque<Bytes>,
+    moved: &Movement,
+) -> io::Result<()> {
+    while !queue.is_empty() {
+        let slices = Vec::from_iter(queue.iter().map(|piece| IoSlice::new(piece)));
+        let mut written = writer.write_vectored(&slices).await?;
+        if written == 0 {
+            return Err(ErrorKind::WriteZero.into());
+        }
+        moved.note();
+        queue.retain_mut(|piece| {
+            let taken = written.min(piece.len());
+            piece.advance(taken);
+            written -= taken;
+            !piece.is_empty()
+        });
+    }
+    writer.flush().await
+}
+
+async fn receive_answer(
+    reader: &mut (impl AsyncRead + Unpin),
+    signs: [&Movement; 2],
+) -> Result<WriteBlockResponse, Status> {
+    let malformed = || Status::internal("the answer to a direct write is malformed");
+    loop {
+        match reader.read_u8().await.map_err(broken)? {
+            PROGRESS => signs.iter().for_each(|sign| sign.note()),
+            ANSWER => break,
+            _ => return Err(malformed()),
+        }
+    }
+    let length = reader.read_u32().await.map_err(broken)? as usize;
+    let mut rest = vec![
+        0;
+        Some(length)
+            .filter(|it| *it <= MAX_MESSAGE)
+            .ok_or_else(malformed)?
+    ];
+    reader.read_exact(&mut rest).await.map_err(broken)?;
+    result_of(&rest)
+}

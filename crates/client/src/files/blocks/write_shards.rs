@@ -1,0 +1,128 @@
+//! Writes one block as shards, each straight to its DataServer.
+//!
+//! Invariant: a block counts as written only when one shard more than a reader needs is flushed. So it survives the loss of a
+//! DataServer from its first moment, as one with two replicas does. The servers' upkeep makes the missing shards.
+//!
+//! A write that falls short is not repeated here. Its writer asks for another place, with replicas.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use minfs_proto::dfs::WriteBlockMetadata;
+use minfs_proto::ids::BlockId;
+use minfs_proto::shards::Scheme;
+use minfs_proto::v1::Block;
+use minfs_security::link::{Movement, unless_silent};
+use tonic::Status;
+
+use super::codec::{self, NewShard};
+use super::write::{NotStored, Payload, is_expired};
+use crate::files::data_servers::DataServers;
+use crate::files::{Files, TransferError};
+use crate::retry::describe;
+
+/// Once enough shards are flushed, the others are given up after so much silence, or after as long as the write has taken so far.
+const STRAGGLERS: Duration = Duration::from_secs(1);
+
+impl Files {
+    /// Writes the shards of `block` to its `locations`, one for each shard. Returns how many shards are missing.
+    pub(super) async fn write_shards(
+        &self,
+        block: &Block,
+        (scheme, locations): (Scheme, &[String]),
+        payload: &Payload,
+    ) -> Result<usize, NotStored> {
+        let (id, servers) = (block.id, &self.data_servers);
+        let shards = codec::encode_all(scheme, &payload.data, payload.crc32c).ok_or_else(|| {
+            TransferError::Damaged(format!(
+                "block {id}: the parity is wrong: check this machine's memory"
+            ))
+        })?;
+        let bytes = scheme.shard_bytes(payload.data.len() as u64) * scheme.width() as u64;
+        let turn = servers.writes.enter(bytes, Movement::default()).await;
+        let (began, moved) = (tokio::time::Instant::now(), &turn.moved);
+        let write = async |index: usize| {
+            let number = scheme.shard(BlockId(id), index);
+            let write =
+                |ticket| servers.write_shard(&locations[index], number, &shards[index], ticket, moved);
+            let mut written = write(block.ticket.clone()).await;
+            if written.as_ref().is_err_and(|status| is_expired(status, block)) {
+                written = match servers.client.renew_ticket(block).await {
+                    Ok(renewed) => write(renewed.ticket).await,
+                    Err(error) => Err(Status::unauthenticated(error.to_string())),
+                };
+            }
+            (index, written)
+        };
+        let mut writes = FuturesUnordered::from_iter((0..scheme.width()).map(write));
+        let (quorum, mut stored, mut failed, mut errors) = (scheme.write_quorum(), 0, Vec::new(), Vec::new());
+        while scheme.width() - failed.len() >= quorum {
+            let next = match stored >= quorum {
+                true => unless_silent(STRAGGLERS.max(began.elapsed()), &[moved], writes.next()).await,
+                false => Some(writes.next().await),
+            };
+            match next.flatten() {
+                Some((_, Ok(()))) => stored += 1,
+                Some((index, Err(status))) => {
+                    let (addr, why) = (&locations[index], describe(&status));
+                    log::debug!("shard {index} of block {id} to {addr}: {why}");
+                    errors.push(format!("{addr}: {why}"));
+                    failed.push(addr.clone());
+                }
+                None => break,
+            }
+        }
+        drop(writes);
+        if stored >= quorum {
+            turn.end();
+            return Ok(scheme.width() - stored);
+        }
+        let why = format!(
+            "fewer than {quorum} DataServers store a shard of block {id}: {}",
+            errors.join("; ")
+        );
+        Err(NotStored {
+            failed,
+            ..TransferError::DataServers(why).into()
+        })
+    }
+}
+
+impl DataServers {
+    pub(super) async fn write_shard(
+        &self,
+        addr: &str,
+        number: BlockId,
+        NewShard {
+            part,
+            trailer,
+            crc32c,
+        }: &NewShard,
+        ticket: Bytes,
+        moved: &Movement,
+    ) -> Result<(), Status> {
+        let metadata = WriteBlockMetadata {
+            block_id: number.0,
+            replica_locations: Vec::new(),
+            length: Some((part.len() + trailer.len()) as u64),
+            crc32c: Some(*crc32c),
+            ticket,
+        };
+        match self
+            .write_directly(addr, &metadata, &[part, trailer], moved)
+            .await?
+        {
+            Some(response) if response.success => Ok(()),
+            Some(_) => Err(Status::internal("the DataServer did not store the shard")),
+            None => {
+                // Shards have no other way, so to ask again costs less than to give them up for a minute.
+                self.direct_writes.forget(addr);
+                Err(Status::unimplemented(
+                    "the DataServer takes no shards from clients",
+                ))
+            }
+        }
+    }
+}

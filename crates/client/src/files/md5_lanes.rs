@@ -1,0 +1,129 @@
+//! Computes the MD5 of several uploads together.
+//!
+//! Each step of MD5 needs the one before, so one stream cannot use vector instructions. Eight streams side by side can, and together
+//! they take little more time than one. A worker therefore has [`LANES`] lanes, and hashes a slice of each in turn. Between two slices
+//! it takes the jobs that have come.
+//!
+//! Invariant: no job waits for another one to arrive or to end.
+
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+
+use bytes::{Buf, Bytes};
+use md5_many::{Md5Many, Md5State};
+use tokio::sync::oneshot;
+
+/// The streams of one vector instruction of AVX2.
+const LANES: usize = 8;
+
+/// The bytes of each lane between two looks for new jobs.
+const SLICE: usize = 64 << 10;
+
+/// A lane alone is a third faster. So jobs share a worker only when so many workers run.
+static SPARE_PROCESSORS: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, |count| count.get().div_ceil(2)));
+
+struct Job {
+    state: Md5State,
+    data: Bytes,
+    done: oneshot::Sender<Md5State>,
+}
+
+/// The work of this process.
+struct Work {
+    /// The jobs that running workers take after their present slice.
+    waiting: Vec<Job>,
+    workers: usize,
+    /// All jobs that have not ended.
+    jobs: usize,
+}
+
+fn work() -> MutexGuard<'static, Work> {
+    static WORK: Mutex<Work> = Mutex::new(Work {
+        waiting: Vec::new(),
+        workers: 0,
+        jobs: 0,
+    });
+    WORK.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Adds `data` to `state` on another thread.
+pub(super) fn update(state: Md5State, data: Bytes) -> oneshot::Receiver<Md5State> {
+    let (done, result) = oneshot::channel();
+    let (job, mut work) = (Job { state, data, done }, work());
+    work.jobs += 1;
+    if work.workers >= *SPARE_PROCESSORS && work.jobs <= work.workers * LANES {
+        work.waiting.push(job);
+        return result;
+    }
+    work.workers += 1;
+    drop(work);
+    let worker = Worker(vec![job]);
+    tokio::task::spawn_blocking(move || drop(worker));
+    result
+}
+
+/// Does its work when it is dropped. So it does that also if its runtime stops first: jobs of other runtimes may wait for it.
+struct Worker(Vec<Job>);
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        let (engine, jobs) = (Md5Many::new(), &mut self.0);
+        while !jobs.is_empty() {
+            hash_slice(engine, jobs);
+            let mut work = work();
+            for job in jobs.extract_if(.., |job| job.data.is_empty()) {
+                work.jobs -= 1;
+                // Its upload may have failed.
+                let _ = job.done.send(job.state);
+            }
+            let taken = work.waiting.len().min(LANES - jobs.len());
+            jobs.extend(work.waiting.drain(..taken));
+            work.workers -= usize::from(jobs.is_empty());
+        }
+    }
+}
+
+/// Hashes the next bytes of each job.
+fn hash_slice(engine: Md5Many, jobs: &mut [Job]) {
+    let length = jobs.iter().map(|job| job.data.len()).fold(SLICE, usize::min);
+    if let [job] = jobs {
+        job.state.update(&job.data[..length]);
+    } else {
+        // The fastest code needs all lanes, and slices of one length. Spare lanes repeat a job.
+        let lane = |lane: usize| &jobs[lane % jobs.len()];
+        let mut states: [Md5State; LANES] = std::array::from_fn(|at| lane(at).state);
+        let slices: [&[u8]; LANES] = std::array::from_fn(|at| &lane(at).data[..length]);
+        engine.update_many(&mut states, &slices);
+        jobs.iter_mut()
+            .zip(states)
+            .for_each(|(job, state)| job.state = state);
+    }
+    jobs.iter_mut().for_each(|job| job.data.advance(length));
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use md5::{Digest, Md5};
+
+    use super::*;
+
+    /// The other crate has no code in common with this one.
+    #[tokio::test]
+    async fn any_number_of_streams_of_any_lengths_get_their_true_digests() {
+        for streams in [1, 2, 3, 7, 8, 9, 40] {
+            let hashed = (0..streams).map(async |stream| {
+                let (mut state, mut expected) = (Md5State::new(), Md5::new());
+                for _ in 0..4 {
+                    let length = rand::random_range(0..5 * SLICE) & if stream % 2 == 0 { !63 } else { !0 };
+                    let mut data = vec![0; length];
+                    rand::fill(&mut data[..]);
+                    expected.update(&data);
+                    state = update(state, data.into()).await.unwrap();
+                }
+                assert_eq!(state.finalize(), <[u8; 16]>::from(expected.finalize()));
+            });
+            join_all(hashed).await;
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Writers that store shards themselves, and writers and readers whose DataServers fail meanwhile. The cluster is secured.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use md5::{Digest, Md5};
+use minfs_client::direct_writes::DirectWrites;
+use minfs_client::files::{Files, TransferError, TransferOptions};
+use minfs_client::{AttributeChange, Client, Operation, Outcome};
+use minfs_proto::dfs::WriteBlockMetadata;
+use minfs_proto::ids::BlockId;
+use minfs_proto::shards::Scheme;
+use minfs_proto::v1::{Allocate, Wishes};
+use minfs_security::link::Movement;
+use minfs_security::{Mode, Role};
+use rustix::fs::{CWD, FileType, mknodat};
+use tonic::Code;
+
+use crate::patched_files::file::{BLOCK, PatchedFile};
+use crate::patched_files::whole;
+use crate::support::blocks::{DataServers, content};
+use crate::support::cluster::{Cluster, Setup, shared_turn};
+use crate::support::wait::{until, until_newest_format};
+
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// Six DataServers. Nothing is converted in the background, so only a writer or a repair makes shards.
+async fn site(scheme: &str) -> (Cluster, Client, DataServers) {
+    let mut cluster = Cluster::new(Setup {
+        nodes: 1,
+        scheduler: "{ block_size: 1500000, erasure_delay: 1h, fsck_interval: 1s, gc_interval: 1s }",
+        history: "{ keep: 0 }",
+        ..Setup::default()
+    });
+    cluster.certify(&["ds-0", "ds-1", "ds-2", "ds-3", "ds-4", "ds-5"].map(|id| (Role::DataServer, id)));
+    cluster.secure(Mode::Required);
+    cluster.bootstrap(0);
+    cluster.complete().await;
+    let client = cluster.any_client().await;
+    until_newest_format(&client).await;
+    let mut data = DataServers::new(cluster.servers(), 6);
+    (0..6).for_each(|n| data.start_secured(n, &cluster, Mode::Required, &[]));
+    data.alive(&client, 6).await;
+    client.set_erasure_coding(scheme.parse().ok()).await.unwrap();
+    (cluster, client, data)
+}
+
+/// Whether each block of a file is coded.
+async fn forms(client: &Client, path: &str) -> Vec<bool> {
+    let blocks = client.locate(path).await.unwrap().blocks;
+    blocks.iter().map(|block| block.shards.is_some()).collect()
+}
+
+/// Puts ten blocks and a rest. After the allocation and `before` blocks, `fault` happens. Returns the content.
+async fn put_across(client: &Client, before: usize, fault: impl FnOnce()) -> Vec<u8> {
+    let options = TransferOptions {
+        pause: Duration::from_millis(10),
+        read_back: true,
+        ..TransferOptions::default()
+    };
+    let (files, bytes, mut fault) = (
+        Files::new(client.clone(), options),
+        content(7, 10 * BLOCK + 999),
+        Some(fault),
+    );
+    let begun = files.begin("/f", bytes.len() as u64).await.unwrap();
+    let pieces = futures::stream::iter(bytes.chunks(BLOCK).enumerate()).map(|(index, piece)| {
+        fault
+            .take_if(|_| index == before)
+            .into_iter()
+            .for_each(|fault| fault());
+        Ok::<_, TransferError>(Bytes::copy_from_slice(piece))
+    });
+    let written = files.write_stream(begun, pieces).await.unwrap();
+    assert_eq!(
+        written.md5(),
+        String::from_iter(Md5::digest(&bytes).iter().map(|byte| format!("{byte:02x}")))
+    );
+    files
+        .finish("/f", &written, AttributeChange::default(), None)
+        .await
+        .unwrap();
+    assert!(whole(client, "/f").await == bytes);
+    bytes
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writers_store_shards_and_no_replica_and_a_missing_shard_is_made_later() {
+    let _turn = shared_turn();
+    let (cluster, client, mut data) = site("4+2").await;
+    let mut file = PatchedFile::put(&client, "/g", 2 * BLOCK).await;
+    file.write(&[(BLOCK, BLOCK)]).await;
+    assert_eq!(forms(&client, "/g").await, [true, true]);
+    assert!(
+        data.replicas()
+            .keys()
+            .all(|number| BlockId(*number).shard().is_some())
+    );
+    assert!(whole(&client, "/g").await == file.bytes);
+    PatchedFile::put(&client, "/small", 100_000).await;
+    assert_eq!(forms(&client, "/small").await, [false]);
+
+    let bytes = put_across(&client, 0, || data.kill(0)).await;
+    assert_eq!(forms(&client, "/f").await, [true; 11]);
+    data.start_secured(0, &cluster, Mode::Required, &[]);
+    data.alive(&client, 6).await;
+    let blocks = Vec::from_iter(
+        client
+            .locate("/f")
+            .await
+            .unwrap()
+            .blocks
+            .iter()
+            .map(|block| block.id),
+    );
+    until("it has a shard of each block", PATIENCE, async || {
+        let held = data
+            .blocks(0)
+            .into_keys()
+            .filter(|number| blocks.contains(&BlockId(*number).whole().0));
+        (held.count() == blocks.len()).then_some(())
+    })
+    .await;
+    (1..3).for_each(|n| data.kill(n));
+    assert!(whole(&client, "/f").await == bytes);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocks_get_replicas_when_too_few_data_servers_take_shards() {
+    let _turn = shared_turn();
+    let (_cluster, client, mut data) = site("4+2").await;
+    put_across(&client, 6, || (0..2).for_each(|n| data.kill(n))).await;
+    let forms = forms(&client, "/f").await;
+    assert!(
+        forms[0] && forms[6..].iter().all(|is_coded| !is_coded),
+        "{forms:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_block_whose_data_servers_are_dead_is_placed_anew() {
+    let _turn = shared_turn();
+    let (_cluster, client, mut data) = site("off").await;
+    // The allocation names all six, so some of its blocks have both.
+    put_across(&client, 0, || (0..2).for_each(|n| data.kill(n))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ticket_for_shards_stores_only_its_shard_on_each_data_server() {
+    let _turn = shared_turn();
+    let (_cluster, client, _data) = site("2+1").await;
+    let allocate = Operation::Allocate(Allocate {
+        target: Some("/f".into()),
+        size: 1_000_000,
+        wishes: Some(Wishes {
+            takes_shards: true,
+            avoid: Vec::new(),
+        }),
+        ..Allocate::default()
+    });
+    let Ok(Outcome::Allocated(mut allocated)) = client.change(allocate).await else {
+        panic!("nothing is allocated")
+    };
+    let (block, scheme) = (allocated.blocks.remove(0), "2+1".parse::<Scheme>().unwrap());
+    let (writes, addr) = (
+        DirectWrites::new(client.options().tls.clone()),
+        &block.shards.as_ref().unwrap().locations[0],
+    );
+    let ticket = client.renew_ticket(&block).await.unwrap().ticket;
+    let write = async |number: BlockId, length: u64| {
+        let data = Bytes::from(vec![1; length as usize]);
+        let metadata = WriteBlockMetadata {
+            block_id: number.0,
+            length: Some(length),
+            crc32c: Some(crc32c::crc32c(&data)),
+            ticket: ticket.clone(),
+            replica_locations: Vec::new(),
+        };
+        let connection = writes.connect(addr).await.unwrap().unwrap();
+        let sent = connection
+            .send(&metadata, futures::stream::iter([Ok(data)]), &Movement::default())
+            .await;
+        sent.map(drop).map_err(|status| status.code())
+    };
+    let (id, size) = (BlockId(block.id), scheme.shard_bytes(1_000_000));
+    for (number, length) in [
+        (id, size),
+        (scheme.shard(id, 1), size),
+        (scheme.shard(id, 0), size + 1),
+    ] {
+        assert_eq!(write(number, length).await, Err(Code::PermissionDenied));
+    }
+    assert_eq!(write(scheme.shard(id, 0), size).await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_asks_a_second_source_when_one_block_hangs() {
+    let _turn = shared_turn();
+    let (_cluster, client, data) = site("2+1").await;
+    let coded = PatchedFile::put(&client, "/coded", BLOCK).await;
+    client.set_erasure_coding(None).await.unwrap();
+    let replicated = PatchedFile::put(&client, "/replicated", BLOCK).await;
+    for (path, file) in [("/coded", coded), ("/replicated", replicated)] {
+        // To open a FIFO hangs, while the DataServer goes on answering its health checks.
+        let block = client.locate(path).await.unwrap().blocks.remove(0);
+        let hanging = block.shards.map_or(block.locations[..2].to_vec(), |shards| {
+            shards.locations[..1].to_vec()
+        });
+        for addr in hanging {
+            let mut stored = data.blocks(data.at(&addr)).into_iter();
+            let (_, place) = stored
+                .find(|(number, _)| BlockId(*number).whole().0 == block.id)
+                .unwrap();
+            std::fs::remove_file(&place).unwrap();
+            mknodat(CWD, &place, FileType::Fifo, rustix::fs::Mode::RUSR, 0).unwrap();
+        }
+        let began = Instant::now();
+        assert!(whole(&client, path).await == file.bytes);
+        assert!(
+            began.elapsed() < TransferOptions::default().stall,
+            "{path}: {:?}",
+            began.elapsed()
+        );
+    }
+}
