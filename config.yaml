@@ -77,7 +77,7 @@ scheduler:
   block_size: 4194304              # the size of a block; the Java SDK works only with 4 MiB
   max_concurrent_repairs: 100      # full blocks that are copied at once; more if they are smaller
   balance_rate: 16MiB              # bytes per second that rebalancing moves to and from each DataServer; 0 turns it off
-  erasure_delay: 1m                # with erasure coding, a block is coded when it is so old
+  erasure_delay: 1m                # a block with replicas is erasure-coded when it is so old
   erasure_rate: 32MiB              # bytes per second that each DataServer reads to code blocks or to replicate them again; 0 pauses that
   write_lease: 1h                  # a write without progress for this time is abandoned
   orphan_grace: 2h                 # how long an orphan (a block that the state does not know) is kept; longer than write_lease

@@ -16,7 +16,7 @@ use crate::shared::output::{Output, human, printable};
 /// Show or set erasure coding, which stores large files in about half the space
 ///
 /// With 4+2, each block becomes 4 data shards and 2 parity shards on 6 DataServers, and survives the loss of any two. New files
-/// are written with replicas, and coded in the background. Without an argument it shows the progress, the space saved, and the
+/// are written as shards, and older ones are coded in the background. Without an argument it shows the progress, the space saved, and the
 /// schemes that this cluster can carry.
 #[derive(Debug, Args)]
 pub(crate) struct Erasure {

@@ -653,6 +653,7 @@ fn the_encoding_of_log_entries_does_not_change() {
             ) => 11,
             Op::Upkeep(UpkeepOp::SetErasure(_) | UpkeepOp::SetStorage { .. }) => 15,
             Op::Upkeep(UpkeepOp::RequireEncryption(_) | UpkeepOp::SetDataServerEncryption { .. }) => 15,
+            Op::Client(ClientOp::Allocate { plan: Some(plan), .. }) if plan.scheme.is_some() => 16,
             _ => 5,
         };
         let command = Command {
