@@ -150,10 +150,13 @@ pub(crate) async fn copy(
 /// with one that cannot be read. DataServers that are away or slow do not hold it up.
 pub(super) async fn check_not_lost(source: &Object, at: u64) -> Result<()> {
     const PATIENCE: Duration = Duration::from_secs(1);
+    const USUAL_BLOCK: u64 = 4 << 20;
     let Some(opened) = source.opened.as_ref().filter(|_| source.size() > at) else {
         return Ok(());
     };
-    match tokio::time::timeout(PATIENCE, opened.stream(at..at + 1).next()).await {
+    // Only a read of the whole block asks for all its shards. Its first piece is enough.
+    let block = at..source.size().min(at.saturating_add(USUAL_BLOCK));
+    match tokio::time::timeout(PATIENCE, opened.stream(block).next()).await {
         Ok(Some(Err(error))) if !error.may_pass() => Err(error.into()),
         Ok(_) | Err(_) => Ok(()),
     }
