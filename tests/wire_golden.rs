@@ -935,7 +935,8 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
         (
             "HeartbeatResponse",
             "1: repeated Command commands, 2: string cluster_id, 3: string rewrite_path, \
-             4: repeated TicketKey ticket_keys, 5: repeated string old_locations, 6: bool unregistered, 7: string position",
+             4: repeated TicketKey ticket_keys, 5: repeated string old_locations, 6: bool unregistered, 7: string position, \
+             8: repeated Command deliveries",
         ),
         ("GetReplicationInfoRequest", "1: string path"),
         (

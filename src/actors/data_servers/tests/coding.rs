@@ -120,7 +120,7 @@ impl World {
             bug,
         };
         (1..=SERVERS).for_each(|n| drop(world.apply(register_data_server(n))));
-        if seed % 2 == 0 || !world.write_shards() {
+        if seed.is_multiple_of(2) || !world.write_shards() {
             world.write(None);
         }
         world.written = world.log.len();
