@@ -23,8 +23,9 @@ use crate::files::data_servers::DataServers;
 use crate::files::{Files, TransferError};
 use crate::retry::describe;
 
-/// Once enough shards are flushed, the others are given up after so much silence, or after as long as the write has taken so far.
-const STRAGGLERS: Duration = Duration::from_secs(1);
+/// Once a shard is flushed, the others are given up after so much silence, or after as long as the write has taken so far. So a
+/// DataServer or a disk that hangs holds up no write: the block does without its shard, or gets replicas elsewhere.
+const STRAGGLERS: Duration = Duration::from_millis(1500);
 
 impl Files {
     /// Writes the shards of `block` to its `locations`, one for each shard. Returns how many shards are missing.
@@ -57,27 +58,36 @@ impl Files {
             (index, written)
         };
         let mut writes = FuturesUnordered::from_iter((0..scheme.width()).map(write));
-        let (quorum, mut stored, mut failed, mut errors) = (scheme.write_quorum(), 0, Vec::new(), Vec::new());
+        let (quorum, mut stored, mut failed, mut errors) =
+            (scheme.write_quorum(), Vec::new(), Vec::new(), Vec::new());
         while scheme.width() - failed.len() >= quorum {
-            let next = match stored >= quorum {
-                true => unless_silent(STRAGGLERS.max(began.elapsed()), &[moved], writes.next()).await,
-                false => Some(writes.next().await),
+            let next = match stored.is_empty() {
+                true => Some(writes.next().await),
+                false => unless_silent(STRAGGLERS.max(began.elapsed()), &[moved], writes.next()).await,
             };
             match next.flatten() {
-                Some((_, Ok(()))) => stored += 1,
+                Some((index, Ok(()))) => stored.push(&locations[index]),
                 Some((index, Err(status))) => {
                     let (addr, why) = (&locations[index], describe(&status));
                     log::debug!("shard {index} of block {id} to {addr}: {why}");
                     errors.push(format!("{addr}: {why}"));
                     failed.push(addr.clone());
                 }
-                None => break,
+                None => {
+                    let silent = locations
+                        .iter()
+                        .filter(|addr| !stored.contains(addr) && !failed.contains(addr));
+                    let silent = Vec::from_iter(silent.cloned());
+                    errors.extend(silent.iter().map(|addr| format!("{addr}: it is silent")));
+                    failed.extend(silent);
+                    break;
+                }
             }
         }
         drop(writes);
-        if stored >= quorum {
+        if stored.len() >= quorum {
             turn.end();
-            return Ok(scheme.width() - stored);
+            return Ok(scheme.width() - stored.len());
         }
         let why = format!(
             "fewer than {quorum} DataServers store a shard of block {id}: {}",
