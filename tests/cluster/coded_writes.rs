@@ -142,8 +142,8 @@ async fn blocks_get_replicas_when_too_few_data_servers_take_shards() {
 async fn a_block_whose_data_servers_are_dead_is_placed_anew() {
     let _turn = shared_turn();
     let (_cluster, client, mut data) = site("off").await;
-    // The allocation names all six, so some of its blocks have both.
-    put_across(&client, 0, || (0..2).for_each(|n| data.kill(n))).await;
+    // The allocation names all six, so some of its blocks have two of these three.
+    put_across(&client, 0, || (0..3).for_each(|n| data.kill(n))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
