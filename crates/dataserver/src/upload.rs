@@ -24,7 +24,8 @@ pub(super) trait Body: Send {
     /// The next bytes, as they have arrived. `None`: the block is complete.
     fn data(&mut self) -> impl Future<Output = Result<Option<Bytes>, Status>> + Send;
 
-    /// Takes the next piece from `data`. `None`: there is only a part of one, which is kept.
+    /// Takes the next piece from the beginning of `data`. `None`: `data` is used up. The body keeps bytes that are too few for a piece,
+    /// and puts them before the next data.
     fn piece(&mut self, data: &mut Bytes) -> Option<Bytes>;
 
     /// The data after the last piece.

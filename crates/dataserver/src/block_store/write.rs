@@ -57,7 +57,7 @@ impl TemporaryFile {
         let written = match &mut self.direct {
             Some(direct) => pieces
                 .iter()
-                .try_for_each(|piece| direct.append(&self.file, piece)),
+                .try_for_each(|piece| direct.append(&self.file, piece.clone())),
             // One large write would take large folios, which are slow to get.
             None if pieces.iter().any(|piece| piece.len() > Buffer::SIZE) => {
                 let mut parts = pieces.iter().flat_map(|piece| piece.chunks(Buffer::SIZE));

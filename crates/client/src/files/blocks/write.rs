@@ -295,13 +295,24 @@ impl DataServers {
             .options()
             .tls
             .allow_old_data_servers(&block.old_locations);
-        let mut written = self.write_once(addr, block, replicas, payload).await;
-        if written.as_ref().is_err_and(|status| is_expired(status, block)) {
-            let renewed = self.client.renew_ticket(block).await;
-            let renewed = renewed.map_err(|error| Status::unauthenticated(error.to_string()))?;
-            written = self.write_once(addr, &renewed, replicas, payload).await;
+        let write = |ticket| self.write_once(addr, (block.id, ticket), replicas, payload);
+        self.with_ticket(block, write).await
+    }
+
+    /// Calls `write` with the ticket of `block`, and again with a new one if a DataServer has refused it for its age.
+    pub(super) async fn with_ticket<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        block: &Block,
+        write: impl Fn(Bytes) -> F,
+    ) -> Result<T, Status> {
+        match write(block.ticket.clone()).await {
+            Err(status) if status.code() == Code::Unauthenticated && !block.ticket.is_empty() => {
+                let renewed = self.client.renew_ticket(block).await;
+                let renewed = renewed.map_err(|error| Status::unauthenticated(error.to_string()))?;
+                write(renewed.ticket).await
+            }
+            written => written,
         }
-        written
     }
 
     /// Chooses the transport: a small block shares a call with others, and a large one is a direct write. An old DataServer
@@ -309,11 +320,11 @@ impl DataServers {
     async fn write_once(
         &self,
         addr: &str,
-        Block { id, ticket, .. }: &Block,
+        (block_id, ticket): (u64, Bytes),
         replicas: &[String],
         Payload { data, crc32c }: &Payload,
     ) -> Result<WriteBlockResponse, Status> {
-        let (block_id, crc32c) = (*id, *crc32c);
+        let crc32c = *crc32c;
         let invalid = |error: InvalidAddress| Status::invalid_argument(error.to_string());
         if data.len() <= MAX_BLOCK_BYTES
             && let Some(small_blocks) = self.small_blocks(addr).map_err(invalid)?
@@ -350,7 +361,7 @@ impl DataServers {
             replica_locations: replicas.to_vec(),
             length: Some(length),
             crc32c: Some(crc32c),
-            ticket: ticket.clone(),
+            ticket,
         };
         let link = Link::to(addr).sent;
         let turn = self.writes.enter(length, link.clone()).await;
@@ -423,9 +434,4 @@ impl DataServers {
             .map_err(late)?
             .map(Some)
     }
-}
-
-/// Whether a DataServer refused the ticket of a block only for its age.
-pub(super) fn is_expired(status: &Status, block: &Block) -> bool {
-    status.code() == Code::Unauthenticated && !block.ticket.is_empty()
 }

@@ -18,7 +18,7 @@ use minfs_security::link::{Movement, unless_silent};
 use tonic::Status;
 
 use super::codec::{self, NewShard};
-use super::write::{NotStored, Payload, is_expired};
+use super::write::{NotStored, Payload};
 use crate::files::data_servers::DataServers;
 use crate::files::{Files, TransferError};
 use crate::retry::describe;
@@ -48,14 +48,7 @@ impl Files {
             let number = scheme.shard(BlockId(id), index);
             let write =
                 |ticket| servers.write_shard(&locations[index], number, &shards[index], ticket, moved);
-            let mut written = write(block.ticket.clone()).await;
-            if written.as_ref().is_err_and(|status| is_expired(status, block)) {
-                written = match servers.client.renew_ticket(block).await {
-                    Ok(renewed) => write(renewed.ticket).await,
-                    Err(error) => Err(Status::unauthenticated(error.to_string())),
-                };
-            }
-            (index, written)
+            (index, servers.with_ticket(block, write).await)
         };
         let mut writes = FuturesUnordered::from_iter((0..scheme.width()).map(write));
         let (quorum, mut stored, mut failed, mut errors) =
