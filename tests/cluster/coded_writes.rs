@@ -27,15 +27,21 @@ const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Six DataServers. Nothing is converted in the background, so only a writer or a repair makes shards.
 async fn site(scheme: &str) -> (Cluster, Client, DataServers) {
+    let scheduler = "{ block_size: 1500000, erasure_delay: 1h, fsck_interval: 1s, gc_interval: 1s }";
+    site_with(1, scheduler, scheme).await
+}
+
+async fn site_with(nodes: usize, scheduler: &'static str, scheme: &str) -> (Cluster, Client, DataServers) {
     let mut cluster = Cluster::new(Setup {
-        nodes: 1,
-        scheduler: "{ block_size: 1500000, erasure_delay: 1h, fsck_interval: 1s, gc_interval: 1s }",
+        nodes,
+        scheduler,
         history: "{ keep: 0 }",
         ..Setup::default()
     });
     cluster.certify(&["ds-0", "ds-1", "ds-2", "ds-3", "ds-4", "ds-5"].map(|id| (Role::DataServer, id)));
     cluster.secure(Mode::Required);
     cluster.bootstrap(0);
+    (1..nodes).for_each(|n| cluster.start(n));
     cluster.complete().await;
     let client = cluster.any_client().await;
     until_newest_format(&client).await;
@@ -144,6 +150,45 @@ async fn a_block_whose_data_servers_are_dead_is_placed_anew() {
     let (_cluster, client, mut data) = site("off").await;
     // The allocation names all six, so some of its blocks have two of these three.
     put_across(&client, 0, || (0..3).for_each(|n| data.kill(n))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_put_outlives_two_data_servers_that_die_with_the_leader() {
+    let _turn = shared_turn();
+    for scheme in ["off", "4+2"] {
+        let (mut cluster, client, mut data) = site_with(3, "{ block_size: 1500000 }", scheme).await;
+        let leader = cluster.leader().await;
+        put_across(&client, 3, || {
+            cluster.kill(leader);
+            (0..2).for_each(|n| data.kill(n));
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conversion_reads_each_block_once() {
+    const BLOCKS: usize = 8;
+    let _turn = shared_turn();
+    let scheduler = "{ block_size: 1500000, erasure_delay: 0s, fsck_interval: 1s, gc_interval: 1s }";
+    let (_cluster, client, data) = site_with(1, scheduler, "off").await;
+    let file = PatchedFile::put(&client, "/f", BLOCKS * BLOCK).await;
+    // The kernel counts the reads of files here, and not those of sockets.
+    let read = || {
+        let counts =
+            (0..6).map(|n| std::fs::read_to_string(format!("/proc/{}/io", data.process(n))).unwrap());
+        let counts = counts.map(|count| count.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap());
+        counts.sum::<usize>()
+    };
+    let before = read();
+    client.set_erasure_coding("4+2".parse().ok()).await.unwrap();
+    until("all blocks are coded", PATIENCE, async || {
+        (forms(&client, "/f").await == [true; BLOCKS]).then_some(())
+    })
+    .await;
+    let times = (read() - before) as f64 / file.bytes.len() as f64;
+    assert!((1.0..2.0).contains(&times), "{times}");
+    assert!(whole(&client, "/f").await == file.bytes);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -83,5 +83,24 @@ def transfers(mbit):
     assert not failed, failed
 
 
+def coded_put(mbit):
+    """The shards of a block share the link. None of them counts as a straggler, so no block falls back to replicas."""
+    there, size = link(mbit), SIZES[mbit] << 19
+    meta_server(NEAR, replication=2, scheduler="erasure_delay: 1h")
+    for number in (1, 2, 3):
+        data_server(number, NEAR)
+    run("minfs erasure 2+1 --yes")
+    random_file("file", size)
+    before, began = carried()[0], time.monotonic()
+    run(f"{there} minfs put file /file")
+    sent = (carried()[0] - before) * PAYLOAD
+    share = sent * 8 / (mbit * 1e6 * PAYLOAD) / (time.monotonic() - began)
+    print(f"{mbit:3} Mbit/s  {'put with 2+1':16} {share:.2f} of the link, each byte {sent / size:.2f} times")
+    run("minfs get /file got")
+    assert filecmp.cmp("file", "got", shallow=False)
+    assert share >= 0.8 and 1.5 <= sent / size < 1.65
+
+
 if __name__ == "__main__":
-    main({str(mbit): functools.partial(transfers, mbit) for mbit in SIZES}, at_once=3)
+    kinds = {"": transfers, "coded-": coded_put}
+    main({f"{kind}{mbit}": functools.partial(test, mbit) for kind, test in kinds.items() for mbit in SIZES}, at_once=3)

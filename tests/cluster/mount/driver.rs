@@ -9,6 +9,7 @@ use std::time::Duration;
 use minfs_proto::admin::GetMetricsRequest;
 use minfs_proto::admin::admin_service_client::AdminServiceClient;
 use minfs_proto::dfs::ListDirectoryRequest;
+use minfs_proto::ids::BlockId;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -116,6 +117,10 @@ impl Site {
                     })
                     .await;
                 return listed.map_or_else(|status| status.code() as u64, |_| 0);
+            }
+            ["shards"] => {
+                let stored = data_servers.replicas().into_keys();
+                return stored.filter(|number| BlockId(*number).shard().is_some()).count() as u64;
             }
             ["kill-leader"] => {
                 let leader = cluster.leader().await;

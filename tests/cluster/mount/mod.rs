@@ -112,6 +112,20 @@ async fn mounts_outlive_servers_and_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_mount_writes_whole_blocks_as_shards() {
+    let _turn = shared_turn();
+    let setup = Setup {
+        nodes: 1,
+        scheduler: "{ erasure_delay: 1h }",
+        ..Setup::default()
+    };
+    let Some(mut site) = site(setup, 3).await else {
+        return;
+    };
+    site.run(&mut site.python("coded.py"), LIMIT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_mount_of_a_secured_cluster_has_the_rights_of_its_user() {
     let _turn = shared_turn();
     let Some(points) = MountPoints::new() else {
