@@ -118,6 +118,7 @@ impl Blocks for SmallBlocks {
             ReadRequest {
                 block_ids: ids,
                 tickets,
+                ranges,
             },
         ) = split(request);
         check_count(ids.len())?;
@@ -148,6 +149,12 @@ impl Blocks for SmallBlocks {
         }
         for (index, id, ticket) in patched {
             results[index] = read_result(self.assemble(id, ticket, &mut room).await);
+        }
+        for (ReadResult { data, cut_from, .. }, range) in results.iter_mut().zip(ranges) {
+            let range = range.start as usize..range.end as usize;
+            if data.get(range.clone()).is_some() {
+                (*cut_from, *data) = (data.len() as u32, data.slice(range));
+            }
         }
         Ok(Response::new(ReadResponse { results }))
     }

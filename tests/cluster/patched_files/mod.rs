@@ -206,7 +206,7 @@ async fn each_data_server_assembles(cluster: &Cluster, data: &DataServers, file:
             old_locations(cluster.channel(0), "/small").await[0].block_id,
             large.block_id,
         ],
-        tickets: Vec::new(),
+        ..ReadRequest::default()
     };
     for addr in (0..3).map(|n| data.addr(n)) {
         let range = ReadBlockRequest {

@@ -251,6 +251,11 @@ impl Get {
         let progress = Progress::new(out);
         progress.expect(size);
         progress.name(&printable(remote));
+        let files = &if out.json() {
+            files.clone()
+        } else {
+            files.without_digests()
+        };
         let fetched = download(files, remote, to, Preserve::Time, &|bytes| progress.moved(bytes)).await;
         let rate = progress.finish(fetched.as_ref().map_or(0, |fetched| fetched.size));
         let fetched = fetched?;

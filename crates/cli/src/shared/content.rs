@@ -102,6 +102,7 @@ pub(crate) async fn print_content(
     }
     for path in paths {
         let read = files
+            .without_digests()
             .read_to(path, out.raw(), Path::new("the output"), &|_| ())
             .await;
         if out.closed() {

@@ -7,22 +7,28 @@ use bytes::Bytes;
 use md5::{Digest, Md5};
 use minfs_proto::blocks::CHUNK;
 
-/// The CRC-32C of some data and what follows them, which has the CRC-32C `next` and `length` bytes.
+/// The polynomial of CRC-32C. As in the checksum itself, the highest bit stands for x^0.
+const POLYNOMIAL: u32 = 0x82F6_3B78;
+
+/// The product of two polynomials, modulo [`POLYNOMIAL`].
+fn product(a: u32, mut b: u32) -> u32 {
+    (0..32).rev().fold(0, |sum, bit| {
+        let term = b * (a >> bit & 1);
+        b = (b >> 1) ^ (POLYNOMIAL * (b & 1));
+        sum ^ term
+    })
+}
+
+/// The CRC-32C of some data and what follows them, which has the CRC-32C `next` and `length` bytes. That is `before` times
+/// x^(8 length), plus `next`. The crate's `crc32c_combine` takes longer for it than the checksum of 64 KiB.
 pub(super) fn combined(before: u32, next: u32, length: usize) -> u32 {
-    /// The results of `crc32c_combine` for a whole chunk, one for each bit. The function takes as long as the checksum of the
-    /// chunk.
-    static BEFORE_A_CHUNK: LazyLock<[u32; 32]> =
-        LazyLock::new(|| std::array::from_fn(|bit| crc32c::crc32c_combine(1 << bit, 0, CHUNK)));
-    let behind_a_chunk = |before: u32, _| {
-        let bits = BEFORE_A_CHUNK.iter().enumerate();
-        let set = bits.filter(|(bit, _)| before >> bit & 1 == 1);
-        set.fold(0, |crc32c, (_, becomes)| crc32c ^ becomes)
-    };
-    match (before, length / CHUNK, length % CHUNK) {
-        (0, _, _) => next,
-        (_, chunks @ 1..=64, 0) => (0..chunks).fold(before, behind_a_chunk) ^ next,
-        _ => crc32c::crc32c_combine(before, next, length),
-    }
+    /// x^8, x^16, x^32 and so on: one factor for each bit of a length.
+    static FACTORS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+        let squares = std::iter::successors(Some(1 << 23), |power| Some(product(*power, *power)));
+        squares.take(usize::BITS as usize).collect()
+    });
+    let bits = (0..usize::BITS - length.leading_zeros()).filter(|bit| before != 0 && length >> bit & 1 == 1);
+    bits.fold(before, |crc32c, bit| product(crc32c, FACTORS[bit as usize])) ^ next
 }
 
 /// The bytes of all holes, and their CRC-32C.
@@ -156,6 +162,18 @@ impl ContentHash {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn combined_agrees_with_the_crate() {
+        for bits in 1..usize::BITS {
+            let (before, next, length) = (rand::random(), rand::random(), rand::random_range(1..1 << bits));
+            assert_eq!(
+                combined(before, next, length),
+                crc32c::crc32c_combine(before, next, length),
+                "{before} {next} {length}"
+            );
+        }
+    }
 
     #[test]
     fn checksums_are_combined() {

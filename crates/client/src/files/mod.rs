@@ -109,6 +109,8 @@ pub struct Files {
     part: u64,
     /// See [`Files::with_rate`].
     pace: Option<Arc<pace::Pace>>,
+    /// See [`Files::without_digests`].
+    returns_digests: bool,
 }
 
 /// Lets a block be in memory.
@@ -131,6 +133,16 @@ impl Files {
             options: TransferOptions { jobs, ..options },
             part: minfs_proto::limits::STREAM_PART,
             pace: None,
+            returns_digests: true,
+        }
+    }
+
+    /// The same, but [`Fetched::md5`] is empty for a file whose MD5 the cluster does not have. To compute it would take most of a
+    /// download's CPU time. The content is verified all the same.
+    pub fn without_digests(&self) -> Self {
+        Self {
+            returns_digests: false,
+            ..self.clone()
         }
     }
 

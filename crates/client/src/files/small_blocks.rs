@@ -1,11 +1,12 @@
 //! Several small blocks in one call to a DataServer. Blocks of different files that wait at the same time share a call.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, stream};
 use minfs_proto::blocks::blocks_client::BlocksClient;
-use minfs_proto::blocks::{MAX_BLOCKS, MAX_BYTES, NewBlock, ReadRequest, WriteRequest};
+use minfs_proto::blocks::{ByteRange, MAX_BLOCKS, MAX_BYTES, NewBlock, ReadRequest, WriteRequest};
 use minfs_proto::causes::Cause;
 use minfs_proto::dfs::WriteBlockResponse;
 use minfs_proto::v1::Block;
@@ -26,6 +27,7 @@ const LIMITS: Limits = Limits {
 };
 
 type Written = Result<WriteBlockResponse, Status>;
+type Wanted = (Block, Range<u64>);
 type Read = Result<BlockData, ReadFailure>;
 
 /// The calls to one DataServer. An answer is `None` if the DataServer does not know this service.
@@ -34,7 +36,7 @@ pub(super) struct SmallBlocks {
     server: BlocksClient<Channel>,
     link: Link,
     writes: Arc<Gather<NewBlock, Option<Written>>>,
-    reads: Arc<Gather<Block, Option<Read>>>,
+    reads: Arc<Gather<Wanted, Option<Read>>>,
 }
 
 impl SmallBlocks {
@@ -55,8 +57,8 @@ impl SmallBlocks {
         answer.unwrap_or_else(|| Some(Err(Status::cancelled(given_up()))))
     }
 
-    /// Reads a block.
-    pub(super) async fn read(&self, block: &Block, stall: Duration) -> Option<Read> {
+    /// Reads the bytes `wanted` of a block.
+    pub(super) async fn read(&self, block: &Block, wanted: Range<u64>, stall: Duration) -> Option<Read> {
         let (server, link) = (self.server.clone(), self.link.clone());
         let send = move |blocks| read(server.clone(), link.clone(), blocks, stall).boxed();
         let bytes = usize::try_from(block.size).unwrap_or(usize::MAX);
@@ -67,7 +69,7 @@ impl SmallBlocks {
             ticket: block.ticket.clone(),
             ..Block::default()
         };
-        let answer = self.reads.ask(block, bytes, send).await;
+        let answer = self.reads.ask((block, wanted), bytes, send).await;
         answer.unwrap_or_else(|| Some(Err(ReadFailure::Unavailable(given_up()))))
     }
 }
@@ -115,9 +117,10 @@ async fn write(
 async fn read(
     mut server: BlocksClient<Channel>,
     link: Link,
-    blocks: Vec<Block>,
+    wanted: Vec<Wanted>,
     stall: Duration,
 ) -> Vec<Option<Read>> {
+    let (blocks, ranges): (Vec<_>, Vec<_>) = wanted.into_iter().unzip();
     let bytes = blocks.iter().map(|block| block.size).sum();
     let is_secured = blocks.iter().any(|block| !block.ticket.is_empty());
     let tickets = blocks
@@ -127,6 +130,10 @@ async fn read(
     let asked = server.read(ReadRequest {
         block_ids: blocks.iter().map(|block| block.id).collect(),
         tickets: tickets.collect(),
+        ranges: Vec::from_iter(ranges.iter().map(|range| ByteRange {
+            start: range.start as u32,
+            end: range.end as u32,
+        })),
     });
     let all = |answer: Option<Read>| vec![answer; blocks.len()];
     let results = match while_moving(stall, bytes, &[&link.received], asked).await {
@@ -135,18 +142,28 @@ async fn read(
         Ok(Err(status)) => return all(Some(Err(read_failure(&status)))),
         Err(late) => return all(Some(Err(ReadFailure::Unavailable(late)))),
     };
-    let read = results.into_iter().zip(&blocks).map(|(result, block)| {
-        let (id, length) = (block.id, block.size);
-        let got = result.data.len() as u64;
-        match result.code {
-            0 if got == length => {
-                let mut data = BlockData::default();
-                data.push(result.data);
-                Ok(data)
+    let read = results
+        .into_iter()
+        .zip(&blocks)
+        .zip(ranges)
+        .map(|((result, block), range)| {
+            let (id, length, mut bytes) = (block.id, block.size, result.data);
+            let got = match result.cut_from {
+                0 => bytes.len() as u64,
+                whole => whole.into(),
+            };
+            if result.cut_from == 0 && got == length {
+                bytes = bytes.slice(range.start as usize..range.end as usize);
             }
-            0 => Err(wrong_length(id, &format!("{got} bytes instead of "), length)),
-            code => Err(read_failure(&Status::new(code_of(code), result.message))),
-        }
-    });
+            match result.code {
+                0 if got == length && bytes.len() as u64 == range.end - range.start => {
+                    let mut data = BlockData::default();
+                    data.push(bytes);
+                    Ok(data)
+                }
+                0 => Err(wrong_length(id, &format!("{got} bytes instead of "), length)),
+                code => Err(read_failure(&Status::new(code_of(code), result.message))),
+            }
+        });
     read.map(Some).collect()
 }

@@ -111,7 +111,7 @@ async fn a_block_that_is_named_again_and_again_fills_one_answer() {
         .unwrap();
     let request = ReadRequest {
         block_ids: [vec![1; 127], vec![2]].concat(),
-        tickets: Vec::new(),
+        ..ReadRequest::default()
     };
     let answer = BlocksClient::new(endpoint(&a).connect_lazy()).read(request).await;
     let codes: Vec<_> = answer
@@ -132,7 +132,7 @@ async fn answers_that_nobody_reads_keep_their_memory_reserved() {
     write(&a.peer, metadata(1, &[]), &[0; 100]).await.unwrap();
     let request = ReadRequest {
         block_ids: vec![1],
-        tickets: Vec::new(),
+        ..ReadRequest::default()
     };
     // The window takes only the first byte of each answer.
     let deaf: Channel = endpoint(&a).initial_stream_window_size(1).connect_lazy();

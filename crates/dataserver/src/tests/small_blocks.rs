@@ -211,3 +211,22 @@ async fn the_size_and_the_number_of_calls_are_limited() {
     .await;
     assert_eq!(a.blocks().0, [7, 8]);
 }
+
+#[tokio::test]
+async fn a_read_gets_only_its_range_and_the_whole_block_if_that_lacks_the_range() {
+    let meta = MetaServer::start();
+    let [a, ..] = three(&meta).await;
+    write_all(&a, vec![block(1, &[], b"0123456789")]).await.unwrap();
+    let ranges = [(2, 5), (8, 11), (5, 2)].map(|(start, end)| ByteRange { start, end });
+    let request = ReadRequest {
+        block_ids: vec![1; 4],
+        ranges: ranges.to_vec(),
+        ..ReadRequest::default()
+    };
+    let results = client(a.addr()).read(request).await.unwrap().into_inner().results;
+    let whole = (&b"0123456789"[..], 0);
+    assert_eq!(
+        Vec::from_iter(results.iter().map(|result| (&result.data[..], result.cut_from))),
+        [(&b"234"[..], 10), whole, whole, whole]
+    );
+}

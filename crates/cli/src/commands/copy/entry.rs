@@ -135,7 +135,7 @@ impl Copying<'_> {
             (true, false) => Preserve::Mode,
             (true, true) => Preserve::Owner,
         };
-        let fetched = download(self.source, &from.path, to, preserve, moved).await?;
+        let fetched = download(&self.source.without_digests(), &from.path, to, preserve, moved).await?;
         Ok(Done {
             bytes: fetched.size,
             unverified: !fetched.verified,

@@ -394,8 +394,11 @@ impl StoredRead {
         if self.is_small()
             && let Some(small_blocks) = servers.small_blocks(addr).map_err(ReadFailure::unavailable)?
         {
-            match small_blocks.read(&self.block, servers.stall).await {
-                Some(answer) => return Ok(answer?.part(0, &self.wanted)),
+            match small_blocks
+                .read(&self.block, self.wanted.clone(), servers.stall)
+                .await
+            {
+                Some(answer) => return answer,
                 None => servers.old.add(addr),
             }
         }
@@ -436,7 +439,7 @@ impl StoredRead {
         (length == self.block.size && data.length == range.end - start).then_some(data)
     }
 
-    /// Whether the whole block is read, in a call that it shares with others.
+    /// Whether the block is read in a call that it shares with others.
     fn is_small(&self) -> bool {
         let size = self.block.size;
         // Readers of a shard leave out its trailer.

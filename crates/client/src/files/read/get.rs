@@ -155,6 +155,10 @@ impl Opened {
         )
     }
 
+    fn hash(&self) -> ContentHash {
+        hash_for(self.node(), self.files.returns_digests)
+    }
+
     /// Whether it is one small block. Then all that may block is done in one step, because each change of threads takes longer.
     fn is_small(&self) -> bool {
         matches!(self.blocks(), [block] if block.size == self.node().size && block.size <= MAX_BLOCK_BYTES as u64)
@@ -169,10 +173,10 @@ impl Opened {
     ) -> Result<Fetched, TransferError> {
         let (name, local, file) = (local.path(), local.clone(), self.file.clone());
         if self.is_small() {
-            let pieces: Vec<Piece> = self.whole().try_collect().await?;
+            let (pieces, hash) = (self.whole().try_collect::<Vec<_>>().await?, self.hash());
             let saved = spawn_blocking(move || {
                 let temporary = TemporaryFile::beside(&local)?;
-                let hash = write_all(&mut temporary.file()?, &file.node, &mut pieces.into_iter())?;
+                let hash = write_all(&mut temporary.file()?, hash, &mut pieces.into_iter())?;
                 let fetched = verified(&file, hash);
                 if fetched.is_ok() {
                     temporary.persist(&file.node, preserve)?;
@@ -204,14 +208,14 @@ impl Opened {
         progress: Progress<'f>,
     ) -> Fetching<'f> {
         Box::pin(async move {
-            let (mut blocks, file) = (self.whole(), self.file.clone());
+            let (mut blocks, hash) = (self.whole(), self.hash());
             // No thread waits for the first block, so many small files take few threads.
             let first = blocks.try_next().await?;
             let mut length = first.as_ref().map_or(0, |first| first.data.length);
             let (sender, mut receiver) = mpsc::channel(1);
             let writing = spawn_blocking(move || {
                 let rest = std::iter::from_fn(|| receiver.blocking_recv());
-                write_all(&mut sink, &file.node, &mut first.into_iter().chain(rest))
+                write_all(&mut sink, hash, &mut first.into_iter().chain(rest))
             });
             let sending = async move {
                 loop {
@@ -267,11 +271,16 @@ impl Write for Sparse {
     }
 }
 
-/// What to compute of a file's content: the MD5 only if the cluster has no CRC-32C to compare, or no MD5 to return.
-pub(super) fn hash_for(node: &Node) -> ContentHash {
-    match node.crc32c.is_some() && !node.md5.is_empty() {
-        true => ContentHash::crc32c_only(),
-        false => ContentHash::with_md5(),
+/// What to compute of a file's content: the MD5 only if it is the one checksum to compare, or if the caller `wants_md5` and the
+/// cluster has none.
+pub(super) fn hash_for(node: &Node, wants_md5: bool) -> ContentHash {
+    let needs_md5 = match node.md5.is_empty() {
+        true => wants_md5,
+        false => node.crc32c.is_none(),
+    };
+    match needs_md5 {
+        true => ContentHash::with_md5(),
+        false => ContentHash::crc32c_only(),
     }
 }
 
@@ -295,13 +304,12 @@ pub(super) fn verified(file: &Located, hash: ContentHash) -> Result<Fetched, Tra
     })
 }
 
-/// Writes the pieces of the file `node`. Returns their checksums.
+/// Writes the pieces of a file. Returns their checksums.
 fn write_all(
     sink: &mut dyn Write,
-    node: &Node,
+    mut hash: ContentHash,
     pieces: &mut dyn Iterator<Item = Piece>,
 ) -> io::Result<ContentHash> {
-    let mut hash = hash_for(node);
     for piece in pieces {
         hash.add_block(&piece.data);
         piece

@@ -74,7 +74,7 @@ impl Verifier {
     async fn compare(&self, file: &Located, read: impl AsyncFn(u64, u64)) -> Result<Verified, TransferError> {
         let (name, size) = (&file.name, file.node.size);
         let has_checksum = file.node.crc32c.is_some() || !file.node.md5.is_empty();
-        let (mut found, mut hash) = (Verified::default(), hash_for(&file.node));
+        let (mut found, mut hash) = (Verified::default(), hash_for(&file.node, false));
         let (mut compared, mut length, mut lost) = (HashSet::new(), 0, None);
         while length < size {
             let page = file.page_at(length).await?;
