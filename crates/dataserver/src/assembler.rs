@@ -8,19 +8,20 @@
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream, StreamExt};
 use minfs_client::files::{Delivery, Files, TransferError, TransferOptions};
 use minfs_client::{Client, Error};
 use minfs_proto::ids::BlockId;
-use minfs_proto::shards::MAX_CODED_BYTES;
+use minfs_proto::shards::{MAX_CODED_BYTES, Scheme};
 use minfs_proto::v1::{Block, Extent};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::block_store::{BlockStore, CHUNK};
+use super::conversion_pace::ConversionPace;
 use super::peers::OwnAddress;
 use super::service::blocking;
 
@@ -46,6 +47,7 @@ pub(super) struct Assembler {
     files: Arc<OnceLock<Files>>,
     /// The bytes of the blocks that are rebuilt at once. Each is in memory up to three times.
     rebuilding: Arc<Semaphore>,
+    pub pace: ConversionPace,
 }
 
 /// A block that is not on this disk, and that a reader may read.
@@ -63,6 +65,7 @@ impl Assembler {
             stall_timeout,
             files: Arc::default(),
             rebuilding: Arc::new(Semaphore::new(MAX_CODED_BYTES as usize)),
+            pace: ConversionPace::default(),
         }
     }
 
@@ -100,27 +103,6 @@ impl Assembler {
                 "block {id} cannot be located: {error}"
             ))),
         }
-    }
-
-    /// Makes the shard or the replica `number` of what other DataServers have. `ticket`: that of the leader's order.
-    pub async fn rebuild(
-        &self,
-        number: BlockId,
-        ticket: Bytes,
-        others: Vec<Delivery>,
-    ) -> Result<Bytes, Status> {
-        let block = self.locate(number.whole(), ticket).await?.block;
-        let _memory = self
-            .rebuilding
-            .acquire_many(block.size.min(MAX_CODED_BYTES) as u32)
-            .await;
-        let made = Arc::new(self.files()?.clone())
-            .rebuild_and_deliver(block, number, others)
-            .await;
-        made.map_err(|error| match error {
-            TransferError::Damaged(why) => Status::data_loss(why),
-            other => Status::unavailable(other.to_string()),
-        })
     }
 
     /// The bytes `window` of a block.
@@ -167,6 +149,29 @@ impl Assembler {
 }
 
 impl Assembled {
+    /// How long the making of the shard or replica `number` must wait. A repair never waits, but a change of the block's form may.
+    pub fn delay_of(&self, number: BlockId) -> Duration {
+        let present = self.block.shards.as_ref().map(|shards| shards.scheme);
+        match present.and_then(Scheme::from_number) == number.shard().map(|shard| shard.scheme) {
+            true => Duration::ZERO,
+            false => self.assembler.pace.delay(self.block.size, Instant::now()),
+        }
+    }
+
+    /// Makes the shard or the replica `number` of what other DataServers have.
+    pub async fn rebuild(self, number: BlockId, others: Vec<Delivery>) -> Result<Bytes, Status> {
+        let Assembled { assembler, block, .. } = self;
+        let bytes = block.size.min(MAX_CODED_BYTES) as u32;
+        let _memory = assembler.rebuilding.acquire_many(bytes).await;
+        let made = Arc::new(assembler.files()?.clone())
+            .rebuild_and_deliver(block, number, others)
+            .await;
+        made.map_err(|error| match error {
+            TransferError::Damaged(why) => Status::data_loss(why),
+            other => Status::unavailable(other.to_string()),
+        })
+    }
+
     /// In bytes.
     pub fn length(&self) -> u64 {
         self.block.size

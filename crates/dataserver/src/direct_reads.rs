@@ -126,6 +126,7 @@ impl DirectReads {
 
     /// Reads a short range.
     async fn exactly(&self, block: BlockId, range: Range<u64>) -> Option<Answer> {
+        self.service.assembler.pace.small_requests.note();
         let store = &self.service.store;
         if let Some(reader) = store.read_cached(block, &range) {
             return in_memory(reader, &range);

@@ -21,6 +21,7 @@ mod assembler;
 mod blank;
 mod block_states;
 pub mod block_store;
+mod conversion_pace;
 mod copies;
 mod direct_reads;
 mod direct_writes;

@@ -41,9 +41,15 @@ const MAX_DELETES: usize = 256;
 enum Order {
     /// From this address, with the ticket for the DataServer there.
     CopyFrom(String, Bytes),
-    /// From the block's other form, with the ticket for a MetaServer that says where that is. The further shards go to other
-    /// DataServers.
-    Rebuild(Bytes, Vec<Delivery>),
+    /// From the block's other form.
+    Rebuild {
+        /// For a MetaServer that says where that is.
+        ticket: Bytes,
+        /// The further shards, which go to other DataServers.
+        others: Vec<Delivery>,
+        /// It has had its [delay](super::conversion_pace).
+        has_waited: bool,
+    },
     Delete,
 }
 
@@ -56,11 +62,14 @@ enum Kind {
 impl Order {
     fn kind(&self) -> Kind {
         match self {
-            Order::CopyFrom(..) | Order::Rebuild(..) => Kind::Copy,
+            Order::CopyFrom(..) | Order::Rebuild { .. } => Kind::Copy,
             Order::Delete => Kind::Delete,
         }
     }
 }
+
+/// What is left of an order that has not failed: nothing, or an order that must wait for so long.
+type Postponed = Option<(Duration, Order)>;
 
 /// The orders for one block.
 #[derive(Debug, Default)]
@@ -255,14 +264,10 @@ impl Orders {
         for command in commands {
             match read(&command, &self.shared.tickets) {
                 Ok((block, mut order)) => {
-                    if let Order::Rebuild(_, others) = &mut order {
+                    if let Order::Rebuild { others, .. } = &mut order {
                         *others = of_blocks.remove(&block.whole()).unwrap_or_default();
                     }
-                    let kind = order.kind();
-                    match self.shared.queue().add(block, order) {
-                        true => self.shared.wake(kind).notify_one(),
-                        false => dropped += 1,
-                    }
+                    dropped += usize::from(!self.shared.add(block, order));
                 }
                 Err(what) => log::warn!("ignored an invalid order of the leader: {what}"),
             }
@@ -286,7 +291,11 @@ fn read(command: &Command, tickets: &TicketKeys) -> Result<(BlockId, Order), Str
                 Operation::Write,
             ),
             None => (
-                Order::Rebuild(command.ticket.clone(), Vec::new()),
+                Order::Rebuild {
+                    ticket: command.ticket.clone(),
+                    others: Vec::new(),
+                    has_waited: false,
+                },
                 Operation::Write,
             ),
         },
@@ -301,6 +310,22 @@ impl Shared {
     fn queue(&self) -> MutexGuard<'_, OrderQueue> {
         // A panic cannot leave the queue in an inconsistent state.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns false when the queue is full.
+    fn add(&self, block: BlockId, order: Order) -> bool {
+        let (kind, is_added) = (order.kind(), self.queue().add(block, order));
+        self.wake(kind).notify_one();
+        is_added
+    }
+
+    /// Adds an order after `delay`. Meanwhile the workers are free for repairs.
+    fn add_later(self: &Arc<Self>, delay: Duration, block: BlockId, order: Order) {
+        let shared = Arc::downgrade(self);
+        tokio::spawn(async move {
+            tokio::time::sleep(delay).await;
+            shared.upgrade().map(|shared| shared.add(block, order))
+        });
     }
 
     fn wake(&self, kind: Kind) -> &Notify {
@@ -328,14 +353,15 @@ impl Shared {
             // Wake the next worker, because there may be more orders and one notification wakes one worker.
             self.wake(kind).notify_one();
             for ((block, _), result) in started.iter().zip(self.execute(&started).await) {
+                self.queue().end(*block);
                 match result {
-                    Ok(()) => results.done.inc(),
+                    Ok(None) => drop(results.done.inc()),
+                    Ok(Some((delay, order))) => self.add_later(delay, *block, order),
                     Err(what) => {
                         log::debug!("an order of the leader failed and will be repeated: {what}");
-                        results.failed.inc()
+                        results.failed.inc();
                     }
-                };
-                self.queue().end(*block);
+                }
             }
             // Orders that waited for these ones can run now.
             self.wake(Kind::Copy).notify_one();
@@ -344,38 +370,62 @@ impl Shared {
     }
 
     /// Carries out orders of the same kind. Returns one result for each, in the same order.
-    async fn execute(&self, orders: &[(BlockId, Order)]) -> Vec<Result<(), String>> {
+    async fn execute(&self, orders: &[(BlockId, Order)]) -> Vec<Result<Postponed, String>> {
         let (mut results, mut deletes) = (Vec::new(), Vec::new());
         for (block, order) in orders {
             match order {
                 Order::CopyFrom(source, ticket) => {
-                    results.push(self.copy(*block, source, ticket.clone()).await);
+                    results.push(self.copy(*block, source, ticket.clone()).await.map(|()| None));
                 }
-                Order::Rebuild(ticket, others) => {
-                    results.push(self.rebuild(*block, ticket.clone(), others.clone()).await)
-                }
+                Order::Rebuild {
+                    ticket,
+                    others,
+                    has_waited,
+                } => results.push(
+                    self.rebuild(*block, ticket.clone(), others.clone(), *has_waited)
+                        .await,
+                ),
                 Order::Delete => deletes.push(*block),
             }
         }
         let deleted = self.store.delete_all(deletes).await.into_iter();
-        results.extend(deleted.map(|result| result.map(drop).map_err(|e| e.to_string())));
+        results.extend(deleted.map(|result| result.map(|_| None).map_err(|e| e.to_string())));
         results
     }
 
-    async fn rebuild(&self, block: BlockId, ticket: Bytes, others: Vec<Delivery>) -> Result<(), String> {
+    async fn rebuild(
+        &self,
+        block: BlockId,
+        ticket: Bytes,
+        others: Vec<Delivery>,
+        has_waited: bool,
+    ) -> Result<Postponed, String> {
         if self.store.has(block) && others.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
-        let data = self
+        let failed = |status: tonic::Status| {
+            if status.code() == tonic::Code::DataLoss {
+                log::error!("a shard or replica was not made: {}", status.message());
+            }
+            status.message().to_owned()
+        };
+        let located = self
             .assembler
-            .rebuild(block, ticket, others)
+            .locate(block.whole(), ticket.clone())
             .await
-            .map_err(|status| {
-                if status.code() == tonic::Code::DataLoss {
-                    log::error!("a shard or replica was not made: {}", status.message());
-                }
-                status.message().to_owned()
-            })?;
+            .map_err(failed)?;
+        let delay = (!has_waited).then(|| located.delay_of(block));
+        if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+            return Ok(Some((
+                delay,
+                Order::Rebuild {
+                    ticket,
+                    others,
+                    has_waited: true,
+                },
+            )));
+        }
+        let data = located.rebuild(block, others).await.map_err(failed)?;
         let stored = async {
             if self.store.has(block) {
                 return Ok(());
@@ -385,6 +435,7 @@ impl Shared {
         };
         stored
             .await
+            .map(|()| None)
             .map_err(|e| format!("block {block} cannot be stored: {e}"))
     }
 

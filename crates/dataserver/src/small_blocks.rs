@@ -69,6 +69,7 @@ impl Blocks for SmallBlocks {
             .ok_or_else(|| Status::cancelled(format!("nothing was sent for {limit:?}, or too little")))??;
         let blocks = message.unwrap_or_default().blocks;
         check_count(blocks.len())?;
+        self.0.assembler.pace.small_requests.note();
         let bytes: usize = blocks.iter().map(|block| block.data.len()).sum();
         if bytes > MAX_BYTES {
             let why = format!("the blocks of a call have {bytes} bytes, at most {MAX_BYTES} are possible");
@@ -122,6 +123,7 @@ impl Blocks for SmallBlocks {
             },
         ) = split(request);
         check_count(ids.len())?;
+        self.0.assembler.pace.small_requests.note();
         let _place = self.0.reads.take(Party::of(caller.as_ref()), 1)?;
         let service = self.0.clone();
         let read = move || {

@@ -49,7 +49,8 @@ pub const MIN_COPY_BYTES: u64 = 256 << 10;
 /// then: it needs 4.3 MiB/s, or 17 small blocks a second.
 pub const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// After this time a shard that another DataServer should deliver is ordered again. DataServers of 0.5.0 deliver none.
+/// After this time a shard that another DataServer should deliver is ordered again, if it is a repair. DataServers of 0.5.0
+/// deliver none. A conversion has [`COPY_TIMEOUT`], because a DataServer slows it down for its clients.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The most copies that wait. The next plan finds the others again.
@@ -334,7 +335,12 @@ impl Orders {
             let copying = Copying {
                 from: None,
                 bytes: fragment_bytes(form(repair.block).map(|(_, scheme)| scheme), repair.bytes),
-                expires: now + DELIVERY_TIMEOUT,
+                expires: now
+                    + if repair.is_relocation {
+                        COPY_TIMEOUT
+                    } else {
+                        DELIVERY_TIMEOUT
+                    },
                 is_relocation: repair.is_relocation,
             };
             self.copying.insert((repair.to, repair.block), copying);

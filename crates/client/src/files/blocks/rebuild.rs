@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use minfs_proto::blocks::{CHUNK, GetChecksumsRequest};
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::MAX_CODED_BYTES;
@@ -92,11 +92,13 @@ impl Files {
                 ))
             };
             let (made, servers) = (made.await?.ok_or_else(failed)?, &self.data_servers);
-            let deliver = async |Delivery {
-                                     shard: number,
-                                     addr,
-                                     ticket,
-                                 }| {
+            // One after the other, so that the requests of clients fit between them.
+            for Delivery {
+                shard: number,
+                addr,
+                ticket,
+            } in others
+            {
                 let other = number
                     .shard()
                     .filter(|other| (other.block, other.scheme) == (shard.block, shard.scheme));
@@ -111,8 +113,7 @@ impl Files {
                         status.message()
                     );
                 }
-            };
-            join_all(others.into_iter().map(deliver)).await;
+            }
             Ok(made[shard.index].bytes())
         })
     }
