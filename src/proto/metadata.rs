@@ -23,6 +23,9 @@ pub const LINEARIZABLE: &str = "minfs-linearizable";
 /// From a mount: the number of its session. A read does not wait for the write leases of this session.
 pub const SESSION: &str = "minfs-session";
 
+/// From a mount: a read waits for no write lease. So its answer may lack what other mounts have queued.
+pub const MAY_LAG: &str = "minfs-may-lag";
+
 /// From a DataServer: the `position` in the last answer to its heartbeats. MetaServers whose state lacks it do not answer.
 pub const SERVED: &str = "minfs-served";
 

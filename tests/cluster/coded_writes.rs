@@ -21,17 +21,29 @@ use crate::patched_files::file::{BLOCK, PatchedFile};
 use crate::patched_files::whole;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, Setup, shared_turn};
+use crate::support::minfs::done;
 use crate::support::wait::{until, until_newest_format};
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
+const NO_CONVERSION: &str = "{ block_size: 1500000, erasure_delay: 1h, fsck_interval: 1s, gc_interval: 1s }";
+
 /// Six DataServers. Nothing is converted in the background, so only a writer or a repair makes shards.
 async fn site(scheme: &str) -> (Cluster, Client, DataServers) {
-    let scheduler = "{ block_size: 1500000, erasure_delay: 1h, fsck_interval: 1s, gc_interval: 1s }";
-    site_with(1, scheduler, scheme).await
+    site_with(1, NO_CONVERSION, scheme).await
 }
 
 async fn site_with(nodes: usize, scheduler: &'static str, scheme: &str) -> (Cluster, Client, DataServers) {
+    site_of(nodes, scheduler, scheme, |_| Vec::new()).await
+}
+
+/// `arguments`: those of each DataServer.
+async fn site_of(
+    nodes: usize,
+    scheduler: &'static str,
+    scheme: &str,
+    arguments: fn(usize) -> Vec<&'static str>,
+) -> (Cluster, Client, DataServers) {
     let mut cluster = Cluster::new(Setup {
         nodes,
         scheduler,
@@ -46,7 +58,7 @@ async fn site_with(nodes: usize, scheduler: &'static str, scheme: &str) -> (Clus
     let client = cluster.any_client().await;
     until_newest_format(&client).await;
     let mut data = DataServers::new(cluster.servers(), 6);
-    (0..6).for_each(|n| data.start_secured(n, &cluster, Mode::Required, &[]));
+    (0..6).for_each(|n| data.start_secured(n, &cluster, Mode::Required, &arguments(n)));
     data.alive(&client, 6).await;
     client.set_erasure_coding(scheme.parse().ok()).await.unwrap();
     (cluster, client, data)
@@ -167,6 +179,42 @@ async fn a_put_outlives_two_data_servers_that_die_with_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_acknowledged_file_survives_the_loss_of_a_zone_also_if_a_shard_was_not_stored() {
+    let _turn = shared_turn();
+    let zones = |n| vec!["--zone", ["a", "b", "c"][n / 2]];
+    let (_cluster, client, mut data) = site_of(1, NO_CONVERSION, "4+2", zones).await;
+    let bytes = put_across(&client, 0, || data.kill(5)).await;
+    (0..2).for_each(|n| data.kill(n));
+    assert!(whole(&client, "/f").await == bytes);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn busy_data_servers_get_shards_all_the_same() {
+    let _turn = shared_turn();
+    let (_cluster, client, _data) = site_of(1, NO_CONVERSION, "4+2", |_| vec!["--max-writes", "2"]).await;
+    put_across(&client, 0, || ()).await;
+    assert_eq!(forms(&client, "/f").await, [true; 11]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocks_that_are_placed_anew_count_once_for_a_quota() {
+    let _turn = shared_turn();
+    let (cluster, client, mut data) = site("4+2").await;
+    let admin = cluster.security_dir("admin");
+    let quota = [
+        "--security-dir",
+        admin.to_str().unwrap(),
+        "quota",
+        "/",
+        "--bytes",
+        "15001000",
+    ];
+    done(&cluster.servers(), &quota);
+    put_across(&client, 9, || (0..2).for_each(|n| data.kill(n))).await;
+    assert!(forms(&client, "/f").await.contains(&false));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_conversion_reads_each_block_once() {
     const BLOCKS: usize = 8;
     let _turn = shared_turn();
@@ -200,7 +248,7 @@ async fn a_ticket_for_shards_stores_only_its_shard_on_each_data_server() {
         size: 1_000_000,
         wishes: Some(Wishes {
             takes_shards: true,
-            avoid: Vec::new(),
+            ..Wishes::default()
         }),
         ..Allocate::default()
     });

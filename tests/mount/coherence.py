@@ -21,7 +21,8 @@ from errno import EAGAIN
 from os import O_APPEND, O_CREAT, O_DSYNC, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY, SEEK_CUR, SEEK_END, SEEK_SET
 from pathlib import Path
 
-from harness import BUSY, EVENTUALLY, KIB, Mount, check, local, main, opened, refused, remote, together, until, write_durably
+from harness import BUSY, EVENTUALLY, KIB, Mount, check, ended, local, main, opened, python, refused, remote, sync, together, until
+from harness import write_durably
 
 SEED, ROUNDS = int(os.environ.get("MINFS_MOUNT_SEED", "1")), int(os.environ.get("MINFS_MOUNT_ROUNDS", "3"))
 SECONDS = float(os.environ.get("MINFS_MOUNT_SECONDS", "1.5"))
@@ -352,6 +353,55 @@ def a_lock_of_a_descriptor_ends_with_its_last_close(a, b):
                 assert outcome(lock, file) is None, f"{name} is refused in turn {turn}"
 
 
+MAPPER = """
+import mmap, os, sys, time
+path, end = sys.argv[1], time.monotonic() + float(sys.argv[3])
+kept = open(path, "rb") if sys.argv[2] == "stays open" else None
+while time.monotonic() < end:
+    with open(path, "rb") as file, mmap.mmap(file.fileno(), 100_000, prot=mmap.PROT_READ) as mapping:
+        assert mapping[99_999] == ord("x")
+    time.sleep(0.005)
+"""
+
+
+def beside_truncations_a_mapping_of_bytes_that_stay_gets_no_sigbus(a, b):
+    """It needs such a machine, too."""
+    dice = random.Random(SEED)
+    for how in ("stays open", "is closed"):
+        write_durably(a / how, b"x" * 300_000)
+        readers = [python(MAPPER, b / how, how, SECONDS) for _ in range(3)]
+        with opened(a / how) as file:
+            while any(reader.poll() is None for reader in readers):
+                os.ftruncate(file, 100_000 + dice.randrange(2000))
+                time.sleep(dice.random() / 20)
+                os.pwrite(file, b"x" * 8000, 100_000)
+                os.fsync(file)
+                time.sleep(dice.random() / 20)
+        for reader in readers:
+            ended(reader)
+
+
+@check
+def a_time_that_is_set_stays_around_writes_through_a_mapping(a, b):
+    for order in ("set, close, unmap", "close, set, unmap", "set, sync, close, unmap", "close, unmap, set"):
+        write_durably(a / order, bytes(8 * KIB))
+        file = os.open(a / order, O_RDWR)
+        mapping = mmap.mmap(file, 8 * KIB)
+        mapping[:3] = b"new"
+        steps = {
+            "set": functools.partial(os.utime, a / order, ns=(5, 7)),
+            "sync": mapping.flush,
+            "close": functools.partial(os.close, file),
+            "unmap": mapping.close,
+        }
+        for step in order.split(", "):
+            steps[step]()
+        sync(a)
+        assert (b / order).read_bytes()[:3] == b"new"
+        assert [(top / order).stat().st_mtime_ns for top in (a, b)] == [7, 7], order
+
+
 if "MINFS_MOUNT_ROUNDS" in os.environ:
+    check(beside_truncations_a_mapping_of_bytes_that_stay_gets_no_sigbus)
     check(beside_truncations_each_byte_read_was_written)
 main()

@@ -7,12 +7,13 @@ import os
 import random
 import shutil
 import stat
+import struct
 import time
 from errno import EAGAIN, EDQUOT, EIO, ENOENT
 
 import programs
 from harness import BUSY, KIB, Mount, ask, check, fill, frozen, local, main, minfs, opened, refused, remote, s3, session_of
-from harness import run, sync, together, until, write_durably
+from harness import PROGRAM, ended, python, run, sync, together, until, write_durably
 
 
 def facts(root, *more):
@@ -107,7 +108,8 @@ def queued_changes_give_what_the_servers_and_a_local_disk_give(a, b):
         lambda p, q, n: n % 3 or os.link(p, q, follow_symlinks=False),
         lambda p, q, n: p.chmod(0o700 | n % 64),
         lambda p, q, n: os.utime(p, ns=(n, n)),
-        lambda p, q, n: os.truncate(p, n % 50),
+        lambda p, q, n: os.truncate(p, n % 2 * (n % 50)),
+        lambda p, q, n: sorted((it.name, it.is_dir(follow_symlinks=False) or it.stat(follow_symlinks=False).st_size) for it in os.scandir(p.parent)),
         lambda p, q, n: p.read_bytes(),
         lambda p, q, n: sorted(os.listdir(p)),
     ]
@@ -166,6 +168,88 @@ def queued_locks_and_a_new_quota_hold(a, b):
     minfs("quota", remote(a), "--files", 18)
     refused(EDQUOT, (a / "quota/more").touch)
     assert len(os.listdir(b / "quota")) == 8
+
+
+@check
+def locks_of_one_mount_meet_as_on_a_local_disk(a, b):
+    def answers(path):
+        dice, found = random.Random(1), []
+        with opened(path) as first, opened(path) as second, opened(path) as third:
+            for _ in range(600):
+                file, mode = dice.choice([first, second, third]), dice.choice([fcntl.F_RDLCK, fcntl.F_WRLCK, fcntl.F_UNLCK])
+                lock = struct.pack("hhqqi4x", mode, 0, dice.randrange(12), dice.randrange(5), 0)
+                try:
+                    fcntl.fcntl(file, fcntl.F_OFD_SETLK, lock)
+                except BlockingIOError:
+                    # Of several locks in the way, any may be named. One byte has at most one kind.
+                    byte = struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, dice.randrange(12), 1, 0)
+                    found.append(struct.unpack("hhqqi4x", fcntl.fcntl(file, fcntl.F_OFD_GETLK, byte))[0])
+                else:
+                    found.append(None)
+        return found
+
+    expected = answers(local() / "f")
+
+    def same():
+        assert answers(a / "f") == expected
+
+    until("most of them need no server", lambda: cost("log-index", same) < 100)
+    with opened(b / "f") as other:
+        until("all are given up", lambda: outcome_of(fcntl.lockf, other, fcntl.LOCK_EX | fcntl.LOCK_NB))
+
+
+def outcome_of(call, *arguments):
+    with contextlib.suppress(BlockingIOError):
+        call(*arguments)
+        return True
+
+
+@check
+def a_visitor_waits_one_turn(a, b):
+    program = """
+import fcntl, os, select, sys
+file, counted = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT), 0
+print(flush=True)
+while not select.select([sys.stdin], [], [], 0)[0]:
+    fcntl.lockf(file, fcntl.LOCK_EX)
+    os.pwrite(file, b"%9d" % (int(os.pread(file, 9, 0) or 0) + 1), 0)
+    fcntl.lockf(file, fcntl.LOCK_UN)
+    counted += 1
+print(counted)
+"""
+    writers, waits = [python(program, top / "counter") for top in (a, b)], []
+    for writer in writers:
+        writer.stdout.readline()
+    for _ in range(20):
+        began = time.monotonic()
+        assert ask(f"list {remote(a)}") == 0
+        waits.append(time.monotonic() - began)
+        # The mounts take turns again meanwhile.
+        time.sleep(0.25)
+    for writer in writers:
+        print(file=writer.stdin, flush=True)
+    counts = [int(ended(writer)) for writer in writers]
+    assert int((a / "counter").read_text()) == sum(counts) and min(counts) > sum(counts) / 10, counts
+    assert max(waits) < 0.5 + BUSY and sorted(waits)[10] < 0.5, waits
+    return f"{counts}, longest wait {max(waits):.2f} s"
+
+
+@check
+def a_full_quota_ends_no_frozen_session(a, b):
+    minfs("quota", remote(a), "--files", 1000, "--bytes", "1M")
+    minfs("mkdir", remote(a / "other"))
+    source = local() / "large"
+    source.write_bytes(bytes(2048 * KIB))
+    with Mount(remote(a)) as writer:
+        fill(writer.path / "written")
+        session = session_of(writer.path)["id"]
+        (writer.path / "written/queued").write_text("closed")
+        with frozen(writer):
+            for _ in range(2):
+                assert "quota exceeded" in run("sh", "-c", '! "$0" put "$1" "$2"', PROGRAM, source, remote(a / "other/large"))
+            until("it has been silent for longer than a recall allows", lambda: session_of(writer.path)["silent_ms"] > 11_000)
+        sync(writer.path)
+        assert session_of(writer.path)["id"] == session and (b / "written/queued").read_text() == "closed"
 
 
 @check

@@ -156,8 +156,9 @@ def after_umount_all_is_stored(a, b):
 
 @check
 def closed_files_need_no_dataserver(a, b):
-    small, large = files_of([1, 100, 4 * KIB, 16 * KIB] * 3), files_of([300 * KIB])
+    small, large = files_of([1, 100, 4 * KIB, 16 * KIB, 16 * KIB + 1, 100_000, 256 * KIB] * 3), files_of([300 * KIB])
     (name,) = os.listdir(large)
+    minfs("quota", remote(a), "--bytes", "1G")
     fill(a / "d")
     ask("kill-dataserver 0")
     try:
@@ -165,7 +166,8 @@ def closed_files_need_no_dataserver(a, b):
         waiting = start("cp", large / name, a / "d")
         until("cp has its file", (a / "d" / name).exists)
         until("cp waits or ends", lambda: waiting.poll() is not None or waits_for_a_mount(waiting))
-        run("cp", *small.iterdir(), a / "d", limit=EVENTUALLY)
+        # The smallest ones come first: they renew the write lease.
+        run("cp", *sorted(small.iterdir(), key=os.path.getsize), a / "d", limit=EVENTUALLY)
         closed = [*small.iterdir(), *(large.iterdir() if waiting.poll() == 0 else [])]
         sizes = {path.name: path.stat().st_size for path in (b / "d").iterdir()}
         assert all(sizes.get(path.name) == path.stat().st_size for path in closed), sizes

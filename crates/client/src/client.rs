@@ -82,6 +82,8 @@ pub struct Client {
     by_key: Option<MetadataValue<Binary>>,
     /// See [`Client::linearizable`].
     is_linearizable: bool,
+    /// See [`Client::lagging`].
+    may_lag: bool,
     /// See [`Client::failing_when_full`].
     pub(super) fails_when_full: bool,
     /// See [`Client::for_mount`].
@@ -130,6 +132,7 @@ impl Client {
             by_policy: Vec::new(),
             by_key: None,
             is_linearizable: false,
+            may_lag: false,
             fails_when_full: false,
             session: None,
             served: None,
@@ -256,6 +259,14 @@ impl Client {
         }
     }
 
+    /// The same client, whose reads recall no write lease. So they may lack what mounts have queued, usually for 0.1 s.
+    pub fn lagging(&self) -> Self {
+        Self {
+            may_lag: true,
+            ..self.clone()
+        }
+    }
+
     /// The same client for a DataServer. `served` has the `position` in the last answer to its heartbeats. The client passes
     /// over MetaServers whose state lacks that position.
     pub fn for_data_server(&self, served: watch::Receiver<String>) -> Self {
@@ -283,6 +294,9 @@ impl Client {
             && let Ok(served) = MetadataValue::try_from(served.borrow().as_str())
         {
             headers.insert(metadata::SERVED, served);
+        }
+        if self.may_lag {
+            headers.insert(metadata::MAY_LAG, MetadataValue::from_static("1"));
         }
         if self.is_linearizable {
             headers.insert(metadata::LINEARIZABLE, MetadataValue::from_static("1"));

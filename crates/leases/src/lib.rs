@@ -5,6 +5,7 @@
 //! `docs/design/leases.md` says why that is safe.
 //!
 //! - [`records`]: the leases in the replicated state. [`table`]: their rules. [`bookings`]: their room below quotas
+//! - [`turns`]: who gets a write lease next, when several mounts want it
 //! - [`Watchdog`]: when the leader revokes what is not given back
 //! - [`Holder`]: which leases a mount may rely on. [`Queue`]: its changes, in order
 
@@ -26,6 +27,7 @@ pub mod records;
 #[cfg(test)]
 mod simulation;
 pub mod table;
+pub mod turns;
 mod watchdog;
 
 use std::time::Duration;
@@ -50,12 +52,24 @@ pub const END_SLOW_AFTER: Duration = Duration::from_secs(30);
 pub const RESERVED_INODES: u64 = 4096;
 
 /// The kind of a lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mode {
     /// Nobody else changes the directory.
     Read = 1,
     /// Nobody else reads it, either.
     Write = 2,
+}
+
+/// How a request for a lease treats the leases and back-offs in its way.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Manner {
+    /// It recalls leases, and is declined during a back-off.
+    #[default]
+    Plain,
+    /// It recalls leases, and passes a short back-off. See [`turns`].
+    InTurn,
+    /// It recalls nothing, and is declined instead.
+    IfFree,
 }
 
 /// What a request needs of a directory. The values are part of the format.

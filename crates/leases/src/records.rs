@@ -28,6 +28,9 @@ pub(crate) const BOOKING: u8 = 25;
 /// By directory: the [`Room`] of all bookings that count for its quota.
 pub(crate) const BOOKED: u8 = 26;
 
+/// By slot: a [`Waiter`]. It exists since the first request in turn, so older formats have none.
+pub(crate) const WAITER: u8 = 27;
+
 /// By directory and session: its leases are in the way of `need`. The value is the number of their recall, or 0.
 pub(crate) fn obstacle(need: Need) -> u8 {
     21 + need as u8
@@ -144,6 +147,23 @@ pub(crate) struct Recall {
     /// Unix milliseconds. Absent: no back-off follows.
     #[prost(int64, optional, tag = "3")]
     pub since_ms: Option<i64>,
+    /// Nothing is revoked for it, however long it stands.
+    #[prost(bool, tag = "4")]
+    pub is_soft: bool,
+}
+
+/// Who has waited for a directory, and so comes before the next turn.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Waiter {
+    /// Unix milliseconds.
+    #[prost(int64, tag = "1")]
+    pub until_ms: i64,
+    /// 0: several, or a client without a session.
+    #[prost(uint64, tag = "2")]
+    pub session: u64,
+    /// It wants a turn. Otherwise it is a visitor.
+    #[prost(bool, tag = "3")]
+    pub wants_turn: bool,
 }
 
 /// A directory gets no new lease that would be in the way of a need.

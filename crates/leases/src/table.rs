@@ -13,7 +13,7 @@ use crate::records::{
     ACCOUNT, Account, BACKOFF, Backoff, Key, LEASE, Lease, RECALL, Recall, Store, StoreMut, TOTAL, first_key,
     get, obstacle, put, rows,
 };
-use crate::{Mode, Need, Renewal, bookings};
+use crate::{Manner, Mode, Need, Renewal, bookings, turns};
 
 /// The root directory.
 pub const ROOT: u64 = 1;
@@ -36,6 +36,12 @@ pub const MAX_GIVEN_BACK: usize = 32;
 /// A back-off lasts ten times as long as its recall took, within these milliseconds.
 const BACKOFF_MS: (i64, i64) = (1000, 30_000);
 
+/// A request in turn passes a back-off that ends within so many milliseconds. A longer one follows a slow recall.
+const SHORT_BACKOFF_MS: i64 = 7000;
+
+/// The longest wait for a soft recall, in milliseconds. A request waits 4 s for leases.
+pub const SOFT_MS: i64 = 3000;
+
 /// The longest wait for a [`flush`], in milliseconds. Without a limit, a slow mount could keep its right.
 pub const FLUSH_MS: i64 = 15_000;
 
@@ -43,7 +49,7 @@ pub const FLUSH_MS: i64 = 15_000;
 const FLUSH_BACKOFF_MS: i64 = 3000;
 
 /// Directories share so many records of back-offs. So nobody has to remove these.
-const SLOTS: u64 = 1 << 16;
+pub(crate) const SLOTS: u64 = 1 << 16;
 
 /// A session, and the leader's time in Unix milliseconds. No promise depends on that time.
 #[derive(Clone, Copy, Debug)]
@@ -151,13 +157,19 @@ pub fn take<S: StoreMut>(
     by: By,
     generation: u64,
     way: &[u64],
-    mode: Mode,
+    (mode, manner): (Mode, Manner),
 ) -> Result<Option<(u64, Need)>, S::Error> {
     let is_current = account(store, by.session)?.generation == generation;
     let Some(&directory) = way.first().filter(|_| is_current && way.len() <= MAX_DEPTH) else {
         return Ok(None);
     };
-    if !has_room(store, by.session)? {
+    let needed = match mode {
+        Mode::Read => (directory, Need::Read),
+        Mode::Write => (directory, Need::Change),
+    };
+    if !has_room(store, by.session)?
+        || manner == Manner::IfFree && in_the_way(store, by.session, needed)?.is_some()
+    {
         return Ok(None);
     }
     let mut new = Lease {
@@ -168,18 +180,23 @@ pub fn take<S: StoreMut>(
     };
     for &directory in way {
         for need in Need::ALL.into_iter().filter(|need| new.blocks(*need)) {
-            let is_wanted = backoff(store, by, (directory, need))?.is_some_and(|it| it.except != by.session);
+            let passed_ms = match (manner, need) {
+                (Manner::InTurn, Need::Read | Need::Change) => by.now_ms + SHORT_BACKOFF_MS,
+                _ => i64::MIN,
+            };
+            let is_wanted = backoff(store, by, (directory, need))?
+                .is_some_and(|it| it.except != by.session && it.until_ms > passed_ms);
             if is_wanted || get::<_, u64>(store, (obstacle(need), directory, by.session))? != 0 {
                 return Ok(None);
             }
         }
         new.mode = 0;
     }
+    if manner == Manner::InTurn && !turns::begin(store, by, directory)? {
+        return Ok(None);
+    }
     set_mode(store, by, way, Some(mode))?;
-    Ok(Some(match mode {
-        Mode::Read => (directory, Need::Read),
-        Mode::Write => (directory, Need::Change),
-    }))
+    Ok(Some(needed))
 }
 
 /// Gives a session the write lease on a directory that it has made under its write lease on `parent`.
@@ -318,6 +335,7 @@ fn save<S: StoreMut>(
 
 fn remove_obstacle<S: StoreMut>(store: &mut S, by: By, key: Key, need: Need) -> Result<(), S::Error> {
     let of_recall = (RECALL, by.session, get(store, key)?);
+    store.set(key, None)?;
     if of_recall.2 != 0 {
         let Recall {
             directory, since_ms, ..
@@ -330,9 +348,13 @@ fn remove_obstacle<S: StoreMut>(store: &mut S, by: By, key: Key, need: Need) -> 
             longer.until_ms =
                 (longer.until_ms).max(by.now_ms + took.saturating_mul(10).clamp(BACKOFF_MS.0, BACKOFF_MS.1));
             put(store, slot((directory, need)), &longer)?;
+            let others = rows::<_, u64>(store, (key.0, directory), 2)?;
+            if need <= Need::Change && others.iter().all(|(_, recall)| *recall == 0) {
+                turns::returned(store, by, directory, took)?;
+            }
         }
     }
-    store.set(key, None)
+    Ok(())
 }
 
 fn slot((directory, need): (u64, Need)) -> Key {
@@ -357,13 +379,46 @@ pub fn recall<S: StoreMut>(store: &mut S, by: By, (directory, need): (u64, Need)
         except: if is_alone { by.session } else { 0 },
     };
     put(store, slot((directory, need)), &new)?;
+    if need <= Need::Change {
+        turns::recalled(store, by, directory)?;
+    }
     let holders = rows::<_, u64>(store, (obstacle(need), directory), usize::MAX)?;
     for &(holder, number) in &holders {
-        if number == 0 && is_foreign(holder, need, by.session) {
-            recall_from(store, holder, (directory, need), Some(by.now_ms))?;
+        let of_recall = (RECALL, holder, number);
+        let is_soft = number != 0 && need == Need::Flush && get::<_, Recall>(store, of_recall)?.is_soft;
+        if is_soft {
+            store.set(of_recall, None)?;
+        }
+        if (number == 0 || is_soft) && is_foreign(holder, need, by.session) {
+            recall_from(store, holder, (directory, need), Some(by.now_ms), false)?;
         }
     }
     Ok(holders.len())
+}
+
+/// Whether a write lease at or below a directory is not recalled yet, or since less than [`SOFT_MS`]. Its mount may still answer.
+pub fn may_return<S: Store>(store: &S, now_ms: i64, directory: u64) -> Result<bool, S::Error> {
+    for (holder, number) in rows::<_, u64>(store, (obstacle(Need::Flush), directory), usize::MAX)? {
+        let since_ms = get::<_, Recall>(store, (RECALL, holder, number))?.since_ms;
+        if since_ms.is_none_or(|since_ms| (now_ms - since_ms).abs() < SOFT_MS) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Recalls the write leases at and below a directory, and keeps new ones away. A mount that does not answer keeps its session.
+pub fn recall_softly<S: StoreMut>(store: &mut S, now_ms: i64, directory: u64) -> Result<(), S::Error> {
+    let (need, by) = ((directory, Need::Flush), By { session: 0, now_ms });
+    let mut longer = backoff(store, by, need)?.unwrap_or_default();
+    longer.until_ms = longer.until_ms.max(now_ms + BACKOFF_MS.0);
+    put(store, slot(need), &longer)?;
+    for (holder, number) in rows::<_, u64>(store, (obstacle(need.1), directory), usize::MAX)? {
+        if number == 0 {
+            recall_from(store, holder, need, Some(now_ms), true)?;
+        }
+    }
+    Ok(())
 }
 
 /// Recalls the write leases of `sessions` at and below `directories`, and keeps new ones away. Who waits repeats this. Returns a
@@ -381,7 +436,7 @@ pub fn flush<S: StoreMut>(
             match get::<_, Recall>(store, (RECALL, holder, number))?.since_ms {
                 // A clock that has gone back must not prolong it.
                 Some(since_ms) if (now_ms - since_ms).abs() >= FLUSH_MS => return Ok(None),
-                _ if number == 0 => recall_from(store, holder, (directory, need), Some(now_ms))?,
+                _ if number == 0 => recall_from(store, holder, (directory, need), Some(now_ms), false)?,
                 _ => {}
             }
             leased = Some(directory);
@@ -399,6 +454,7 @@ fn recall_from<S: StoreMut>(
     holder: u64,
     (directory, need): (u64, Need),
     since_ms: Option<i64>,
+    is_soft: bool,
 ) -> Result<(), S::Error> {
     let number = change_account(store, holder, |account| {
         account.recalls += 1;
@@ -413,6 +469,7 @@ fn recall_from<S: StoreMut>(
             directory,
             need,
             since_ms,
+            is_soft,
         },
     )
 }
@@ -421,7 +478,7 @@ fn recall_from<S: StoreMut>(
 pub fn recall_all<S: StoreMut>(store: &mut S, session: u64) -> Result<(), S::Error> {
     let is_new = get::<_, u64>(store, (obstacle(Need::Move), ROOT, session))? == 0;
     match is_new && lease(store, session, ROOT)?.blocks(Need::Move) {
-        true => recall_from(store, session, (ROOT, Need::Move), None),
+        true => recall_from(store, session, (ROOT, Need::Move), None, false),
         false => Ok(()),
     }
 }
@@ -507,12 +564,18 @@ fn below<S: Store>(store: &S, session: u64, mut tops: Vec<u64>, need: Need) -> R
     Ok(found)
 }
 
-/// The oldest recall of each session that has one.
+/// The oldest recall of each session that has one. Soft recalls do not count.
 pub fn standing<S: Store>(store: &S) -> Result<Vec<Standing>, S::Error> {
-    let mut all: Vec<Standing> = Vec::new();
-    while let Some((_, session, recall)) =
-        first_key(store, RECALL, all.last().map_or(0, |last| last.session + 1))?
-    {
+    let (mut all, mut from) = (Vec::new(), 0);
+    while let Some((_, session, mut recall)) = first_key(store, RECALL, from)? {
+        from = session + 1;
+        if get::<_, Recall>(store, (RECALL, session, recall))?.is_soft {
+            let recalls = rows::<_, Recall>(store, (RECALL, session), usize::MAX)?;
+            match recalls.into_iter().find(|(_, it)| !it.is_soft) {
+                Some((number, _)) => recall = number,
+                None => continue,
+            }
+        }
         let account = account(store, session)?;
         all.push(Standing {
             session,

@@ -133,6 +133,8 @@ pub(crate) struct Inodes {
     by_number: HashMap<u64, Inode>,
     by_place: HashMap<Place, u64>,
     forgotten: Forgotten,
+    /// See [`Self::expect_forget`].
+    uncounted: HashMap<u64, u64>,
     clock: u64,
 }
 
@@ -175,7 +177,21 @@ impl Inodes {
         self.by_number.insert(number, inode);
     }
 
-    pub(crate) fn forget(&mut self, number: u64, lookups: u64) {
+    /// The kernel is about to forget a lookup that it has never taken.
+    pub(crate) fn expect_forget(&mut self, number: u64) {
+        // A program that is killed during a listing leaves some behind. To drop them all costs a lookup after `ESTALE` at worst.
+        if self.uncounted.len() >= MAX_INODES {
+            self.uncounted.clear();
+        }
+        *self.uncounted.entry(number).or_default() += 1;
+    }
+
+    pub(crate) fn forget(&mut self, number: u64, mut lookups: u64) {
+        if let Some(expected) = self.uncounted.remove(&number) {
+            lookups -= 1.min(lookups);
+            self.uncounted
+                .extend((expected > 1).then_some((number, expected - 1)));
+        }
         if let Some(inode) = self.get(number) {
             inode.lookups = inode.lookups.saturating_sub(lookups);
             if inode.lookups == 0 {

@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use fuser::{Errno, FileType, INodeNo, ReplyDirectory};
+use fuser::{Errno, FileType};
 use minfs_client::Node;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
@@ -71,15 +71,10 @@ impl Window {
         self.start + self.entries.len() as u64
     }
 
-    /// Answers with the entries from `offset` on, as many as fit.
-    pub(crate) fn answer(&self, offset: u64, mut reply: ReplyDirectory) {
+    /// The entries from `offset` on, each with the offset of the next one.
+    pub(crate) fn entries_from(&self, offset: u64) -> impl Iterator<Item = (&Entry, u64)> {
         let entries = self.entries.iter().zip(self.start + 1..);
-        for (entry, next) in entries.skip((offset - self.start) as usize) {
-            if reply.add(INodeNo(entry.number), next, entry.kind, &entry.name) {
-                break;
-            }
-        }
-        reply.ok();
+        entries.skip((offset - self.start) as usize)
     }
 }
 

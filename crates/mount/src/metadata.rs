@@ -32,12 +32,15 @@ impl Fs {
     /// The kernel names a `handle` before it reads from its pages. `stat` names none.
     pub(crate) async fn getattr(self: &Arc<Self>, number: u64, handle: Option<u64>) -> Result<FileAttr> {
         // Its pages must not be read after a lock is lost.
-        if let Some(open) = handle.and_then(|handle| self.open_files.get(handle).ok()) {
-            open.check()?;
-        }
+        let open = handle.and_then(|handle| self.open_files.get(handle).ok());
+        open.iter().try_for_each(|open| open.check())?;
         let (occasion, asked) = (handle.map_or(Occasion::Stat, |_| Occasion::Read), Instant::now());
         let attr = match (self.open_file(number), self.what(number)) {
-            (Some(file), _) => Ok(Some(file.catch_up(self, occasion).await?)),
+            (Some(file), _) => {
+                let attr = file.catch_up(self, occasion).await?;
+                open.inspect(|open| open.note_size(attr.size));
+                Ok(Some(attr))
+            }
             (None, What::Real(address)) => match (self.stat(&address).await, self.open_file(number)) {
                 // It was opened meanwhile.
                 (Ok(node), Some(file)) => file.attr_beside(self, &node, asked).await.map(Some),
@@ -154,7 +157,13 @@ impl Fs {
 
     pub(crate) async fn set_inode(self: &Arc<Self>, pid: u32, number: u64, changes: Changes) -> Result<()> {
         let address = self.present(number)?;
-        // A later commit would undo the times.
+        // A later commit would undo the times. During a truncation, the kernel writes no pages.
+        if let Some(file) = self
+            .open_file(number)
+            .filter(|_| changes.mtime.is_some() && changes.size.is_none())
+        {
+            file.write_mapped_pages(self).await;
+        }
         self.hand_over(Some(number)).await;
         let time = now();
         let of = |given| match given {

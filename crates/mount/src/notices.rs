@@ -45,16 +45,17 @@ impl Notices {
     }
 
     /// Drops the pages of a file if `drops`; the kernel first writes those that `mmap` has changed. Then stores its `last` byte,
-    /// which raises the kernel's size. `guard` is held until that has ended.
+    /// which raises the kernel's size. `guard` is held until that has ended. `resizing` is held as long as the kernel may ignore a
+    /// size: without a byte that is only at the beginning, although the rest waits for pages that are being read.
     pub(crate) async fn show(
         &self,
         number: u64,
         drops: bool,
         last: Option<(u64, u8)>,
-        guard: impl Send + 'static,
+        (guard, resizing): (impl Send + 'static, impl Send + 'static),
     ) {
         self.send(move |notifier, _| {
-            let (_guard, number) = (guard, INodeNo(number));
+            let (_guard, _resizing, number) = (guard, last.map(|_| resizing), INodeNo(number));
             if drops {
                 notifier.inval_inode(number, 0, 0)?;
             }

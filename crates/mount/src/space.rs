@@ -39,7 +39,7 @@ impl Fs {
         if number == ROOT {
             self.store_closed().await;
         }
-        self.leases.drained().await;
+        let _ = self.leases.drained().await;
         let client = self.client(Moment::PRESENT);
         let servers = patiently(|| client.cluster_info()).await?.data_server;
         let replicas = self

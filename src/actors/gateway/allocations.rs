@@ -36,7 +36,12 @@ pub(super) async fn locate_allocated(
     let list = |view: &StateView<'_>, mut locator: Locator<'_, '_>, run: &BlockRun| {
         view.spend(run.count)?;
         run.blocks()
-            .map(|block| Ok((locator.allocated(run, block)?, locator.shards(run, block)?)))
+            .map(|block| {
+                Ok((
+                    locator.allocated(run, block)?,
+                    locator.shards_to_write(run, block)?,
+                ))
+            })
             .collect()
     };
     list_allocated(backend, call, run, size, list).await

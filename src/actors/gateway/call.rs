@@ -138,7 +138,9 @@ impl Call {
         let asker: Asker = extensions.remove().unwrap_or_else(nobody);
         let session = || metadata.get(metadata::SESSION)?.to_str().ok()?.parse().ok();
         let call = Call {
-            session: matches!(asker.rule, Rule::See | Rule::Read).then(|| SessionId(session().unwrap_or(0))),
+            session: (matches!(asker.rule, Rule::See | Rule::Read)
+                && !metadata.contains_key(metadata::MAY_LAG))
+            .then(|| SessionId(session().unwrap_or(0))),
             deadline: deadline.unwrap_or_else(|| Deadline::within(timeout)),
             asker,
             tenant: extensions.get().copied().unwrap_or_default(),

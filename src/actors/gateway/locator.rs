@@ -13,6 +13,7 @@ use minfs_security::tickets::{
     Operation, TicketKey, TicketOffice, WriteLimit, fingerprint, ticket, ticket_to_write,
     ticket_to_write_each,
 };
+use minfs_state::domain::blocks::failure_domains::{places, write_quorum};
 use minfs_state::domain::blocks::pieces::runs_of;
 use minfs_state::domain::blocks::replicas::replicas_of;
 use minfs_state::domain::command::Subject;
@@ -188,7 +189,32 @@ impl<'v, 'e> Locator<'v, 'e> {
             locations.push(server.map(|server| server.addr.clone()).unwrap_or_default());
         }
         let scheme = scheme.number();
-        Ok(Some(v1::Shards { scheme, locations }))
+        Ok(Some(v1::Shards {
+            scheme,
+            locations,
+            write_quorum: 0,
+        }))
+    }
+
+    /// The same for a block that is about to be written.
+    pub(super) fn shards_to_write(
+        &mut self,
+        run: &BlockRun,
+        block: BlockId,
+    ) -> Result<Option<v1::Shards>, StorageError> {
+        let Some((scheme, shards)) = run.scheme.zip(self.shards(run, block)?) else {
+            return Ok(None);
+        };
+        let holders = replicas_of(self.view, run, block)?;
+        let servers = holders
+            .iter()
+            .filter_map(|holder| self.servers.get(holder)?.as_ref());
+        let places = places(servers.map(|server| (&*server.zone, &*server.addr)));
+        let write_quorum = write_quorum(scheme, &places) as u32;
+        Ok(Some(v1::Shards {
+            write_quorum,
+            ..shards
+        }))
     }
 
     /// One block of a run, with its replicas. A patched or a coded block has DataServers that assemble it, or none.

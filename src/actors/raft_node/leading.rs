@@ -96,7 +96,11 @@ impl RaftNodeActor {
                         | ClientOp::Stage {
                             size, plan, wishes, ..
                         } => {
-                            let mut wishes = std::mem::take(wishes);
+                            let logged = Wishes {
+                                is_reserved: wishes.is_reserved && format >= WITH_CODED_WRITES,
+                                ..Wishes::default()
+                            };
+                            let mut wishes = std::mem::replace(wishes, logged);
                             wishes.takes_shards &=
                                 is_staged && format >= WITH_CODED_WRITES && *size >= MIN_CODED_BYTES;
                             let mut new = || planner.plan_as((is_staged, &wishes), *size, term, now);

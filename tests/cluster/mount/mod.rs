@@ -10,10 +10,11 @@ use minfs_security::Role;
 
 use self::driver::Site;
 use crate::support::blocks::DataServers;
-use crate::support::cluster::{Cluster, Port, Setup, shared_turn};
+use crate::support::cluster::{Cluster, Port, Setup, shared_turn, turn};
 use crate::support::mount::MountPoints;
 use crate::support::s3_gateway::Gateway;
 use crate::support::small_disk::SmallDisk;
+use crate::support::wait::until_newest_format;
 
 /// The time limit for one program. It is long because the machine may be busy.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -46,6 +47,16 @@ async fn two_mounts_keep_the_promises_of_posix() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_keep_caches_true() {
     beside_a_gateway("leases.py").await;
+}
+
+/// Other tests would make the mounts slower, and their batches smaller.
+#[tokio::test(flavor = "multi_thread")]
+async fn everyday_work_takes_few_log_entries() {
+    let _turn = turn();
+    let Some(mut site) = site(one_node(), 1).await else {
+        return;
+    };
+    site.run(&mut site.python("counts.py"), LIMIT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,6 +177,34 @@ async fn a_full_cluster_refuses_writes_and_loses_nothing() {
     };
     site.run(&mut site.python("full.py"), LIMIT).await;
     // The DataServer's directory can only be removed without it.
+    drop(disk);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_metaserver_gives_enospc_and_loses_no_closed_file() {
+    let _turn = shared_turn();
+    let Some(points) = MountPoints::new() else {
+        return;
+    };
+    let mut cluster = Cluster::new(Setup {
+        database: "{ min_free_space: 24MiB }",
+        ..one_node()
+    });
+    let at = cluster.data_dir(0).to_owned();
+    let Some(disk) = SmallDisk::mount(&at, 64) else {
+        return;
+    };
+    cluster.bootstrap(0);
+    cluster.complete().await;
+    until_newest_format(&cluster.any_client().await).await;
+    let data_servers = DataServers::started(&cluster, 1).await;
+    let mut site = Site {
+        points,
+        cluster,
+        data_servers,
+    };
+    site.run(site.python("full_metadata.py").env("METADATA_DISK", at), LIMIT)
+        .await;
     drop(disk);
 }
 

@@ -33,6 +33,10 @@ use crate::retry::describe;
 
 /// Limit for opening a connection.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// See [`DataServers::unless_silent`].
+const SILENT_ALONE: Duration = Duration::from_secs(1);
+const SILENT_BESIDE_OTHERS: Duration = Duration::from_secs(6);
 /// HTTP/2 flow control windows in bytes: one block of 4 MiB per stream, four of them per connection.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
@@ -93,6 +97,8 @@ pub(super) struct DataServers {
     /// For large blocks on their way to DataServers, and from them.
     pub(super) writes: Window,
     pub(super) reads: Window,
+    /// Notes the bytes of all direct reads.
+    pub(super) received: Movement,
     /// Secures the connections, and renews tickets.
     pub(super) client: Client,
     pub(super) stall: Duration,
@@ -109,9 +115,22 @@ impl DataServers {
             nearest: Nearest::new(client.clone()),
             writes: Window::new(TWO_BLOCKS),
             reads: Window::new(TWO_BLOCKS),
+            received: Movement::default(),
             client,
             stall,
         }
+    }
+
+    /// The result of a read, or `None` when another source should be asked, because none of its `signs` moves. While other reads
+    /// get bytes, they may have filled a slow link, and a further read would only add to that. So it waits longer then.
+    pub(super) async fn unless_silent<T>(
+        &self,
+        signs: &[&Movement],
+        read: impl Future<Output = T>,
+    ) -> Option<T> {
+        let all = [signs, &[&self.received]].concat();
+        let read = unless_silent(SILENT_BESIDE_OTHERS, signs, read);
+        unless_silent(SILENT_ALONE, &all, read).await.flatten()
     }
 
     fn connections(&self) -> MutexGuard<'_, HashMap<String, Connection>> {

@@ -6,6 +6,7 @@
 
 mod renewals;
 mod sender;
+mod waiting;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,7 +20,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use self::renewals::Stamps;
-use self::sender::Waiting;
+use self::waiting::Waiting;
 use crate::client::missing_content;
 use crate::files::{Files, Patch, Staged};
 use crate::{Client, Error, Operation, Outcome, Reason, Result, rpc};
@@ -68,6 +69,8 @@ struct State {
 struct Progress {
     committed: u64,
     has_ended: bool,
+    /// The next change that has returned waits for space on the MetaServers.
+    is_full: bool,
 }
 
 impl Session {
@@ -281,6 +284,34 @@ impl Session {
 
     /// Waits until that holds for `number`. `false`: the session has ended first.
     pub async fn barrier(&self, number: u64) -> bool {
+        self.wait_for(number, |_| false).await;
+        self.committed() >= number
+    }
+
+    /// The same, but it does not wait while the MetaServers are full. The changes stay in the queue then.
+    ///
+    /// # Errors
+    /// [`Reason::SessionEnded`], [`Reason::NoSpace`].
+    pub async fn barrier_unless_full(&self, number: u64) -> Result<()> {
+        self.wait_for(number, |it| it.is_full).await;
+        match *self.state.progress.borrow() {
+            it if it.committed >= number => Ok(()),
+            it if it.has_ended => Err(refusals::session_ended(self.id()).into()),
+            _ => Err(refusals::no_room_for_metadata("queued changes wait for space").into()),
+        }
+    }
+
+    /// Waits until [`Self::has_room`], unless that is hopeless. An awaited change would wait for the whole queue, and leave it empty.
+    pub async fn wait_for_room(&self) {
+        loop {
+            let next = self.committed() + 1;
+            if self.has_room() || self.barrier_unless_full(next).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn wait_for(&self, number: u64, gives_up: fn(&Progress) -> bool) {
         if self.committed() < number {
             self.state.wanted.fetch_max(number, Ordering::Relaxed);
             self.state.hurry.notify_waiters();
@@ -288,10 +319,9 @@ impl Session {
                 .state
                 .progress
                 .subscribe()
-                .wait_for(|it| it.committed >= number || it.has_ended)
+                .wait_for(|it| it.committed >= number || it.has_ended || gives_up(it))
                 .await;
         }
-        self.committed() >= number
     }
 
     /// Says that each file that the caller has found before `time` is pinned, or not needed any more. Until then the servers keep

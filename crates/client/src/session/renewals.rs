@@ -36,6 +36,21 @@ impl Stamps {
     }
 }
 
+impl Session {
+    /// Waits until it is worth asking for the write lease on `directory` [in turn](minfs_leases::turns), for half a second at most.
+    /// Servers of the release 0.5.0 answer at once.
+    pub async fn await_turn(&self, directory: u64, awaits_visitors: bool) {
+        let request = RenewSessionRequest {
+            session: self.id(),
+            awaits_turn_in: directory,
+            awaits_visitors,
+            ..RenewSessionRequest::default()
+        };
+        // The request for the lease meets the same error.
+        let _ = rpc::renew_session(&self.state.client, request).await;
+    }
+}
+
 impl State {
     pub(super) async fn renew(self: Arc<Self>) {
         let (client, mut waits) = (self.client.with_attempt_timeout(ATTEMPT), true);
@@ -43,8 +58,8 @@ impl State {
             let request = RenewSessionRequest {
                 session: self.id,
                 acknowledged: locked(&self.stamps).acknowledged,
-                wants_lock_of: 0,
                 waits,
+                ..RenewSessionRequest::default()
             };
             let (sent, told) = (Session::clock(), self.told.notified());
             let leases = match rpc::renew_session(&client, request).await {

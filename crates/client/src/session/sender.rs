@@ -4,7 +4,6 @@
 //! happening later.
 
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -13,13 +12,14 @@ use futures::future::join_all;
 use minfs_leases::Verdict;
 use minfs_proto::causes::Cause;
 use minfs_proto::refusals;
-use minfs_proto::v1::{self, CloseSession, Expected, SessionRequest, Step, Time};
+use minfs_proto::v1::{self, CloseSession, SessionRequest, Step, Time};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::{INTERVAL, Progress, State, locked, says_ended};
+use super::waiting::{Waiting, has_parts};
+use super::{INTERVAL, State, locked, says_ended};
 use crate::changes::result_of;
-use crate::files::{Files, Patch, Staged};
+use crate::files::Staged;
 use crate::retry::OperationKind;
 use crate::{Client, Error, MAX_OPERATIONS, Operation, Outcome, Reason, Result};
 
@@ -31,6 +31,10 @@ const MAX_BYTES: usize = 120 << 10;
 const QUICK: Duration = Duration::from_millis(500);
 const MIN_BYTES: usize = MAX_BYTES / 32;
 
+/// When DataServers have not taken contents within [`QUICK`], contents travel in the log for the first of these times. It doubles
+/// with each further failure, up to the second: on a slow link, each try wastes what it has sent.
+const WITHOUT_DATA_SERVERS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(32));
+
 /// A session waits so long for a new token. The servers keep a silent session no longer.
 const RENEWED_WITHIN: Duration = Duration::from_secs(10 * 60);
 
@@ -38,78 +42,32 @@ const RENEWED_WITHIN: Duration = Duration::from_secs(10 * 60);
 const REREAD_WITHIN: Duration = Duration::from_secs(1);
 
 /// Steps that nobody waits for are collected for so long.
-const LINGER: Duration = Duration::from_millis(40);
+const LINGER: Duration = Duration::from_millis(80);
 
-#[derive(Debug)]
-pub(super) struct Waiting {
-    pub operation: Operation,
-    pub time: Time,
-    pub expected: Expected,
-    pub answer: Option<oneshot::Sender<Result<Outcome>>>,
-    /// The bytes of a `Write` whose caller does not wait for the commit. `staged` says where they are stored.
-    pub content: Option<Arc<(Files, Patch)>>,
-    pub staged: Option<Staged>,
-    /// It was staged for a request, which may have had no room for it.
-    is_due: bool,
-    /// Why its content cannot be stored.
-    failure: Option<String>,
-    pub was_sent: bool,
-    /// It was in a request that was refused as a whole, and may be the cause.
-    goes_alone: bool,
-}
+/// When DataServers were too slow last, and for how long they are left out.
+#[derive(Default)]
+struct Detour(Option<(Instant, Duration)>);
 
-impl Waiting {
-    pub fn new(operation: Operation, time: Time) -> Self {
-        Waiting {
-            operation,
-            time,
-            expected: Expected::default(),
-            answer: None,
-            content: None,
-            staged: None,
-            is_due: false,
-            failure: None,
-            was_sent: false,
-            goes_alone: false,
-        }
+impl Detour {
+    fn is_taken(&self) -> bool {
+        self.0.is_some_and(|(since, time)| since.elapsed() < time)
     }
 
-    fn needs_staging(&self) -> bool {
-        self.content.is_some() && self.staged.is_none()
-    }
-
-    /// The step, and what it takes of [`MAX_BYTES`].
-    fn step(&self, has_returned: bool) -> (Step, usize) {
-        let mut operation = self.operation.clone();
-        if let (Operation::Write(write), Some(staged)) = (&mut operation, &self.staged) {
-            staged.add_to(write);
-        }
-        let bytes = 64 + operation.encoded_len();
-        let operation = Some(v1::Operation {
-            operation: Some(operation),
+    fn note(&mut self, were_slow: bool) {
+        let (least, most) = WITHOUT_DATA_SERVERS;
+        self.0 = were_slow.then(|| {
+            (
+                Instant::now(),
+                self.0.map_or(least, |(_, time)| most.min(2 * time)),
+            )
         });
-        (
-            Step {
-                operation,
-                time: Some(self.time),
-                has_returned,
-                expected: Some(self.expected).filter(|it| *it != Expected::default()),
-            },
-            bytes,
-        )
-    }
-
-    pub fn tell(self, result: Result<Outcome>) {
-        if let Some(answer) = self.answer {
-            let _ = answer.send(result);
-        }
     }
 }
 
 impl State {
     /// Returns when the session has ended, or when nobody can add a step any more.
     pub(super) async fn send_all(&self, mut added: mpsc::Receiver<()>) {
-        let (mut number, mut most) = (0, MIN_BYTES);
+        let (mut number, mut most, mut detour) = (0, MIN_BYTES, Detour::default());
         while !self.progress.borrow().has_ended {
             let is_empty = locked(&self.queue).steps().len() == 0;
             if is_empty {
@@ -126,9 +84,9 @@ impl State {
             tokio::select! {
                 biased;
                 _ = progress.wait_for(|it| it.has_ended) => break,
-                () = self.stage() => number += 1,
+                () = self.stage(&mut detour) => number += 1,
             }
-            let (steps, bytes) = match self.next_steps(most) {
+            let (steps, changes, bytes) = match self.next_steps(most) {
                 Ok(next) => next,
                 Err(error) => {
                     self.answer([Err(error)]);
@@ -137,7 +95,7 @@ impl State {
             };
             let sent = Instant::now();
             if !steps.is_empty() {
-                self.send_next(number, steps).await;
+                self.send_next(number, steps, changes).await;
             }
             most = match sent.elapsed() < QUICK {
                 true => most.max(2 * bytes.min(most)).min(MAX_BYTES),
@@ -152,10 +110,10 @@ impl State {
         left.for_each(|waiting| waiting.tell(Err(refusals::session_ended(self.id).into())));
         if is_refused {
             // Otherwise its locks would stay until it counts as silent.
-            let (close, _) =
-                Waiting::new(Operation::CloseSession(CloseSession {}), Time::default()).step(false);
+            let close = Waiting::new(Operation::CloseSession(CloseSession {}), Time::default()).steps(false);
+            let close = close.into_iter().map(|(step, _)| step).collect();
             let _ = self
-                .send(&self.client, number + 1, vec![close], &AtomicU32::new(0))
+                .send(&self.client, number + 1, close, &AtomicU32::new(0))
                 .await;
         }
     }
@@ -170,7 +128,7 @@ impl State {
     }
 
     /// Stores the contents of all steps at once, when the next request would otherwise end early for one.
-    async fn stage(&self) {
+    async fn stage(&self, detour: &mut Detour) {
         let stages = {
             let mut queue = locked(&self.queue);
             let next = queue
@@ -184,14 +142,27 @@ impl State {
                 steps.filter_map(|(waiting, _)| Some((waiting.content.clone()?, waiting.was_sent))),
             )
         };
+        let is_taken = detour.is_taken();
+        // Each gives where its content is stored, or nothing for the log. If it has tried DataServers: whether they were slow.
         let stages = stages.into_iter().map(|(content, was_refused)| async move {
             let (files, patch) = &*content;
-            match was_refused {
-                true => files.stage_patiently(patch).await,
-                false => files.stage(patch).await,
+            match (was_refused, has_parts(patch)) {
+                (true, _) => (files.stage_patiently(patch).await.map(Some), None),
+                (false, false) => (files.stage(patch).await.map(Some), None),
+                (false, true) if is_taken => (Ok(None), None),
+                (false, true) => match timeout(QUICK, files.try_stage(patch)).await {
+                    Ok(Ok(staged)) => (Ok(Some(staged)), Some(false)),
+                    Ok(Err(error)) => (Ok(None), Some(error.may_pass())),
+                    Err(_) => (Ok(None), Some(true)),
+                },
             }
         });
-        let staged = join_all(stages).await;
+        let (staged, were_slow): (Vec<_>, Vec<_>) = join_all(stages).await.into_iter().unzip();
+        were_slow
+            .into_iter()
+            .flatten()
+            .max()
+            .inspect(|were_slow| detour.note(*were_slow));
         let mut queue = locked(&self.queue);
         for ((waiting, _), staged) in queue
             .steps()
@@ -199,43 +170,43 @@ impl State {
             .zip(staged)
         {
             match staged {
-                Ok(staged) => (waiting.staged, waiting.is_due) = (Some(staged), true),
+                Ok(staged) => {
+                    (waiting.is_in_parts, waiting.staged, waiting.is_due) = (staged.is_none(), staged, true)
+                }
                 // The steps before it can still be committed.
                 Err(error) => (waiting.content, waiting.failure) = (None, Some(error.to_string())),
             }
         }
     }
 
-    /// The steps of the next request, up to `most` bytes, and the bytes that it would have liked. An error: the first one cannot be
-    /// sent.
-    fn next_steps(&self, most: usize) -> Result<(Vec<Step>, usize)> {
+    /// The steps of the next request, up to `most` bytes; how many changes they belong to; and the bytes that it would have liked.
+    /// An error: the first one cannot be sent.
+    fn next_steps(&self, most: usize) -> Result<(Vec<Step>, usize, usize)> {
         let mut queue = locked(&self.queue);
         queue.withdraw(|waiting| waiting.answer.as_ref().is_some_and(oneshot::Sender::is_closed));
-        let (mut steps, mut bytes) = (Vec::new(), 0);
-        for (waiting, has_returned) in queue.steps().take(MAX_OPERATIONS) {
+        let (mut steps, mut changes, mut bytes) = (Vec::new(), 0, 0);
+        'queue: for (index, (waiting, has_returned)) in queue.steps().enumerate() {
             if let Some(why) = waiting.failure.clone().filter(|_| steps.is_empty()) {
                 return Err(Error::FailedPrecondition(why));
             }
-            let (step, more) = waiting.step(has_returned);
-            bytes += if waiting.goes_alone { MAX_BYTES } else { more };
-            if waiting.needs_staging() || waiting.failure.is_some() || bytes > most && !steps.is_empty() {
-                break;
+            for (step, more) in waiting.steps(has_returned) {
+                bytes += if waiting.goes_alone { MAX_BYTES } else { more };
+                let is_full = steps.len() == MAX_OPERATIONS || bytes > most && !steps.is_empty();
+                if waiting.needs_staging() || waiting.failure.is_some() || is_full {
+                    break 'queue;
+                }
+                (waiting.was_sent, changes) = (true, index + 1);
+                steps.push(step);
             }
-            waiting.was_sent = true;
-            steps.push(step);
         }
-        Ok((steps, bytes))
+        Ok((steps, changes, bytes))
     }
 
-    /// Sends the first steps. Answers and removes those whose outcome is known.
-    async fn send_next(&self, number: u64, steps: Vec<Step>) {
-        let (count, attempts, token) = (steps.len(), AtomicU32::new(0), self.token());
-        // What has returned to its program must not fail, so it waits for space.
-        let may_fail = !locked(&self.queue)
-            .steps()
-            .take(count)
-            .any(|(_, has_returned)| has_returned);
-        let client = self.client.failing_when_full(may_fail);
+    /// Sends steps of the first `count` changes. Answers and removes those whose outcome is known.
+    async fn send_next(&self, number: u64, steps: Vec<Step>, count: usize) {
+        let (sent, attempts, token) = (steps.len(), AtomicU32::new(0), self.token());
+        let may_fail = steps.iter().all(|step| !step.has_returned);
+        let client = self.client.failing_when_full(true);
         let answer = tokio::select! {
             biased;
             answer = self.send(&client, number, steps, &attempts) => answer,
@@ -248,6 +219,12 @@ impl State {
                     && self.is_renewed(token.as_deref(), &denial, true).await =>
             {
                 return;
+            }
+            // What has returned to its program must not fail, so it waits for space. The programs that wait behind it do not.
+            Err(error) if error.reason() == Some(Reason::NoSpace) && !may_fail => {
+                self.progress.send_modify(|it| it.is_full = true);
+                self.refuse_awaited(&error);
+                return sleep(INTERVAL).await;
             }
             // Nothing has happened, and a fence would find no space either.
             Err(error) if error.reason() == Some(Reason::NoSpace) => (Vec::new(), Some(error)),
@@ -264,10 +241,10 @@ impl State {
             },
         };
         match error {
-            _ if !results.is_empty() => self.answer(results.into_iter().take(count)),
+            _ if !results.is_empty() => self.answer(results.into_iter().take(sent)),
             None | Some(Error::Unavailable(_) | Error::OutcomeUnknown(_)) => sleep(INTERVAL / 10).await,
             Some(Error::Denied(_)) if token != self.token() => (),
-            Some(refusal) if count == 1 => self.answer([Err(refusal)]),
+            Some(refusal) if sent == 1 => self.answer([Err(refusal)]),
             Some(_) => locked(&self.queue)
                 .steps()
                 .take(count)
@@ -285,11 +262,12 @@ impl State {
             };
             let verdict = match result.as_ref().map_err(Error::reason) {
                 Err(Some(Reason::InlineRefused | Reason::WriteNotOpen)) if waiting.content.is_some() => {
-                    waiting.staged = None;
+                    waiting.change_way();
                     break;
                 }
                 Err(Some(Reason::Leased)) => Verdict::Leased,
                 Err(_) | Ok(Outcome::LockConflict(_)) => Verdict::Refused,
+                Ok(_) if waiting.advance() => continue,
                 Ok(_) => Verdict::Done,
             };
             let Some(waiting) = queue.answer(verdict) else {
@@ -305,10 +283,8 @@ impl State {
                 );
             }
             if queue.has_ended() || result.as_ref().is_err_and(says_ended) {
-                self.progress.send_replace(Progress {
-                    committed: queue.committed(),
-                    has_ended: true,
-                });
+                self.progress
+                    .send_modify(|it| (it.committed, it.has_ended) = (queue.committed(), true));
             }
             waiting
                 .staged
@@ -321,8 +297,10 @@ impl State {
             waiting.tell(result);
         }
         let committed = queue.committed();
-        self.progress
-            .send_if_modified(|it| std::mem::replace(&mut it.committed, committed) != committed);
+        self.progress.send_if_modified(|it| {
+            it.is_full = false;
+            std::mem::replace(&mut it.committed, committed) != committed
+        });
     }
 
     /// Waits until the caller of one of the first steps has gone.
@@ -377,7 +355,7 @@ impl State {
                 return true;
             }
             if is_idle && began.elapsed() >= REREAD_WITHIN {
-                self.refuse_awaited(&denial.to_string());
+                self.refuse_awaited(&Error::Denied(denial.to_string()));
             }
             sleep(INTERVAL / 10).await;
         }
@@ -385,14 +363,14 @@ impl State {
     }
 
     /// What gives something up stays in the queue: nobody would ask for it again.
-    fn refuse_awaited(&self, why: &str) {
+    fn refuse_awaited(&self, why: &Error) {
         for (waiting, _) in locked(&self.queue).steps() {
             let gives_up = match &waiting.operation {
                 Operation::Lock(lock) => lock.mode() == v1::LockMode::Unlock,
                 other => matches!(other, Operation::Unpin(_)),
             };
             if !gives_up && let Some(answer) = waiting.answer.take() {
-                let _ = answer.send(Err(Error::Denied(why.to_owned())));
+                let _ = answer.send(Err(why.clone()));
                 // A step whose caller has gone is withdrawn.
                 waiting.answer = Some(oneshot::channel().0);
             }

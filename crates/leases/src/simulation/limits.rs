@@ -5,14 +5,18 @@ use std::time::Duration;
 use super::servers::{Records, way};
 use crate::records::{TOTAL, put};
 use crate::table::*;
-use crate::{END_SLOW_AFTER, Mode, Need, Queue, REVOKE_AFTER, Verdict, Watchdog};
+use crate::{
+    END_SLOW_AFTER, Holder, Manner, Mode, Need, Queue, REVOKE_AFTER, Renewal, Verdict, Watchdog, turns,
+};
 
 fn by(session: u64, now_ms: i64) -> By {
     By { session, now_ms }
 }
 
 fn gets(records: &mut Records, by: By, way: &[u64], mode: Mode) -> bool {
-    take(records, by, 0, way, mode).unwrap().is_some()
+    take(records, by, 0, way, (mode, Manner::Plain))
+        .unwrap()
+        .is_some()
 }
 
 #[test]
@@ -111,4 +115,59 @@ fn a_queue_takes_as_many_bytes_as_it_has_committed_lately() {
     };
     let steps = [0, 100, 200, 300, 5000, 7000].map(|ms| fill_and_commit(Duration::from_millis(ms)));
     assert_eq!(steps, [16, 16, 32, 64, 16, 16]);
+}
+
+#[test]
+fn the_next_turn_is_that_of_whoever_has_waited_and_a_slow_recall_ends_the_turns() {
+    let records = &mut Records::default();
+    let gets_turn = |records: &mut Records, by| {
+        let taken = take(records, by, 0, &way(4), (Mode::Write, Manner::InTurn));
+        taken.unwrap().is_some()
+    };
+    assert!(gets_turn(records, by(1, 0)));
+    recall(records, by(2, 10), (4, Need::Change)).unwrap();
+    turns::wait(records, by(2, 10), 4).unwrap();
+    assert!(turns::is_awaited(records, by(2, 50), 4, false).unwrap());
+    give_back(records, by(1, 100), 4, false).unwrap();
+    assert_eq!(
+        [1, 2].map(|it| turns::is_awaited(records, by(it, 101), 4, false).unwrap()),
+        [true, false]
+    );
+    assert!(!gets_turn(records, by(1, 101)) && gets_turn(records, by(2, 102)));
+
+    recall(records, by(0, 200), (4, Need::Read)).unwrap();
+    give_back(records, by(2, 210), 4, false).unwrap();
+    assert_eq!(
+        [false, true].map(|it| turns::is_awaited(records, by(2, 309), 4, it).unwrap()),
+        [false, true]
+    );
+    assert!(!gets_turn(records, by(2, 309)) && gets_turn(records, by(2, 310)));
+
+    recall(records, by(0, 400), (4, Need::Read)).unwrap();
+    give_back(records, by(2, 2400), 4, false).unwrap();
+    assert!(!gets_turn(records, by(2, 15_000)) && gets_turn(records, by(2, 15_400)));
+}
+
+#[test]
+fn a_recall_waits_for_a_busy_turn_and_then_for_its_lock() {
+    let ms = Duration::from_millis;
+    let ends_at = |busy_until: u64, locked_until: u64| {
+        let (mut holder, mut renewal) = (Holder::default(), Renewal::default());
+        renewal.is_granted = true;
+        drop(holder.renewed(ms(0), &renewal));
+        holder.inherit(4, ms(0));
+        let mut lock = holder.turn(4, ms(0));
+        renewal.give_back = vec![4];
+        assert!(holder.renewed(ms(0), &renewal).leave.is_empty());
+        (0..1000).find(|now| {
+            lock.take_if(|_| *now >= locked_until);
+            assert!(*now > busy_until || holder.may_queue(4, ms(*now)));
+            holder.obey_if_due(ms(*now)).leave == [4]
+        })
+    };
+    let cases = [(0, 0), (50, 0), (999, 0), (999, 130), (0, 999), (999, 999)];
+    assert_eq!(
+        cases.map(|(busy, locked)| ends_at(busy, locked)),
+        [15, 65, 100, 130, 200, 500].map(Some)
+    );
 }

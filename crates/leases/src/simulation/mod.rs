@@ -1,6 +1,6 @@
 //! A seeded simulation of mounts, clients without leases and changing leaders, on this crate's state machines.
 //!
-//! Messages are lost, repeated and late. Mounts pause and crash, and clocks drift. Each directory has one value. It checks:
+//! Messages are lost, repeated and late. Mounts take turns, pause and crash, and clocks drift. Each directory has one value. It checks:
 //! - **No stale read:** a read has each change that had returned when it began, unless a dead session has lost that. No cache
 //!   outlives its lease.
 //! - **A prefix:** the servers get the returned changes of a session in order, and have all of them when a sync returns.
@@ -58,6 +58,7 @@ bugs! {
     GoesOnAfterRefusal: "prefix",
     WaitsInTheQueue: "stuck",
     NoBackoff: "stuck",
+    EndlessTurn: "stuck",
 }
 
 thread_local!(static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) });

@@ -1,16 +1,20 @@
 //! A client of the simulation: one program that makes one call at a time. It does what the real mount does with the state machines.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
 
 use super::servers::{Step, written};
 use super::{Answer, Change, Checked, DIRECTORIES, HEALED, Message, Value, World};
-use crate::{Duties, Holder, Mode, Need, Queue, Verdict};
+use crate::{Duties, Holder, Manner, Mode, Need, Queue, Verdict};
 
 /// A message without an answer is sent again after this time.
 const REPEAT: u64 = 200;
+
+/// A call that has met a lease is tried again after this time.
+const RETRY: u64 = 100;
 
 /// Without faults, each call ends within this time.
 const QUICKLY: u64 = 2500;
@@ -33,6 +37,9 @@ pub struct Mount {
     takes_leases: bool,
     /// Where it works most, how often it goes elsewhere, and how often it writes.
     habits: (u64, f64, f64),
+    /// It locks the files that it writes. Each lock has the time of its end.
+    takes_turns: bool,
+    locks: Vec<(u64, Arc<()>)>,
     rate: f64,
     paused_until: u64,
     holder: Holder,
@@ -57,6 +64,7 @@ impl Mount {
             session,
             takes_leases,
             habits: (world.dice.random_range(1..=DIRECTORIES), roams, writes),
+            takes_turns: world.dice.random_bool(0.4),
             rate: world.dice.random_range(0.94..1.06),
             ..Mount::default()
         }
@@ -92,6 +100,9 @@ impl Mount {
         if world.now < self.paused_until {
             return Ok(());
         }
+        self.locks.retain(|(until, _)| world.now < *until);
+        let duties = self.holder.obey_if_due(now);
+        self.carry_out(world, duties);
         let repeats = world.now.is_multiple_of(REPEAT);
         if repeats {
             world.send(self.session, Message::Renew { sent: now });
@@ -113,7 +124,7 @@ impl Mount {
         {
             (self.began, self.call) = (world.now, self.begin(world));
         }
-        self.go_on(world, repeats || self.began == world.now)?;
+        self.go_on(world, world.now.is_multiple_of(RETRY) || self.began == world.now)?;
         let is_new = self.under_way.is_none() && self.queue.steps().len() > 0;
         if is_new {
             self.requests += 1;
@@ -156,7 +167,17 @@ impl Mount {
         if self.takes_leases
             && let Some(request) = self.holder.ask(directory, mode, now)
         {
-            self.queue.push(Step::Take(request));
+            let manner = match (self.takes_turns, mode) {
+                (true, Mode::Write) => Manner::InTurn,
+                (true, Mode::Read) if world.dice.random_bool(0.5) => Manner::IfFree,
+                _ => Manner::Plain,
+            };
+            self.queue.push(Step::Take(request, manner));
+        }
+        if self.takes_turns && mode == Mode::Write {
+            let until = world.now + world.dice.random_range(0..1500);
+            self.locks
+                .extend(self.holder.turn(directory, now).map(|turn| (until, turn)));
         }
         if mode == Mode::Read {
             let (left, before) = (
@@ -298,7 +319,7 @@ impl Mount {
             .next()
             .is_some_and(|(_, has_returned)| !has_returned);
         match self.queue.answer(verdict).filter(|_| was_awaited) {
-            Some(Step::Take(request)) => drop(self.holder.answered(
+            Some(Step::Take(request, _)) => drop(self.holder.answered(
                 request,
                 verdict == Verdict::Done,
                 self.clock(world),

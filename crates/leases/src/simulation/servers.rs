@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use super::{Answer, Checked, DIRECTORIES, Message, Value, World};
 use crate::records::{Key, Store, StoreMut, obstacle};
 use crate::table::{self, By, Standing};
-use crate::{Need, Request, Verdict};
+use crate::{Manner, Need, Request, Verdict, turns};
 
 #[derive(Clone, Default)]
 pub struct Records(pub BTreeMap<Key, Vec<u8>>);
@@ -41,7 +41,7 @@ impl StoreMut for Records {
 
 #[derive(Clone, Debug)]
 pub enum Step {
-    Take(Request),
+    Take(Request, Manner),
     GiveBack {
         directory: u64,
         keeps_reading: bool,
@@ -195,15 +195,27 @@ impl Servers {
 
     fn apply(&mut self, world: &mut World, by: By, step: Step) -> Checked<Verdict> {
         match step {
-            Step::Take(Request {
-                directory,
-                mode,
-                generation,
-                ..
-            }) => {
+            Step::Take(Request { directory, .. }, Manner::InTurn)
+                if turns::is_of_other(&self.records, by, directory).unwrap() =>
+            {
+                return Ok(Verdict::Leased);
+            }
+            Step::Take(
+                Request {
+                    directory,
+                    mode,
+                    generation,
+                    ..
+                },
+                manner,
+            ) => {
                 let mut with_it = self.records.clone();
-                match table::take(&mut with_it, by, generation, &way(directory), mode).unwrap() {
+                match table::take(&mut with_it, by, generation, &way(directory), (mode, manner)).unwrap() {
                     Some(need) if self.is_free(by, &[need]) => self.records = with_it,
+                    Some(_) if manner == Manner::InTurn => {
+                        turns::wait(&mut self.records, by, directory).unwrap();
+                        return Ok(Verdict::Leased);
+                    }
                     Some(_) => return Ok(Verdict::Leased),
                     None => return Ok(Verdict::Refused),
                 }

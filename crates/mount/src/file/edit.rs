@@ -1,15 +1,17 @@
-//! Changes of content that bring no bytes: truncation, holes, and blocks of another file. Each waits for the servers.
+//! Changes of content that bring no bytes: truncation, holes, and blocks of another file. Each waits for the servers, except
+//! the truncation of a small file to zero under a write lease.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fuser::{Errno, FallocateFlags};
+use futures::future::OptionFuture;
 use minfs_client::proto::v1::write_range::Source;
 use minfs_client::proto::v1::{ExpectedBlock, SharedBytes, Write, WriteRange};
 use minfs_client::{Error, Operation, sse_c};
 
-use super::{File, OpenFile, Placement};
+use super::{File, OpenFile, Placement, SMALL};
 use crate::attributes::now;
 use crate::errno::Result;
 use crate::fs::Fs;
@@ -32,7 +34,13 @@ fn write_of(offset: u64, source: Source) -> Write {
 impl File {
     async fn change(self: &Arc<Self>, fs: &Arc<Fs>, pid: u32, write: Write) -> Result<()> {
         fs.present(self.number)?;
-        self.edit(fs, fs.sessions.of(pid).await?, write).await
+        let (session, directory) = (fs.sessions.of(pid).await?, self.state().address.target.directory);
+        if write.truncate == Some(0) && self.node().size <= SMALL {
+            fs.leases.prepare_rewrite(&session, directory).await;
+        }
+        OptionFuture::from(self.edit(fs, session, write))
+            .await
+            .unwrap_or(Ok(()))
     }
 
     /// Refuses an `open` for writing if the user may only read. Otherwise only `close` would tell.

@@ -1,13 +1,11 @@
-//! `flock` and `fcntl` locks. The servers decide all conflicts, also those within this mount. A program that waits asks again and
-//! again. Under a write lease, a lock that can meet no other one is queued.
+//! `flock` and `fcntl` locks. Conflicts within this mount are decided here, and all others by the servers. Under a write lease, a
+//! lock is queued if no other session has one in the file. A program that waits asks again and again.
 //!
 //! Invariants:
 //! - All writes of a file are committed before one of its locks is given up, also those of mappings.
 //! - After a lock is granted, the kernel shows the present version.
 //! - A lock is noted here before it is asked for. So a `close` gives it up also if its answer was not awaited.
 
-use std::collections::HashMap;
-use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -18,7 +16,7 @@ use minfs_client::{Operation, Outcome, Reason, Session};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::ranges::Ranges;
+use super::held_locks::{Holder, Holders, Key, key_of};
 use super::{File, Occasion, OpenFile};
 use crate::attributes::now;
 use crate::errno::{Result, errno, gone};
@@ -34,65 +32,37 @@ const POLL: Duration = Duration::from_millis(16);
 const SLOW_POLL: Duration = Duration::from_millis(64);
 const LONG_WAIT: Duration = Duration::from_secs(10);
 
-/// When this mount has had locks of a file for `TURN`, it leaves the file free for `GAP`. So other mounts do not starve.
-const TURN: Duration = Duration::from_millis(500);
+/// When this mount has had locks of a file for `RUN` without a lease, it leaves the file free for `GAP`. So others do not starve.
+const RUN: Duration = Duration::from_millis(500);
 const GAP: Duration = Duration::from_millis(25);
 
 /// Locks are queued only while a file has fewer, and the mount fewer open files. So they stay below the limits of the servers.
 const FEW: usize = 256;
 
-/// The owner, and whether it is one of `flock`.
-type Key = (u64, bool);
-
 #[derive(Default)]
 pub(super) struct Locks {
     /// Held during each request, so that they go to the servers in the kernel's order.
-    order: tokio::sync::Mutex<Turn>,
-    holders: Mutex<HashMap<Key, Holder>>,
+    order: tokio::sync::Mutex<Order>,
+    holders: Mutex<Holders>,
     unlocked: Notify,
-    /// For `fcntl` and for `flock`: the write lease under which the servers have no other locks than `holders`.
-    alone: Mutex<[Option<Writing>; 2]>,
 }
 
-/// Since when the file is locked without a gap, and when its last lock was given up.
 #[derive(Default)]
-struct Turn {
+struct Order {
+    /// Since when the file is locked without a gap, and when its last lock was given up.
     began: Option<Instant>,
     freed: Option<Instant>,
+    /// A request was interrupted, so the servers may have other locks than `holders`, until all are given up.
+    is_unsure: bool,
+    /// For `fcntl` and for `flock`: the write lease under which the servers were asked, and whether no other session had a lock.
+    tested: [Option<(Writing, bool)>; 2],
 }
 
-#[derive(Clone)]
-pub(super) struct Holder {
-    held: Ranges,
-    exclusive: Ranges,
-    session: Session,
-    pid: u32,
-    /// The `open` by which it has locked last.
-    open: Weak<OpenFile>,
-}
-
-impl Holder {
-    pub(super) fn is_of(&self, open: &Arc<OpenFile>) -> bool {
-        self.open.as_ptr() == Arc::as_ptr(open)
-    }
-
-    fn set(&mut self, range: Range<u64>, mode: LockMode) {
-        self.held.remove(&range);
-        self.exclusive.remove(&range);
-        if mode == LockMode::Exclusive {
-            self.exclusive.insert(range.clone());
-        }
-        if mode != LockMode::Unlock {
-            self.held.insert(range);
-        }
-    }
-}
-
-impl Turn {
+impl Order {
     /// Before the first lock of a free file.
-    async fn begin(&mut self) {
+    async fn leave_gap(&mut self) {
         let free_for = self.freed.map_or(GAP, |freed| freed.elapsed());
-        if free_for < GAP && self.began.is_some_and(|began| began.elapsed() < TURN) {
+        if free_for < GAP && self.began.is_some_and(|began| began.elapsed() < RUN) {
             return;
         }
         if free_for < GAP {
@@ -100,10 +70,6 @@ impl Turn {
         }
         self.began = Some(Instant::now());
     }
-}
-
-fn range_of(lock: &Lock) -> Range<u64> {
-    lock.start..lock.end.saturating_add(1)
 }
 
 fn unlock_of((owner, flock): Key) -> Lock {
@@ -116,13 +82,14 @@ fn unlock_of((owner, flock): Key) -> Lock {
 }
 
 impl File {
-    /// Sends `lock`. Returns the lock that is in its way.
+    /// Takes, tests or gives up `lock`. Returns the lock that is in its way.
     async fn ask(
         &self,
         fs: &Fs,
         session: &Session,
+        order: &mut Order,
         mut lock: Lock,
-    ) -> minfs_client::Result<Option<LockConflict>> {
+    ) -> Result<Option<LockConflict>> {
         {
             let mut state = self.state();
             lock.file = Some(state.address.handle());
@@ -130,79 +97,62 @@ impl File {
                 state.has_locked = Some(session.clone());
             }
         }
-        if self.queue_lock(fs, session, &lock).await.is_some() {
-            return Ok(None);
+        let was_unsure = std::mem::replace(&mut order.is_unsure, true);
+        let mut answer = Ok(locked(&self.locks.holders).conflict(&lock));
+        if was_unsure || answer == Ok(None) && self.queue_lock(fs, session, order, &lock).await.is_none() {
+            answer = send(session, &lock).await;
         }
-        loop {
-            match session.change(Operation::Lock(lock.clone()), now()).await? {
-                Outcome::LockConflict(conflict) if conflict.has_ended => (),
-                Outcome::LockConflict(conflict) => return Ok(Some(conflict)),
-                _ => return Ok(None),
-            }
+        order.is_unsure = was_unsure;
+        if matches!(answer, Ok(Some(conflict)) if conflict.session != session.id()) {
+            let directory = self.state().address.target.directory;
+            fs.leases.note_foreign_lock(directory);
         }
+        answer
     }
 
-    /// `None`: the servers must decide. If that is interrupted, `holders` may differ from them, so they are asked anew afterwards.
-    async fn queue_lock(&self, fs: &Fs, session: &Session, lock: &Lock) -> Option<()> {
-        let (kind, range) = (usize::from(lock.flock), range_of(lock));
-        let known = locked(&self.locks.alone)[kind].take();
-        let writing = fs
-            .leases
-            .writing(session, lock.file.as_ref()?)
-            .filter(|_| locked(&fs.files).len() < FEW)?;
-        {
-            let holders = locked(&self.locks.holders);
-            let mut others = holders
-                .iter()
-                .filter(|((owner, flock), _)| *flock == lock.flock && *owner != lock.owner);
-            let may_meet = others.any(|(_, other)| match lock.mode() {
-                _ if known != Some(writing) => true,
-                LockMode::Unlock => false,
-                LockMode::Shared => other.exclusive.overlaps(&range),
-                LockMode::Exclusive => other.held.overlaps(&range),
-            });
-            let count: usize = holders
-                .values()
-                .map(|it| it.held.len() + 2 * it.exclusive.len())
-                .sum();
-            (!may_meet && count < FEW).then_some(())?;
-        }
-        if known != Some(writing) {
-            let any = Lock {
-                mode: LockMode::Exclusive.into(),
+    /// `None`: the servers must decide.
+    async fn queue_lock(&self, fs: &Fs, session: &Session, order: &mut Order, lock: &Lock) -> Option<()> {
+        // Nothing of a file is queued during one of its commits.
+        let _gate = self.gate.read().await;
+        let (file, tested) = (lock.file.as_ref()?, &mut order.tested[usize::from(lock.flock)]);
+        let are_few = locked(&fs.files).len() < FEW && locked(&self.locks.holders).count() < FEW;
+        let writing = fs.leases.writing(session, file).filter(|_| are_few)?;
+        // Servers of 0.5.0 count the locks of this session, too. So they are not asked again while it has others.
+        let has_others = locked(&self.locks.holders).others(lock).next().is_some();
+        if !tested.is_some_and(|(under, is_alone)| under == writing && (is_alone || has_others)) {
+            let mut any = Lock {
                 start: 0,
                 end: END,
                 test: true,
+                ignores_own: true,
                 ..lock.clone()
             };
-            matches!(
-                session.change(Operation::Lock(any), now()).await,
-                Ok(Outcome::Done(_))
-            )
-            .then_some(())?;
+            any.set_mode(LockMode::Exclusive);
+            *tested = Some((writing, send(session, &any).await == Ok(None)));
         }
-        let is_queued = fs.leases.queue_lock(session, writing, lock);
-        is_queued.then(|| locked(&self.locks.alone)[kind] = Some(writing))
+        if *tested != Some((writing, true)) {
+            fs.leases.note_foreign_lock(file.target.as_ref()?.directory);
+            return None;
+        }
+        fs.leases.queue_lock(session, writing, lock).then_some(())
     }
 
-    /// Gives up the range of `lock`. The caller has the turn.
-    async fn unlock(self: &Arc<Self>, fs: &Arc<Fs>, turn: &mut Turn, lock: Lock) -> Result<()> {
-        let (key, range) = ((lock.owner, lock.flock), range_of(&lock));
-        let holder = locked(&self.locks.holders).get(&key).cloned();
-        let Some(holder) = holder.filter(|holder| holder.held.overlaps(&range)) else {
+    /// Gives up the range of `lock`.
+    async fn unlock(self: &Arc<Self>, fs: &Arc<Fs>, order: &mut Order, lock: Lock) -> Result<()> {
+        let holder = locked(&self.locks.holders)
+            .0
+            .get(&key_of(&lock))
+            .map(|it| (it.has(&lock), it.session.clone()));
+        let Some(((true, is_exclusive), session)) = holder else {
             return Ok(());
         };
-        if holder.exclusive.overlaps(&range) {
+        if is_exclusive {
             self.write_mapped_pages(fs).await;
         }
         self.flush(fs).await;
-        self.ask(fs, &holder.session, lock).await.map_err(lock_errno)?;
-        let mut holders = locked(&self.locks.holders);
-        holders
-            .entry(key)
-            .and_modify(|holder| holder.set(range, LockMode::Unlock));
-        holders.retain(|_, holder| !holder.held.is_empty());
-        turn.freed = Some(Instant::now());
+        self.ask(fs, &session, order, lock.clone()).await?;
+        locked(&self.locks.holders).give_up(&lock);
+        order.freed = Some(Instant::now());
         self.locks.unlocked.notify_waiters();
         Ok(())
     }
@@ -212,6 +162,7 @@ impl File {
         let meant = || {
             let holders = locked(&self.locks.holders);
             holders
+                .0
                 .iter()
                 .find(|(key, holder)| is_meant(**key, holder))
                 .map(|(key, _)| *key)
@@ -219,17 +170,17 @@ impl File {
         if meant().is_none() {
             return;
         }
-        let mut turn = self.locks.order.lock().await;
+        let mut order = self.locks.order.lock().await;
         while let Some(key) = meant() {
             // After an error, the `Unpin` of the file gives it up.
-            let _ = self.unlock(fs, &mut turn, unlock_of(key)).await;
-            locked(&self.locks.holders).remove(&key);
+            let _ = self.unlock(fs, &mut order, unlock_of(key)).await;
+            locked(&self.locks.holders).0.remove(&key);
         }
     }
 
     /// The session has ended. Returns the processes that had locks, each with its `open`.
     pub(crate) fn lose_locks(&self) -> Vec<(u32, Weak<OpenFile>)> {
-        let holders = std::mem::take(&mut *locked(&self.locks.holders)).into_values();
+        let holders = std::mem::take(&mut locked(&self.locks.holders).0).into_values();
         let lost: Vec<_> = holders.map(|holder| (holder.pid, holder.open)).collect();
         for open in lost.iter().filter_map(|(_, open)| open.upgrade()) {
             open.is_lost.store(true, Ordering::Relaxed);
@@ -238,10 +189,16 @@ impl File {
     }
 }
 
-fn lock_errno(error: minfs_client::Error) -> Errno {
-    match error.reason() {
-        Some(Reason::LimitReached) => Errno::ENOLCK,
-        _ => gone(errno(error)),
+/// Lets the servers decide. Returns the lock that is in the way.
+async fn send(session: &Session, lock: &Lock) -> Result<Option<LockConflict>> {
+    loop {
+        return match session.change(Operation::Lock(lock.clone()), now()).await {
+            Ok(Outcome::LockConflict(conflict)) if conflict.has_ended => continue,
+            Ok(Outcome::LockConflict(conflict)) => Ok(Some(conflict)),
+            Ok(_) => Ok(None),
+            Err(error) if error.reason() == Some(Reason::LimitReached) => Err(Errno::ENOLCK),
+            Err(error) => Err(gone(errno(error))),
+        };
     }
 }
 
@@ -265,12 +222,8 @@ impl OpenFile {
         let Some(session) = session.filter(|_| lock.mode() != LockMode::Unlock) else {
             return Ok(None);
         };
-        let _turn = self.file.locks.order.lock().await;
-        let conflict = self
-            .file
-            .ask(&call.fs, &session, lock)
-            .await
-            .map_err(lock_errno)?;
+        let mut order = self.file.locks.order.lock().await;
+        let conflict = self.file.ask(&call.fs, &session, &mut order, lock).await?;
         Ok(conflict.map(|conflict| LockConflict {
             pid: if conflict.session == session.id() {
                 conflict.pid
@@ -291,7 +244,10 @@ impl OpenFile {
         loop {
             let unlocked = file.locks.unlocked.notified();
             let Some(conflict) = self.try_lock(call, &lock, waits).await? else {
-                return file.catch_up(fs, Occasion::Lock).await.map(drop);
+                return file
+                    .catch_up(fs, Occasion::Lock)
+                    .await
+                    .map(|attr| self.note_size(attr.size));
             };
             let is_here = fs
                 .sessions
@@ -300,7 +256,7 @@ impl OpenFile {
             // The kernel reports the last `close` of a file only after it has returned, so that unlock may be on its way.
             // That is so for `flock` and for `F_OFD_SETLK`, which looks like any lock of `fcntl` here.
             // Who has a lock of the file does not wait for that: the other one may wait for it, as SQLite does in each commit.
-            let has_lock = locked(&file.locks.holders).contains_key(&(lock.owner, lock.flock));
+            let has_lock = locked(&file.locks.holders).0.contains_key(&key_of(&lock));
             let may_end_soon = !is_here && pause < POLL && !has_lock;
             if !waits && !may_end_soon {
                 return Err(Errno::EAGAIN);
@@ -323,49 +279,42 @@ impl OpenFile {
         lock: &Lock,
         waits: bool,
     ) -> Result<Option<LockConflict>> {
-        let (fs, file, key) = (&call.fs, &self.file, (lock.owner, lock.flock));
-        let mut turn = file.locks.order.lock().await;
+        let (fs, file, key) = (&call.fs, &self.file, key_of(lock));
+        let mut order = file.locks.order.lock().await;
         let Some(session) = self.session_for(call, lock).await? else {
             return Ok(None);
         };
-        if locked(&file.locks.holders).is_empty() {
-            turn.begin().await;
+        let (is_first, address) = (
+            locked(&file.locks.holders).0.is_empty(),
+            file.state().address.clone(),
+        );
+        let turn = fs
+            .take_turn(&session, &address, (is_first, lock.mode() == LockMode::Exclusive))
+            .await;
+        order.is_unsure &= !is_first;
+        if is_first && turn.is_none() {
+            order.leave_gap().await;
         }
-        let before = locked(&file.locks.holders).get(&key).cloned();
-        let was_exclusive = before
-            .as_ref()
-            .is_some_and(|it| it.exclusive.overlaps(&range_of(lock)));
+        let was_exclusive = locked(&file.locks.holders)
+            .0
+            .get(&key)
+            .is_some_and(|it| it.has(lock).1);
         if was_exclusive && lock.mode() == LockMode::Shared {
             file.write_mapped_pages(fs).await;
             file.flush(fs).await;
         }
-        let (held, exclusive) = before
-            .clone()
-            .map(|it| (it.held, it.exclusive))
-            .unwrap_or_default();
-        let mut holder = Holder {
-            held,
-            exclusive,
-            session: session.clone(),
-            pid: lock.pid,
-            open: Arc::downgrade(self),
-        };
-        holder.set(range_of(lock), lock.mode());
-        locked(&file.locks.holders).insert(key, holder);
-        let answer = file.ask(fs, &session, lock.clone()).await;
-        if !matches!(answer, Ok(None)) {
-            locked(&file.locks.holders)
-                .entry(key)
-                .and_modify(|holder| match before {
-                    Some(before) => *holder = before,
-                    None => holder.held = Ranges::default(),
-                });
-            locked(&file.locks.holders).retain(|_, holder| !holder.held.is_empty());
+        let before = locked(&file.locks.holders).take(lock, session.clone(), self, turn);
+        let answer = file.ask(fs, &session, &mut order, lock.clone()).await;
+        if answer != Ok(None) {
+            let holders = &mut locked(&file.locks.holders).0;
+            // The session may have ended, and its locks with it.
+            let before = holders.remove(&key).and(before);
+            holders.extend(before.map(|before| (key, before)));
         }
         // As on Linux, `flock` gives up its shared lock while it waits. Two that convert theirs would wait for each other.
         if lock.flock && waits && matches!(answer, Ok(Some(_))) {
-            file.unlock(fs, &mut turn, unlock_of(key)).await?;
+            file.unlock(fs, &mut order, unlock_of(key)).await?;
         }
-        answer.map_err(lock_errno)
+        answer
     }
 }

@@ -4,13 +4,14 @@
 //! - `edit`: truncates, punches holes, shares blocks
 //! - `read`: reads with read-ahead, and finds holes. `small`: fetches small files together. `known`: bytes in memory
 //! - `pages`: what the kernel may have. `show`: tells it of other clients' writes
-//! - `locks`: `flock` and `fcntl`
+//! - `locks`: `flock` and `fcntl`. `held_locks`: those of this mount
 //! - `ranges`: sets of ranges, and written bytes
 //!
 //! Invariant: no question about a file is under way while one of its commits is. So each answer has exactly the commits that have
 //! returned, and any other version is the work of another client.
 
 mod edit;
+mod held_locks;
 mod known;
 mod locks;
 mod pages;
@@ -27,6 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use fuser::{Errno, FileAttr};
+use minfs_client::files::Opened;
 use minfs_client::proto::v1::{Pin, Unpin};
 use minfs_client::{Node, Operation, Session};
 use rustix::fs::OFlags;
@@ -74,6 +76,8 @@ struct State {
     /// When `node` was true. `None`: it must be asked for.
     as_of: Option<Instant>,
     view: Option<View>,
+    /// The last view of an earlier version that had the kernel's size. See [`OpenFile::former_bytes`].
+    former: Option<Arc<Opened>>,
     known: Known,
     kernel: KernelView,
     shown_at: Instant,
@@ -100,6 +104,10 @@ enum Writer {
 pub(crate) struct OpenFile {
     pub(crate) file: Arc<File>,
     read_ahead: Mutex<ReadAhead>,
+    /// The size that its last `read` or lock has found, and when.
+    told_size: Mutex<Option<(u64, Instant)>>,
+    /// When a read for the kernel's pages was refused last.
+    refused: Mutex<Option<Instant>>,
     writer: Mutex<Writer>,
     /// It has lost writes or locks with a session. All its calls fail.
     is_lost: AtomicBool,
@@ -120,11 +128,18 @@ impl OpenFile {
         Self {
             file,
             read_ahead: Mutex::default(),
+            told_size: Mutex::default(),
+            refused: Mutex::default(),
             writer: Mutex::new(Writer::None),
             is_lost: AtomicBool::new(false),
             told_write: opened.into(),
             told_fsync: opened.into(),
         }
+    }
+
+    /// A program must see no more than this size in what it reads next.
+    pub(crate) fn note_size(&self, size: u64) {
+        *locked(&self.told_size) = Some((size, Instant::now()));
     }
 
     fn has_written(&self) -> bool {
@@ -175,7 +190,10 @@ impl State {
     }
 
     fn forget_content(&mut self) {
-        self.view = None;
+        let opened = self.view.take().map(|view| view.opened);
+        self.former = opened
+            .filter(|it| it.node().size >= self.kernel.ceiling())
+            .or(self.former.take());
         self.known.clear();
         self.kernel.outdate();
     }
@@ -220,6 +238,11 @@ impl File {
 
     /// Asks the cache or the servers, unless the last answer is younger than `max_age`.
     pub(crate) async fn refresh(&self, fs: &Fs, max_age: Duration) -> Result<()> {
+        self.refresh_by(fs, max_age, false).await
+    }
+
+    /// `may_lag`: see [`Fs::glance`].
+    async fn refresh_by(&self, fs: &Fs, max_age: Duration, may_lag: bool) -> Result<()> {
         let address = {
             let mut state = self.state();
             let is_true = |as_of: Instant| as_of.elapsed() < max_age || !state.address.is_present();
@@ -235,7 +258,10 @@ impl File {
         };
         let _gate = self.gate.read().await;
         let asked = Instant::now();
-        let answer = fs.stat(&address).await;
+        let answer = match may_lag {
+            true => Box::pin(fs.glance(&address)).await,
+            false => fs.stat(&address).await,
+        };
         let mut state = self.state();
         match answer {
             Ok(node) => state.accept(&node, asked),
@@ -297,6 +323,7 @@ impl Fs {
             },
             as_of: None,
             view: None,
+            former: None,
             known: Known::default(),
             kernel: KernelView::new(pages.map_or(Pages::None, |_| Pages::Current), size),
             shown_at: Instant::now(),

@@ -17,6 +17,9 @@ const SETTLE: Duration = Duration::from_millis(20);
 /// A read that cannot end early yet is refused after this time.
 pub(super) const RETRY: Duration = Duration::from_millis(30);
 
+/// Nothing disturbs the kernel for so long then, unless it has asked again. A second refusal kills a program that maps the page.
+const QUIET: Duration = Duration::from_millis(200);
+
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KernelView {
@@ -55,6 +58,11 @@ impl KernelView {
             has_read: true,
             ..Self::default()
         }
+    }
+
+    /// The largest size that it may have.
+    pub fn ceiling(&self) -> u64 {
+        self.ceiling
     }
 
     /// The content has changed, and not through the kernel's pages.
@@ -105,7 +113,7 @@ impl KernelView {
         let is_safe = (is_exact || !is_asked) && self.lower(end, asked, now);
         match is_safe {
             true => self.disturb(now),
-            false => self.settles_at = Some(now + RETRY + SETTLE),
+            false => self.settles_at = Some(now + QUIET),
         }
         is_safe
     }

@@ -20,9 +20,21 @@ impl Ranges {
         self.0.range(..end).next_back().map(|(start, end)| *start..*end)
     }
 
+    /// The first of its ranges that overlaps `range`.
+    pub(super) fn overlap(&self, range: &Range<u64>) -> Option<Range<u64>> {
+        let next = self
+            .0
+            .range(range.start..)
+            .next()
+            .map(|(start, end)| *start..*end);
+        let around = self
+            .last_before(range.start)
+            .filter(|last| last.end > range.start);
+        around.or(next).filter(|found| found.start < range.end)
+    }
+
     pub(super) fn overlaps(&self, range: &Range<u64>) -> bool {
-        self.last_before(range.end)
-            .is_some_and(|last| last.end > range.start)
+        self.overlap(range).is_some()
     }
 
     pub(super) fn covers(&self, range: &Range<u64>) -> bool {

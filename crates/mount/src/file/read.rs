@@ -32,12 +32,15 @@ const SEQUENTIAL: u64 = 128 << 10;
 /// What is fetched ahead is dropped when its reader pauses for this time.
 const IDLE: Duration = Duration::from_secs(5);
 
+/// The kernel has tried twice to read a page within this time after it has asked for the size.
+const READ_WITHIN: Duration = Duration::from_millis(200);
+
 /// A file is located again when so many ranges were written since.
 const MAX_WRITTEN: usize = 1024;
 
 /// The blocks of a file as they were located. They stay true where this mount has not written since.
 pub(super) struct View {
-    opened: Arc<Opened>,
+    pub opened: Arc<Opened>,
     written: Ranges,
 }
 
@@ -335,7 +338,7 @@ impl OpenFile {
         }
         file.state().kernel.fill();
         loop {
-            let chunks = file.read(fs, wanted.clone(), Some(self)).await?;
+            let mut chunks = file.read(fs, wanted.clone(), Some(self)).await?;
             let end = wanted.start + chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
             let is_safe = {
                 let mut state = file.state();
@@ -353,10 +356,32 @@ impl OpenFile {
                 }
                 return Ok(chunks);
             }
+            let last_refusal = locked(&self.refused).replace(Instant::now());
+            if last_refusal.is_some_and(|at| at.elapsed() < 10 * READ_WITHIN)
+                && let Some(rest) = self.former_bytes(end..wanted.end).await
+            {
+                chunks.push(rest);
+                return Ok(chunks);
+            }
             // The kernel asks again by itself. Only after a second error does it tell the program, which tries again, too.
             tokio::time::sleep(RETRY).await;
             return Err(Errno::EINTR);
         }
+    }
+
+    /// What the file had in `range` before another client cut it, for a kernel that may keep the larger size. Zeros would be bytes
+    /// that nobody wrote, and a second error kills a program that maps the page. `None` also if the program must see the cut.
+    async fn former_bytes(&self, range: Range<u64>) -> Option<Bytes> {
+        let knows_cut = |(size, at): (u64, Instant)| size <= range.start && at.elapsed() < READ_WITHIN;
+        let former = self.file.state().former.clone();
+        let former = former.filter(|_| !locked(&self.told_size).is_some_and(knows_cut))?;
+        let read = former.read_at(range.start, (range.end - range.start) as usize);
+        let rest = tokio::time::timeout(READ_WITHIN * 10, read).await.ok()?.ok()?;
+        let kernel = &mut self.file.state().kernel;
+        // The next look at the file drops these pages.
+        kernel.fill();
+        kernel.outdate();
+        (range.start + rest.len() as u64 >= range.end.min(kernel.ceiling())).then_some(rest)
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Invariant: no answer about an open file has a size that has not passed [`File::show`], or that of a truncation.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -33,9 +34,16 @@ pub(crate) enum Occasion {
 }
 
 /// See [`File::resizing`].
-pub(crate) struct Resizing<'f>(&'f File);
+pub(crate) struct Resizing<F: Deref<Target = File>>(F);
 
-impl Drop for Resizing<'_> {
+impl<F: Deref<Target = File>> Resizing<F> {
+    fn begin(file: F) -> Self {
+        file.state().kernel.resizing += 1;
+        Resizing(file)
+    }
+}
+
+impl<F: Deref<Target = File>> Drop for Resizing<F> {
     fn drop(&mut self) {
         let kernel = &mut self.0.state().kernel;
         kernel.resizing -= 1;
@@ -98,8 +106,13 @@ impl File {
                 )
             };
             if drops || last.is_some() {
-                let (last, _resizing) = (last.map(|byte| (attr.size - 1, byte)), self.resizing());
-                fs.notices.show(self.number, drops, last, showing).await;
+                let (last, resizing) = (
+                    last.map(|byte| (attr.size - 1, byte)),
+                    Resizing::begin(self.clone()),
+                );
+                fs.notices
+                    .show(self.number, drops, last, (showing, resizing))
+                    .await;
             }
             return attr;
         }
@@ -118,7 +131,7 @@ impl File {
     }
 
     /// Waits until a write may disturb the kernel.
-    pub(crate) async fn begin_write(&self) -> Resizing<'_> {
+    pub(crate) async fn begin_write(&self) -> Resizing<&File> {
         loop {
             {
                 let kernel = &mut self.state().kernel;
@@ -132,9 +145,8 @@ impl File {
     }
 
     /// As long as the result lives, the kernel may ignore the size of an answer or of a short read.
-    pub(crate) fn resizing(&self) -> Resizing<'_> {
-        self.state().kernel.resizing += 1;
-        Resizing(self)
+    pub(crate) fn resizing(&self) -> Resizing<&File> {
+        Resizing::begin(self)
     }
 
     /// `None`: it cannot be read. Then the kernel gets the size with a later answer.
@@ -188,14 +200,14 @@ impl File {
         tokio::spawn(async move {
             let _held = (following, fs.followers.acquire().await);
             // A request that has come meanwhile shows it, and a notice would void its answer.
-            if file.refresh(&fs, Duration::ZERO).await.is_ok() && file.state().shown_at == began {
+            if file.refresh_by(&fs, Duration::ZERO, true).await.is_ok() && file.state().shown_at == began {
                 file.show(&fs, Occasion::Other, began).await;
             }
         });
     }
 
     /// Makes the kernel write the pages that mappings have changed.
-    pub(crate) async fn write_mapped_pages(&self, fs: &Fs) {
+    pub(crate) async fn write_mapped_pages(self: &Arc<Self>, fs: &Fs) {
         let showing = self.showing.clone().lock_owned().await;
         {
             let mut state = self.state();
@@ -204,7 +216,9 @@ impl File {
             }
             state.kernel.pages = Pages::None;
         }
-        let _resizing = self.resizing();
-        fs.notices.show(self.number, true, None, showing).await;
+        let resizing = Resizing::begin(self.clone());
+        fs.notices
+            .show(self.number, true, None, (showing, resizing))
+            .await;
     }
 }

@@ -24,7 +24,7 @@ impl OpenFile {
     pub(crate) async fn sync(&self, fs: &Arc<Fs>, uid: Uid) -> Result<()> {
         self.file.flush(fs).await;
         self.file.state().pending.is_synced = true;
-        let is_drained = fs.leases.drained().await;
+        let drained = fs.leases.drained().await;
         let (own, any) = {
             let mut losses = fs.losses();
             let own = losses.sync(self.file.number, uid, self.told_fsync.load(Ordering::Relaxed));
@@ -34,7 +34,7 @@ impl OpenFile {
             (own, any)
         };
         self.fail_with(own)?;
-        (is_drained && !any).then_some(()).ok_or(Errno::EIO)
+        (!any).then_some(()).ok_or(Errno::EIO).and(drained)
     }
 }
 
@@ -50,18 +50,18 @@ impl Fs {
         let mut closed = self.all_files();
         closed.retain(|file| !open.contains(&file.number));
         join_all(closed.iter().map(|file| file.flush(self))).await;
-        self.leases.drained().await;
+        let _ = self.leases.drained().await;
     }
 
     /// `fsync` of a directory. `syncfs` does not reach a mount, so it stores everything.
     pub(crate) async fn sync_directory(self: &Arc<Self>, number: u64, handle: u64, uid: Uid) -> Result<()> {
         let open = self.listings.get(handle)?;
         self.flush_all().await;
-        let is_drained = self.leases.drained().await;
+        let drained = self.leases.drained().await;
         let mut losses = self.losses();
         let own = losses.sync(number, uid, open.synced.load(Ordering::Relaxed));
-        let is_whole = !losses.sync_any() && is_drained;
+        let any = losses.sync_any();
         open.synced.store(losses.now(), Ordering::Relaxed);
-        own.or((!is_whole).then_some(Errno::EIO)).map_or(Ok(()), Err)
+        own.or(any.then_some(Errno::EIO)).map_or(drained, Err)
     }
 }

@@ -171,12 +171,26 @@ impl State {
         patch.write.is_same_save = !std::mem::take(&mut self.pending.is_synced);
     }
 
-    /// All its content is in the session's queue.
-    fn queued(&mut self, fs: &Fs, node: minfs_client::Node, data: Bytes) {
+    /// Puts a patch that leaves the file with these `bytes` into the session's queue, if it can.
+    fn queue(
+        &mut self,
+        fs: &Fs,
+        (session, bytes): (&Session, u64),
+        patch: impl FnOnce(&mut Self) -> Option<Patch>,
+    ) -> Option<()> {
+        let (file, mut data) = (self.address.handle(), Bytes::new());
+        let node = fs.leases.queue_content(session, (&file, bytes), || {
+            let mut patch = patch(self)?;
+            self.address_patch(&mut patch);
+            data = patch.content.first().cloned().unwrap_or_default().1;
+            Some((fs.transfers.clone(), patch))
+        })?;
         fs.metrics.queued.inc();
+        self.known.clear();
         self.known.add(fs, 0, &data);
         locked(&fs.small_files).keep(&node, data);
         (self.node, self.as_of, self.view) = (node, Some(Instant::now()), None);
+        Some(())
     }
 
     fn committed(&mut self, fs: &Fs, patch: &Patch, written: Written, sent: Instant) {
@@ -325,64 +339,34 @@ impl File {
 
     /// The same, but under a write lease it is enough that it is in the session's queue.
     pub(crate) async fn hand_over(self: &Arc<Self>, fs: &Arc<Fs>) {
-        if self.write_behind(fs).is_none() {
+        let is_small = |batch: &&Batch| batch.dirty.end() <= SMALL;
+        let session = self
+            .state()
+            .pending
+            .collecting
+            .as_ref()
+            .filter(is_small)
+            .map(|it| it.admitted.session.clone());
+        if let Some(session) = &session {
+            session.wait_for_room().await;
+        }
+        if session.and_then(|_| self.write_behind(fs)).is_none() {
             self.flush(fs).await;
         }
     }
 
-    /// Queues all content of a file that was empty, if it travels in the log. A little more is sealed: its task stores it, and
-    /// queues the `Write`. Any other `Write` may be refused.
-    fn write_behind(self: &Arc<Self>, fs: &Arc<Fs>) -> Option<()> {
+    /// Queues all content of a small file that was empty. Any other `Write` may be refused.
+    fn write_behind(&self, fs: &Fs) -> Option<()> {
         let (_gate, mut state) = (self.gate.try_write().ok()?, self.state());
-        let is_whole = |batch: &&Batch| {
-            batch.dirty.0.keys().eq([&0])
-                && batch.dirty.end() <= SMALL
-                && state.pending.sealed.is_empty()
-                && state.node.size == 0
-        };
-        let batch = state.pending.collecting.as_ref().filter(is_whole)?;
-        let (session, bytes, file) = (
-            batch.admitted.session.clone(),
-            batch.dirty.end(),
-            state.address.handle(),
-        );
-        let take = |state: &mut State| {
+        let batch = state.pending.collecting.as_ref()?;
+        let (session, bytes) = (batch.admitted.session.clone(), batch.dirty.end());
+        let is_whole = batch.dirty.0.keys().eq([&0]) && bytes <= SMALL;
+        (is_whole && state.pending.sealed.is_empty() && state.node.size == 0).then_some(())?;
+        state.queue(fs, (&session, bytes), |state| {
             let mut batch = state.pending.collecting.take()?;
             batch.dirty.0.values_mut().for_each(Vec::shrink_to_fit);
-            Some(batch.into_patch())
-        };
-        if bytes > MAX_INLINE_BYTES as u64 {
-            let ahead_in = Some(fs.leases.writing(&session, &file)?.taken_in);
-            let (patch, Admitted { room, .. }) = take(&mut state)?;
-            drop(self.enqueue(fs, &mut state, (session, patch), Some(room), ahead_in));
-            return None;
-        }
-        let mut data = Bytes::new();
-        let node = fs.leases.queue_content(&session, (&file, bytes), || {
-            let (mut patch, _) = take(&mut state)?;
-            state.address_patch(&mut patch);
-            data = patch.content[0].1.clone();
-            Some((fs.transfers.clone(), patch, None))
-        })?;
-        state.queued(fs, node, data);
-        Some(())
-    }
-
-    /// Queues the `Write` of the first sealed batch, if it can. It takes `staged` then.
-    fn write_staged_behind(
-        &self,
-        fs: &Fs,
-        session: &Session,
-        patch: &Patch,
-        staged: &mut Staged,
-    ) -> Option<()> {
-        let (mut state, data) = (self.state(), patch.content[0].1.clone());
-        let whole = (patch.write.file.as_ref()?, data.len() as u64);
-        let queued = || Some((fs.transfers.clone(), patch.clone(), Some(std::mem::take(staged))));
-        let node = fs.leases.queue_content(session, whole, queued)?;
-        state.pending.sealed.pop_front();
-        state.queued(fs, node, data);
-        Some(())
+            Some(batch.into_patch().0)
+        })
     }
 
     fn seal_in(self: &Arc<Self>, fs: &Arc<Fs>, state: &mut State) {
@@ -390,29 +374,31 @@ impl File {
             return;
         };
         let (patch, Admitted { session, room, .. }) = batch.into_patch();
-        drop(self.enqueue(fs, state, (session, patch), Some(room), None));
+        drop(self.enqueue(fs, state, (session, patch), Some(room)));
     }
 
-    /// Commits `write` behind all that is buffered. Its refusal is no failure of the file.
-    pub(super) fn edit(self: &Arc<Self>, fs: &Arc<Fs>, session: Session, write: Write) -> Done {
-        let mut state = self.state();
-        self.seal_in(fs, &mut state);
+    /// Commits `write` behind all that is buffered. Its refusal is no failure of the file. `None`: it empties the file, and is queued.
+    pub(super) fn edit(self: &Arc<Self>, fs: &Arc<Fs>, session: Session, write: Write) -> Option<Done> {
+        let (gate, mut state) = (self.gate.try_write(), self.state());
         let patch = Patch {
             write,
             time: now(),
             ..Patch::default()
         };
-        self.enqueue(fs, &mut state, (session, patch), None, None)
+        let may_queue = gate.is_ok() && patch.write.truncate == Some(0) && state.pending.is_empty();
+        if may_queue && state.queue(fs, (&session, 0), |_| Some(patch.clone())).is_some() {
+            return None;
+        }
+        self.seal_in(fs, &mut state);
+        Some(self.enqueue(fs, &mut state, (session, patch), None))
     }
 
-    /// `ahead_in`: the `Write` may be queued. See [`Patch::ahead_in`].
     fn enqueue(
         self: &Arc<Self>,
         fs: &Arc<Fs>,
         state: &mut State,
         (session, mut patch): (Session, Patch),
         room: Option<OwnedSemaphorePermit>,
-        ahead_in: Option<u64>,
     ) -> Done {
         state.address_patch(&mut patch);
         let patch = Arc::new(patch);
@@ -421,22 +407,15 @@ impl File {
         let (file, fs, of_task) = (self.clone(), fs.clone(), patch.clone());
         let task = tokio::spawn(async move {
             let _room = room;
-            let mut staged = tokio::select! {
+            let staged = tokio::select! {
                 biased;
-                staged = file.stage(&fs, &of_task, ahead_in) => staged,
+                staged = file.stage(&fs, &of_task) => staged,
                 () = session.ended() => Err(Errno::EIO),
             };
             if let Some(before) = before {
                 let _ = before.await;
             }
             let _gate = file.gate.write().await;
-            if let (Ok(staged), Some(_)) = (&mut staged, ahead_in)
-                && file
-                    .write_staged_behind(&fs, &session, &of_task, staged)
-                    .is_some()
-            {
-                return Ok(());
-            }
             let is_behind_failure = failures.is_some_and(|then| then != file.state().pending.failures);
             let sent = (Instant::now(), fs.leases.changing(vec![file.number]));
             let written = match staged {
@@ -458,19 +437,7 @@ impl File {
         done
     }
 
-    async fn stage(&self, fs: &Fs, patch: &Patch, ahead_in: Option<u64>) -> Result<Staged> {
-        // Only one try: the directory may be gone by the next.
-        if ahead_in.is_some()
-            && let Ok(staged) = fs
-                .transfers
-                .try_stage(&Patch {
-                    ahead_in,
-                    ..patch.clone()
-                })
-                .await
-        {
-            return Ok(staged);
-        }
+    async fn stage(&self, fs: &Fs, patch: &Patch) -> Result<Staged> {
         // The file itself may still be in the queue.
         let is_small = patch.content.iter().map(|(_, data)| data.len()).sum::<usize>() <= MAX_INLINE_BYTES;
         if !is_small {

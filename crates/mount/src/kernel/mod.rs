@@ -1,6 +1,7 @@
 //! Translates the kernel's requests into calls of [`Fs`](crate::fs::Fs), and their results into answers.
 
 mod answers;
+mod listings;
 mod write;
 
 use std::ffi::OsStr;
@@ -14,9 +15,9 @@ use bytes::Bytes;
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, Errno, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo,
     InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier,
-    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl,
-    ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
-    RequestId, StatxMask, TimeOrNow, WriteFlags, XattrFlags,
+    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite,
+    ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags, XattrFlags,
 };
 use futures::FutureExt;
 use minfs_client::names::escape;
@@ -101,6 +102,8 @@ impl Filesystem for Requests {
             | InitFlags::FUSE_POSIX_ACL
             | InitFlags::FUSE_DONT_MASK;
         let useful = InitFlags::FUSE_PARALLEL_DIROPS
+            | InitFlags::FUSE_DO_READDIRPLUS
+            | InitFlags::FUSE_READDIRPLUS_AUTO
             | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP
             | InitFlags::FUSE_EXPORT_SUPPORT;
         let added = config.add_capabilities(needed | useful & config.capabilities());
@@ -427,7 +430,22 @@ impl Filesystem for Requests {
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
         let work = |call: Call| async move { call.fs.list(ino.0, fh.0, offset).await };
         self.serve(("readdir", req), reply, work, move |reply, window| {
-            window.answer(offset, reply)
+            listings::answer(&window, offset, reply)
+        });
+    }
+
+    fn readdirplus(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        reply: ReplyDirectoryPlus,
+    ) {
+        let (fs, pid) = (self.fs.clone(), req.pid());
+        let work = |call: Call| async move { call.fs.list(ino.0, fh.0, offset).await };
+        self.serve(("readdir", req), reply, work, move |reply, window| {
+            fs.answer_with_attributes(pid, (ino.0, &window, offset), reply)
         });
     }
 

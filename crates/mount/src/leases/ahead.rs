@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 
 use fuser::FileType;
 use futures::future::{BoxFuture, FutureExt, Shared, join_all};
-use minfs_leases::Mode;
 
-use super::{Leases, PATIENCE, State};
+use super::{Leases, PATIENCE, READ, State};
 use crate::fs::Fs;
 use crate::inodes::{Address, Place};
 
@@ -57,7 +56,7 @@ impl State {
         let is_new = |it: &u64| {
             let known = self.cache.peek(*it);
             !self.ahead.fetches.contains_key(it)
-                && !self.is_declined(*it, Mode::Read)
+                && !self.is_declined(*it, READ)
                 && known.is_none_or(|it| !it.is_complete && it.listed.is_empty())
         };
         let room = if self.cache.is_crowded() {
@@ -91,7 +90,7 @@ impl Fs {
             let (fs, address) = (self.clone(), Address::of_directory(directory.tree, next));
             let fetch = async move {
                 // One try. Whoever works there must not be disturbed again and again for a guess.
-                if let Some(answered) = fs.leases.ask(next, Mode::Read) {
+                if let Some(answered) = fs.leases.ask(next, READ) {
                     answered.await;
                 }
                 if fs.leases.state().is_valid(next) {

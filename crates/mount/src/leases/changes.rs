@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use fuser::Errno;
 use futures::future::join_all;
-use minfs_client::files::{Files, Patch, Staged};
+use minfs_client::files::{Files, Patch};
+use minfs_client::proto::object_keys::{ATTRIBUTES, PART_SIZES};
 use minfs_client::proto::v1::lease::Action;
 use minfs_client::proto::v1::{Expected, Handle, Lock, Reserve, Time, Written};
 use minfs_client::{Kind, Node, Operation, Outcome, Session};
@@ -18,9 +19,10 @@ use minfs_leases::{Mode, RESERVED_INODES};
 use super::cache::{Tick, Writing};
 use super::effect::{Effect, plain_handle};
 use super::rooms::Rooms;
-use super::{Leases, PATIENCE, State, operation};
+use super::{Leases, PATIENCE, State, WRITE, operation};
 use crate::attributes::{keep_atime, set_patched};
-use crate::errno::Result;
+use crate::errno::{Result, errno};
+use crate::file::SMALL;
 use crate::fs::Fs;
 
 /// A write lease pays after so many recent changes in its directory, or in the whole mount. A single change needs none.
@@ -237,6 +239,7 @@ impl Leases {
         change: (&Operation, Expected, Time),
         effect: &mut Effect,
     ) -> Option<u64> {
+        session.wait_for_room().await;
         let is_mkdir = matches!(effect, Effect::Create(_, node) if node.kind() == Kind::Directory);
         let directories = {
             let mut state = self.state();
@@ -286,7 +289,7 @@ impl Leases {
             && state.behind.rooms.wants_more(quota)
         {
             let (answer, this, session) = (
-                state.request(session, directory, true),
+                state.request(session, directory, WRITE),
                 self.clone(),
                 session.clone(),
             );
@@ -300,7 +303,7 @@ impl Leases {
 
     async fn reserve(&self, session: &Session) {
         let _alone = self.reserving.lock().await;
-        let is_useless = |state: &State| state.behind.is_reserved() || state.is_declined(0, Mode::Write);
+        let is_useless = |state: &State| state.behind.is_reserved() || state.is_declined(0, WRITE);
         if is_useless(&self.state()) {
             return;
         }
@@ -316,32 +319,57 @@ impl Leases {
                 }
                 (behind.bytes, behind.reserved) = (RESERVED_BYTES, Some(Instant::now()));
             }
-            Ok(_) | Err(_) => drop(state.declined.insert((0, true), Instant::now() + PATIENCE)),
+            Ok(_) | Err(_) => drop(state.declined.insert((0, WRITE), Instant::now() + PATIENCE)),
         }
     }
 
-    /// Queues the first content of an empty file, and returns the changed file. It calls `patch` only if it can queue `bytes`.
+    /// Counts a file that is about to be rewritten, and takes what its changes need to be queued, if that pays.
+    pub(crate) async fn prepare_rewrite(self: &Arc<Self>, session: &Session, directory: u64) {
+        let pays = {
+            let mut state = self.state();
+            self.top_up(&mut state, session, directory);
+            state.behind.count(directory, false) && self.most == Some(Mode::Write)
+        };
+        if pays {
+            tokio::join!(self.take(directory, Mode::Write), self.reserve(session));
+            session.wait_for_room().await;
+        }
+    }
+
+    /// Queues the first content of an empty file, or with 0 `bytes` the truncation of a small one. Returns the changed file. It calls
+    /// `patch` only if it can queue that.
     pub(crate) fn queue_content(
         &self,
         session: &Session,
         (file, bytes): (&Handle, u64),
-        patch: impl FnOnce() -> Option<(Files, Patch, Option<Staged>)>,
+        patch: impl FnOnce() -> Option<(Files, Patch)>,
     ) -> Option<Node> {
         let state = &mut *self.state();
         let (directory, inode) = (plain_handle(&state.cache, file)?, file.inode);
-        let is_first = state.node(inode)?.size == 0 && state.behind.is_reserved();
-        (is_first && state.may_queue(session, &[directory], &[inode])).then_some(())?;
+        let Node { size, extended, .. } = state.node(inode)?;
+        let is_certain = match bytes {
+            // Only the servers know what is left of the attributes of an S3 object.
+            0 => {
+                *size <= SMALL
+                    && ![ATTRIBUTES, PART_SIZES]
+                        .iter()
+                        .any(|it| extended.contains_key(*it))
+            }
+            _ => *size == 0 && state.behind.is_reserved(),
+        };
+        (is_certain && state.may_queue(session, &[directory], &[inode])).then_some(())?;
         let (writing, version) = (state.cache.peek(directory)?.writing, state.cache.tick());
         state.behind.rooms.take(writing.quota, Room { bytes, files: 0 })?;
         let node = state.cache.node_mut(inode)?;
-        let (files, mut patch, staged) = patch()?;
+        let (files, mut patch) = patch()?;
         keep_atime(node);
         set_patched(node, &patch);
-        (node.size, node.version) = (bytes, version);
+        (node.size, node.holes, node.version) = (bytes, 0, version);
+        (node.md5, node.crc32c) = (String::new(), None);
         let node = node.clone();
         patch.ahead_in = Some(writing.taken_in);
         state.behind.bytes = state.behind.bytes.saturating_sub(bytes);
-        let number = session.write_content_behind(files, patch, staged);
+        let number = session.write_content_behind(files, patch, None);
         state.note_queued(number, &[directory], &[inode]);
         Some(node)
     }
@@ -361,15 +389,17 @@ impl Leases {
         is_covered
     }
 
-    /// Waits until all that has returned is committed. `false`: the session has ended first.
-    pub(crate) async fn drained(&self) -> bool {
-        let (session, last) = {
-            let state = self.state();
-            (state.session.clone(), state.behind.last)
-        };
-        match session {
-            Some(session) => session.barrier(last).await,
-            None => true,
+    /// The session, and the number of the last change that has returned.
+    pub(super) fn last_queued(&self) -> Option<(Session, u64)> {
+        let state = self.state();
+        Some((state.session.clone()?, state.behind.last))
+    }
+
+    /// Waits until all that has returned is committed. `EIO`: the session has ended first. `ENOSPC`: it waits for space.
+    pub(crate) async fn drained(&self) -> Result<()> {
+        match self.last_queued() {
+            Some((session, last)) => session.barrier_unless_full(last).await.map_err(errno),
+            None => Ok(()),
         }
     }
 

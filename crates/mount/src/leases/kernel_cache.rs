@@ -7,7 +7,7 @@
 //! Invariant: the kernel keeps only what equals the cache, and never beyond the term.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
 use fuser::FileAttr;
@@ -176,8 +176,59 @@ impl Leases {
     }
 }
 
+/// Decides for how long the kernel may keep what a thread gets. It must live until the answer is sent, so that no sweep comes before.
+pub(crate) struct Answering<'f> {
+    fs: &'f Fs,
+    state: MutexGuard<'f, State>,
+    thread: u32,
+}
+
+impl Answering<'_> {
+    /// The times for `place`, and for the attributes `found` of the inode with this number. `open`: what an open file shows.
+    pub(crate) fn times(
+        &mut self,
+        place: Option<Place>,
+        found: Option<(u64, &FileAttr)>,
+        open: Option<Option<(u64, FileAttr)>>,
+    ) -> (Duration, Duration) {
+        let Answering {
+            fs,
+            ref mut state,
+            thread,
+        } = *self;
+        let (mut of_name, mut of_attributes) = (Duration::ZERO, Duration::ZERO);
+        if let Some(place) = place.filter(|_| fs.notices.can_expire()) {
+            let directory = fs.inode_of(place.parent);
+            let known = state
+                .cache
+                .name(directory, &place.name)
+                .map(|entry| entry.map(|it| it.number));
+            if known == Some(found.map(|(number, _)| number)) && !state.cache.is_changing(directory) {
+                of_name = state.tell(directory, thread, |told, now| told.names.extend([(place, now)]));
+            }
+        }
+        if let Some((number, attr)) = found
+            && let Some((directory, node)) = state.cache.node(fs.inode_of(number))
+            && open.map_or_else(
+                || attr_of(node.inode, node) == *attr,
+                |shown| shown == Some((node.version, *attr)),
+            )
+        {
+            of_attributes = state.tell(directory, thread, |told, now| {
+                told.attributes.extend([(number, now)])
+            });
+        }
+        (of_name, of_attributes)
+    }
+}
+
 impl Fs {
-    /// Calls `answer` with the times for which the kernel may keep `place`, and the attributes `found` of the inode with this number.
+    pub(crate) fn answering(&self, thread: u32) -> Answering<'_> {
+        let (fs, state) = (self, self.leases.state());
+        Answering { fs, state, thread }
+    }
+
+    /// Calls `answer` with the [times](Answering::times) of one name and its attributes.
     pub(crate) fn answer(
         &self,
         thread: u32,
@@ -188,30 +239,8 @@ impl Fs {
         let open = found
             .and_then(|(number, _)| self.open_file(number))
             .map(|file| file.shown());
-        // Until the answer is sent, so that no sweep comes before it.
-        let mut state = self.leases.state();
-        let (mut of_name, mut of_attributes) = (Duration::ZERO, Duration::ZERO);
-        if let Some(place) = place.filter(|_| self.notices.can_expire()) {
-            let directory = self.inode_of(place.parent);
-            let known = state
-                .cache
-                .name(directory, &place.name)
-                .map(|entry| entry.map(|it| it.number));
-            if known == Some(found.map(|(number, _)| number)) && !state.cache.is_changing(directory) {
-                of_name = state.tell(directory, thread, |told, now| told.names.extend([(place, now)]));
-            }
-        }
-        if let Some((number, attr)) = found
-            && let Some((directory, node)) = state.cache.node(self.inode_of(number))
-            && open.map_or_else(
-                || attr_of(node.inode, node) == *attr,
-                |shown| shown == Some((node.version, *attr)),
-            )
-        {
-            of_attributes = state.tell(directory, thread, |told, now| {
-                told.attributes.extend([(number, now)])
-            });
-        }
+        let mut answering = self.answering(thread);
+        let (of_name, of_attributes) = answering.times(place, found, open);
         answer(of_name, of_attributes);
     }
 }

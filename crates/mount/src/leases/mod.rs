@@ -2,7 +2,7 @@
 //!
 //! - `cache`: names and attributes. `reads`: answers from it, or fills it. `ahead`: fills it ahead of a walk
 //! - `effect`: what a change does to it. `changes`: queues a change, or waits for it. `rooms`: what may be queued below quotas
-//! - `kernel_cache`: what the kernel may keep
+//! - `kernel_cache`: what the kernel may keep. `turns`: write leases for programs that lock files
 //!
 //! Invariant: the holder, the caches and the order of the session's queue change together, under one mutex.
 
@@ -13,6 +13,7 @@ mod effect;
 mod kernel_cache;
 mod reads;
 mod rooms;
+mod turns;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -20,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use minfs_client::proto::v1::lease::Action;
-use minfs_client::proto::v1::{GiveBackLeases, Lease, TakeLease, Time};
+use minfs_client::proto::v1::{GiveBackLeases, Lease, LeaseManner, TakeLease, Time};
 use minfs_client::{Operation, Outcome, Reason, Session};
 use minfs_leases::table::MAX_GIVEN_BACK;
 use minfs_leases::{Duties, Holder, Mode};
@@ -55,9 +56,16 @@ struct State {
     cache: Cache,
     kernel: KernelCache,
     ahead: ahead::Ahead,
-    /// By directory, and whether it was a write lease: until when it is not asked for.
-    declined: HashMap<(u64, bool), Instant>,
+    locking: turns::Locking,
+    /// Until when a lease on a directory is not asked for in the same way.
+    declined: HashMap<(u64, Way), Instant>,
 }
+
+/// What is asked for, and how.
+type Way = (Mode, LeaseManner);
+
+const READ: Way = (Mode::Read, LeaseManner::Plain);
+const WRITE: Way = (Mode::Write, LeaseManner::Plain);
 
 fn operation(action: Action) -> Operation {
     Operation::Lease(Lease { action: Some(action) })
@@ -86,13 +94,14 @@ impl State {
         &mut self,
         session: &Session,
         directory: u64,
-        write: bool,
+        (mode, manner): Way,
     ) -> impl Future<Output = (rooms::Asked, minfs_client::Result<Outcome>)> + use<> {
         let take = TakeLease {
             directory,
-            write,
+            write: mode == Mode::Write,
             generation: self.holder.generation(),
-            books: write,
+            books: mode == Mode::Write,
+            manner: manner.into(),
         };
         let asked = self.behind.rooms.ask(self.cache.tick());
         let answer = session.change_once(operation(Action::Take(take)), Time::default());
@@ -108,9 +117,9 @@ impl State {
         Some(booked.quota)
     }
 
-    fn is_declined(&self, directory: u64, mode: Mode) -> bool {
+    fn is_declined(&self, directory: u64, way: Way) -> bool {
         self.declined
-            .get(&(directory, mode == Mode::Write))
+            .get(&(directory, way))
             .is_some_and(|until| Instant::now() < *until)
     }
 }
@@ -149,8 +158,11 @@ impl Leases {
                 let duties = state.holder.renewed(sent, &renewal);
                 self.carry_out(&mut state, duties);
             }
-            // The session has the sender.
-            let _ = renewals.changed().await;
+            tokio::select! {
+                // The session has the sender.
+                _ = renewals.changed() => (),
+                () = self.end_turns() => (),
+            }
         }
     }
 
@@ -176,7 +188,9 @@ impl Leases {
                 .iter()
                 .for_each(|session| give_back(session, &all, false));
         }
-        self.drained().await;
+        if let Some((session, last)) = self.last_queued() {
+            session.barrier(last).await;
+        }
     }
 
     /// Gives up what is idle or too much.
@@ -189,6 +203,7 @@ impl Leases {
             state.behind.rooms.clear();
         }
         state.declined.retain(|_, until| now < *until);
+        state.locking.tend();
         state
             .behind
             .forget_through(state.session.as_ref().map_or(0, Session::committed));
@@ -229,30 +244,28 @@ impl Leases {
         let began = Instant::now();
         let tries = async {
             // A task of its own: the holder must get the answer, also if the call is interrupted.
-            while let Some(answered) = self.ask(directory, mode)
+            while let Some(answered) = self.ask(directory, (mode, LeaseManner::Plain))
                 && matches!(tokio::spawn(answered).await, Ok(Some(Reason::Leased)))
             {
                 Session::pause(began).await;
             }
         };
-        if Some(mode) <= self.most {
-            let _ = tokio::time::timeout(PATIENCE, tries).await;
-        }
+        let _ = tokio::time::timeout(PATIENCE, tries).await;
     }
 
     /// Sends a request, unless it is useless. The future gives the reason of a refusal.
     fn ask(
         self: &Arc<Self>,
         directory: u64,
-        mode: Mode,
+        way @ (mode, _): Way,
     ) -> Option<impl Future<Output = Option<Reason>> + use<>> {
-        let (mut state, write, this) = (self.state(), mode == Mode::Write, self.clone());
+        let (mut state, this) = (self.state(), self.clone());
         let session = state
             .session
             .clone()
-            .filter(|_| !state.is_declined(directory, mode))?;
+            .filter(|_| Some(mode) <= self.most && !state.is_declined(directory, way))?;
         let request = state.holder.ask(directory, mode, Session::clock())?;
-        let answer = state.request(&session, directory, write);
+        let answer = state.request(&session, directory, way);
         Some(async move {
             let (asked, answer) = answer.await;
             let (mut state, reason) = (
@@ -270,9 +283,12 @@ impl Leases {
                     quota,
                 };
             } else if reason != Some(Reason::Leased) {
-                state
-                    .declined
-                    .insert((directory, write), Instant::now() + PATIENCE);
+                let pause = if way == turns::IN_TURN {
+                    turns::AFTER_VISITOR
+                } else {
+                    PATIENCE
+                };
+                state.declined.insert((directory, way), Instant::now() + pause);
             }
             reason
         })

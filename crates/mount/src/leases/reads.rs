@@ -5,7 +5,8 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileType};
-use minfs_client::{Kind, Node};
+use minfs_client::proto::v1::LeaseManner;
+use minfs_client::{Client, Kind, Node};
 use minfs_leases::Mode;
 
 use super::cache::Tick;
@@ -53,6 +54,12 @@ impl Leases {
     /// The inode that a name stands for, if that is cached.
     pub(crate) fn inode_at(&self, directory: u64, name: &str) -> Option<u64> {
         Some(self.state().name(directory, name)??.number)
+    }
+
+    /// The attributes of what a name stands for, if both are cached.
+    pub(crate) fn child(&self, directory: u64, name: &str) -> Option<Node> {
+        let state = self.state();
+        state.node(state.name(directory, name)??.number).cloned()
     }
 
     /// Waits until the servers may be asked about an inode.
@@ -173,12 +180,29 @@ impl Fs {
         self.fetch(address).await
     }
 
+    /// The same for a look that no program waits for. It disturbs no mount that writes there, so it may lack what that has queued.
+    pub(crate) async fn glance(&self, address: &Address) -> Result<Node> {
+        let directory = address.target.directory;
+        if let Some(answered) = self.leases.ask(directory, (Mode::Read, LeaseManner::IfFree)) {
+            let _ = tokio::spawn(answered).await;
+        }
+        let has_lease = self.leases.state().is_valid(directory);
+        match has_lease {
+            true => self.stat(address).await,
+            false => {
+                self.fetch_by(self.client(address.tree.moment).lagging(), address)
+                    .await
+            }
+        }
+    }
+
     /// Asks the servers for them.
     pub(crate) async fn fetch(&self, address: &Address) -> Result<Node> {
-        let (client, asked) = (
-            self.client(address.tree.moment),
-            self.leases.settled(address.inode).await,
-        );
+        self.fetch_by(self.client(address.tree.moment), address).await
+    }
+
+    async fn fetch_by(&self, client: Client, address: &Address) -> Result<Node> {
+        let asked = self.leases.settled(address.inode).await;
         let node = match address.is_present() && !address.target.path.is_empty() {
             true => patiently(|| client.stat_handle(address.handle())).await,
             false => patiently(|| client.stat_link(address.target.clone())).await,

@@ -132,5 +132,9 @@ pub const WITH_ARRIVAL_STAMPS: u32 = 15;
 /// A gateway can limit a command so that no link leads it into a bucket whose policy has a `Deny`.
 pub const WITH_KEY_LIMITS: u32 = 15;
 
-/// An allocation can have a scheme, so that its writer stores shards.
+/// An allocation can have a scheme, so that its writer stores shards. One that replaces a part of another reserves no room.
 pub const WITH_CODED_WRITES: u32 = 16;
+/// Mounts take write leases in turns, or only if they are free, and test for the locks of other sessions.
+pub const WITH_TURNS: u32 = 16;
+/// A quota recalls write leases softly first, so it ends a session only for room that nobody else has.
+pub const WITH_SOFT_RECALLS: u32 = 16;

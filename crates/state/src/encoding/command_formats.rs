@@ -4,13 +4,14 @@
 //! Invariant: the matches of [`format_of`] name every operation. A new operation does not compile until it has its gate from
 //! [`formats`](crate::domain::formats).
 
+use minfs_leases::Manner;
 use minfs_proto::metadata::ANONYMOUS;
 use minfs_proto::object_keys::VERSION_MOMENTS;
 
 use crate::domain::access::rights::ADMIN;
 use crate::domain::command::{
-    ClientOp, Command, Credential, LeaseOp, Limit, MountOp, NewKind, Op, Part, Purpose, Subject, UpkeepOp,
-    UserChange, UserOp,
+    ClientOp, Command, Credential, LeaseOp, Limit, LockAction, MountOp, NewKind, Op, Part, Purpose, Subject,
+    UpkeepOp, UserChange, UserOp,
 };
 use crate::domain::formats::*;
 
@@ -154,6 +155,14 @@ fn format_of_mount_op(op: &MountOp) -> u32 {
     match op {
         MountOp::CreateUnnamed { .. } => WITH_UNNAMED_FILES,
         MountOp::RenameWhiteout { .. } => WITH_WHITEOUTS,
+        MountOp::Lease(LeaseOp::Take {
+            manner: Manner::InTurn | Manner::IfFree,
+            ..
+        })
+        | MountOp::Lock {
+            action: LockAction::TestOthers,
+            ..
+        } => WITH_TURNS,
         MountOp::Lease(LeaseOp::Take { books: true, .. }) => WITH_BOOKINGS,
         MountOp::Lease(
             LeaseOp::Take { books: false, .. }
@@ -203,7 +212,15 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
                 write.clears_setuid &= format >= WITH_SETUID_CLEARING;
             }
             ClientOp::Copy { purpose, .. } if format < WITH_SAFE_UNDO => *purpose = Purpose::Copy,
-            ClientOp::Mount(MountOp::Lease(LeaseOp::Take { books, .. })) => *books &= format >= WITH_BOOKINGS,
+            ClientOp::Mount(MountOp::Lease(LeaseOp::Take { books, manner, .. })) if format < WITH_TURNS => {
+                (*books, *manner) = (*books && format >= WITH_BOOKINGS, Manner::Plain);
+            }
+            ClientOp::Mount(MountOp::Lock {
+                action: action @ LockAction::TestOthers,
+                ..
+            }) if format < WITH_TURNS => {
+                *action = LockAction::Test;
+            }
             ClientOp::Finalize { checksums, .. } | ClientOp::Compose { checksums, .. }
                 if format < WITH_CRC32C =>
             {

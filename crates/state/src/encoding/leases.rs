@@ -2,7 +2,7 @@
 
 use minfs_leases::records::Room;
 use minfs_leases::table::MAX_GIVEN_BACK;
-use minfs_leases::{Mode, Need};
+use minfs_leases::{Manner, Mode, Need};
 use minfs_proto::ids::InodeId;
 use minfs_proto::limits::MAX_DESCRIPTION;
 use minfs_proto::v1;
@@ -18,11 +18,18 @@ pub(super) fn lease_to_proto(op: &LeaseOp) -> v1::Lease {
             mode,
             generation,
             books,
+            manner,
         } => Action::Take(v1::TakeLease {
             directory: directory.0,
             write: mode == Mode::Write,
             generation,
             books,
+            manner: match manner {
+                Manner::Plain => v1::LeaseManner::Plain,
+                Manner::InTurn => v1::LeaseManner::InTurn,
+                Manner::IfFree => v1::LeaseManner::IfFree,
+            }
+            .into(),
         }),
         LeaseOp::GiveBack {
             directories,
@@ -48,6 +55,11 @@ pub(super) fn lease_from_proto(lease: v1::Lease) -> Result<LeaseOp, DecodeError>
                 mode: if take.write { Mode::Write } else { Mode::Read },
                 generation: take.generation,
                 books: take.books,
+                manner: match take.manner() {
+                    v1::LeaseManner::Plain => Manner::Plain,
+                    v1::LeaseManner::InTurn => Manner::InTurn,
+                    v1::LeaseManner::IfFree => Manner::IfFree,
+                },
             },
             Action::GiveBack(back) if back.directories.len() > MAX_GIVEN_BACK => {
                 return Err(invalid(format!(

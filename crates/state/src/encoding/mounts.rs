@@ -217,14 +217,15 @@ pub(super) fn mount_op_to_proto(op: &MountOp) -> P {
             owner: lock.owner,
             mode: match action {
                 LockAction::Release => v1::LockMode::Unlock,
-                LockAction::Take | LockAction::Test => mode_of(lock),
+                LockAction::Take | LockAction::Test | LockAction::TestOthers => mode_of(lock),
             }
             .into(),
             start: lock.start,
             end: lock.end,
             flock: lock.is_flock,
             pid: lock.pid,
-            test: *action == LockAction::Test,
+            test: matches!(action, LockAction::Test | LockAction::TestOthers),
+            ignores_own: *action == LockAction::TestOthers,
         }),
     }
 }
@@ -263,6 +264,7 @@ pub(super) fn lock_from_proto(lock: v1::Lock) -> Result<MountOp, DecodeError> {
             )));
         }
         (Ok(mode), false) => (LockAction::Take, mode == v1::LockMode::Exclusive),
+        (Ok(mode), true) if lock.ignores_own => (LockAction::TestOthers, mode == v1::LockMode::Exclusive),
         (Ok(mode), true) => (LockAction::Test, mode == v1::LockMode::Exclusive),
     };
     if lock.start > lock.end {

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use minfs_leases::table;
+use minfs_proto::ids::InodeId;
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use minfs_proto::v1::operation_result::Result as P;
@@ -23,6 +24,9 @@ use crate::unix_ms;
 
 /// How long a renewal waits for a recall.
 const POLL: Duration = Duration::from_millis(500);
+
+/// The pause between two looks at whose turn it is. Nobody uses the lease for that long.
+const TURN_PAUSE: Duration = Duration::from_millis(2);
 
 /// Carries out as many steps as one command can.
 pub(super) async fn change(
@@ -46,9 +50,8 @@ pub(super) async fn change(
             if std::mem::replace(&mut asked, conflict.session) != asked {
                 let request = v1::RenewSessionRequest {
                     session,
-                    acknowledged: 0,
                     wants_lock_of: asked,
-                    waits: false,
+                    ..Default::default()
                 };
                 // The steps have happened, so their results must get out. The next conflict asks again.
                 let renewed =
@@ -103,6 +106,15 @@ pub(super) async fn renew(
     let holder_has_ended = request.wants_lock_of != 0
         && state.read(|view| sessions::has_met_lock_of(view, session, holder))?
         && scheduler.want_lock(call, holder).await?;
+    if request.awaits_turn_in != 0 {
+        await_turn(
+            backend,
+            call,
+            session,
+            (InodeId(request.awaits_turn_in), request.awaits_visitors),
+        )
+        .await?;
+    }
     Ok(v1::RenewSessionResponse {
         stamp: last_stamp.0,
         holder_has_ended,
@@ -114,6 +126,29 @@ pub(super) async fn renew(
             ..v1::AllocationPlan::default()
         }),
     })
+}
+
+/// Waits here, because each try of the mount would be a log entry.
+async fn await_turn(
+    backend: &Backend,
+    call: &Call,
+    session: SessionId,
+    turn: (InodeId, bool),
+) -> Result<(), Failure> {
+    let (state, until) = (
+        &backend.scanner.state,
+        call.deadline.halfway().min(Instant::now() + POLL),
+    );
+    let by = || table::By {
+        session: session.0,
+        now_ms: unix_ms(),
+    };
+    while Instant::now() < until
+        && state.read(|view| sessions::awaits_turn(view, &call.asker.subject, by(), turn))?
+    {
+        tokio::time::sleep(TURN_PAUSE).await;
+    }
+    Ok(())
 }
 
 /// The state must have all that was committed before the request.

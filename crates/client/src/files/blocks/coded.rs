@@ -13,11 +13,10 @@ use futures::{FutureExt, StreamExt};
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES, Scheme};
 use minfs_proto::v1::Block;
-use minfs_security::link::{Movement, unless_silent};
-use tokio::time::timeout;
+use minfs_security::link::Movement;
 
 use super::codec;
-use super::read::{ROUNDS, SECOND_SOURCE_AFTER, StoredRead};
+use super::read::{ROUNDS, StoredRead};
 use crate::files::data_servers::ReadFailure;
 use crate::files::error::NO_REPLICA;
 use crate::files::hash::BlockData;
@@ -117,7 +116,7 @@ impl Stripe {
                     );
                 }
                 // While all reads are silent, one more shard is asked for each time.
-                let Some(next) = unless_silent(SECOND_SOURCE_AFTER, &[&moved], reads.next()).await else {
+                let Some(next) = servers.unless_silent(&[&moved], reads.next()).await else {
                     silences += 1;
                     continue;
                 };
@@ -195,11 +194,14 @@ impl CodedRead {
     /// Lets all DataServers read their disks at once.
     pub(super) fn request(&mut self) -> BoxFuture<'_, ()> {
         let (locations, parts) = (&self.stripe.locations, self.parts.iter_mut());
+        let servers = &self.stripe.files.data_servers;
         let requests = parts
             .filter(|_| self.failed.is_empty())
             .map(|(index, read)| async move {
-                let requested = timeout(SECOND_SOURCE_AFTER, read.request_shard(&locations[*index])).await;
-                (!matches!(requested, Ok(Ok(())))).then_some(*index)
+                let requested = servers
+                    .unless_silent(&[], read.request_shard(&locations[*index]))
+                    .await;
+                (!matches!(requested, Some(Ok(())))).then_some(*index)
             });
         let (requests, failed) = (join_all(requests), &mut self.failed);
         Box::pin(async move { failed.extend(requests.await.into_iter().flatten()) })

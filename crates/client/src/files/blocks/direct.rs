@@ -129,7 +129,7 @@ pub(super) struct DirectRead {
 
 impl DirectRead {
     /// Where the next part begins in the block, and the part, verified.
-    pub(super) async fn next(&mut self, moved: &Movement) -> Result<(u64, BlockData), NotRead> {
+    pub(super) async fn next(&mut self, signs: [&Movement; 2]) -> Result<(u64, BlockData), NotRead> {
         let stream = self.stream.as_mut().ok_or(NotRead::AskAgain)?;
         let (at, length) = (
             self.range.start,
@@ -147,7 +147,7 @@ impl DirectRead {
             {
                 return Err(NotRead::AskAgain);
             }
-            moved.note();
+            signs.iter().for_each(|sign| sign.note());
         }
         self.time_left = self.time_left.saturating_sub(began.elapsed());
         let checksums = std::iter::from_fn(|| self.checksums.try_get_u32().ok());

@@ -14,14 +14,13 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES};
 use minfs_proto::dfs::ReadBlockRequest;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
-use minfs_security::link::{Link, Movement, unless_silent};
+use minfs_security::link::{Link, Movement};
 use tokio::time::timeout;
 
 use super::coded::{CodedRead, Stripe};
@@ -35,9 +34,6 @@ use crate::files::{Files, Permit, TransferError};
 
 /// The number of attempts with all replicas of a block.
 pub(super) const ROUNDS: u32 = 3;
-
-/// A read that is silent for so long is also sent to another source.
-pub(super) const SECOND_SOURCE_AFTER: Duration = Duration::from_secs(1);
 
 /// Bytes of a block in memory.
 #[derive(Default)]
@@ -124,11 +120,12 @@ impl StoredRead {
         if let Some(coded) = &mut self.coded {
             return coded.request().await;
         }
+        let servers = self.files.data_servers.clone();
         if self.block.content.is_empty()
             && let Ok(addr) = self.replica().await
             && self.read_locally(&addr, 1).is_none()
             // If the replica is silent, `next` asks two.
-            && let Ok(Err(failure)) = timeout(SECOND_SOURCE_AFTER, unless(self.hangs(&addr), self.begin_directly(&addr))).await
+            && let Some(Err(failure)) = servers.unless_silent(&[], unless(self.hangs(&addr), self.begin_directly(&addr))).await
         {
             self.replica_failed(failure);
         }
@@ -196,18 +193,16 @@ impl StoredRead {
         Ok(data)
     }
 
-    /// Returns when nothing has come from `addr` for [`SECOND_SOURCE_AFTER`]. A slow link is not silent, so it gets no second read.
+    /// Returns when `addr` has been silent for so long that another source should be asked.
     pub(super) fn until_silent(&self, addr: &str) -> impl Future<Output = ()> + use<> {
         // A call that is shared with other blocks moves only as a whole.
         let (moved, shared) = (self.moved.clone(), self.is_small().then(|| addr.to_owned()));
+        let servers = self.files.data_servers.clone();
         async move {
             let link = shared.map(|addr| Link::to(&addr).received).unwrap_or_default();
-            unless_silent(
-                SECOND_SOURCE_AFTER,
-                &[&moved, &link],
-                std::future::pending::<()>(),
-            )
-            .await;
+            servers
+                .unless_silent(&[&moved, &link], std::future::pending::<()>())
+                .await;
         }
     }
 
@@ -459,7 +454,10 @@ impl StoredRead {
             let Some(mut direct) = self.direct.take() else {
                 return Ok(None);
             };
-            match direct.next(&self.moved).await {
+            match direct
+                .next([&self.moved, &self.files.data_servers.received])
+                .await
+            {
                 Ok((at, data)) => {
                     self.direct = Some(direct);
                     return Ok(Some(data.part(at, &self.wanted)));

@@ -107,7 +107,7 @@ impl Files {
             };
             let scheme = Scheme::from_number(shards.scheme).filter(|it| it.width() == shards.locations.len());
             let unknown = || TransferError::DataServers(format!("block {} has an unknown scheme", block.id));
-            self.write_shards(&block, (scheme.ok_or_else(unknown)?, &shards.locations), &payload)
+            self.write_shards(&block, (scheme.ok_or_else(unknown)?, shards), &payload)
                 .await
         })
     }

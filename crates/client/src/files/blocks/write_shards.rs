@@ -1,21 +1,23 @@
 //! Writes one block as shards, each straight to its DataServer.
 //!
-//! Invariant: a block counts as written only when one shard more than a reader needs is flushed. So it survives the loss of a
-//! DataServer from its first moment, as one with two replicas does. The servers' upkeep makes the missing shards.
+//! Invariant: a block counts as written only when one shard more than a reader needs is flushed, or more if shards share hosts or
+//! zones. So it survives the loss of one of them from its first moment, as one with two replicas does. The servers' upkeep makes the missing shards.
 //!
 //! A write that falls short is not repeated here. Its writer asks for another place, with replicas.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use minfs_proto::causes::Cause;
 use minfs_proto::dfs::WriteBlockMetadata;
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::Scheme;
-use minfs_proto::v1::Block;
+use minfs_proto::v1::{Block, Shards};
 use minfs_security::link::{Movement, unless_silent};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::codec::{self, NewShard};
 use super::write::{NotStored, Payload};
@@ -27,12 +29,26 @@ use crate::retry::describe;
 /// DataServer or a disk that hangs holds up no write: the block does without its shard, or gets replicas elsewhere.
 const STRAGGLERS: Duration = Duration::from_millis(1500);
 
+/// The pause before a DataServer that has too many writes is asked again.
+const BUSY_PAUSE: Range<Duration> = Duration::from_millis(20)..Duration::from_millis(300);
+
+fn is_busy(status: &Status) -> bool {
+    status.code() == Code::ResourceExhausted && Cause::of(status) != Some(Cause::DiskFull)
+}
+
 impl Files {
-    /// Writes the shards of `block` to its `locations`, one for each shard. Returns how many shards are missing.
+    /// Writes the shards of `block` to their `locations`. Returns how many shards are missing.
     pub(super) async fn write_shards(
         &self,
         block: &Block,
-        (scheme, locations): (Scheme, &[String]),
+        (
+            scheme,
+            Shards {
+                locations,
+                write_quorum,
+                ..
+            },
+        ): (Scheme, &Shards),
         payload: &Payload,
     ) -> Result<usize, NotStored> {
         let (id, servers) = (block.id, &self.data_servers);
@@ -48,11 +64,21 @@ impl Files {
             let number = scheme.shard(BlockId(id), index);
             let write =
                 |ticket| servers.write_shard(&locations[index], number, &shards[index], ticket, moved);
-            (index, servers.with_ticket(block, write).await)
+            loop {
+                match servers.with_ticket(block, write).await {
+                    // Replicas would load the DataServers more.
+                    Err(status) if is_busy(&status) && began.elapsed() < servers.stall => {
+                        moved.note();
+                        tokio::time::sleep(rand::random_range(BUSY_PAUSE)).await;
+                    }
+                    written => return (index, written),
+                }
+            }
         };
         let mut writes = FuturesUnordered::from_iter((0..scheme.width()).map(write));
-        let (quorum, mut stored, mut failed, mut errors) =
-            (scheme.write_quorum(), Vec::new(), Vec::new(), Vec::new());
+        let quorum = scheme.write_quorum().max(*write_quorum as usize);
+        let (mut stored, mut failed, mut too_old, mut errors) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         while scheme.width() - failed.len() >= quorum {
             let next = match stored.is_empty() {
                 true => Some(writes.next().await),
@@ -65,6 +91,7 @@ impl Files {
                     log::debug!("shard {index} of block {id} to {addr}: {why}");
                     errors.push(format!("{addr}: {why}"));
                     failed.push(addr.clone());
+                    too_old.extend((status.code() == Code::Unimplemented).then_some(addr));
                 }
                 None => {
                     let silent = locations
@@ -86,6 +113,8 @@ impl Files {
             "fewer than {quorum} DataServers store a shard of block {id}: {}",
             errors.join("; ")
         );
+        // These take replicas, so the next place need not avoid them.
+        failed.retain(|addr| !too_old.contains(&addr));
         Err(NotStored {
             failed,
             ..TransferError::DataServers(why).into()

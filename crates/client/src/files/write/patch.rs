@@ -174,6 +174,7 @@ impl Files {
             let wishes = Wishes {
                 takes_shards: begins_block && avoid.is_none(),
                 avoid: avoid.clone().unwrap_or_default(),
+                is_reserved: false,
             };
             (spans.iter().map(Span::len).sum(), wishes)
         });

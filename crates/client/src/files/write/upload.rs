@@ -186,6 +186,8 @@ pub(super) struct Upload<'p> {
     /// The DataServers that have failed, and how many new places were allocated for that.
     avoided: Vec<String>,
     new_places: usize,
+    /// Up to this byte, an allocation that was cut still has room below quotas.
+    reserved_to: u64,
     md5: Hashing,
     sent: Written,
 }
@@ -206,6 +208,7 @@ impl<'p> Upload<'p> {
             last_stored: None,
             avoided: Vec::new(),
             new_places: 0,
+            reserved_to: 0,
             md5: Hashing::Off,
             sent: Written::default(),
         }
@@ -274,10 +277,12 @@ impl<'p> Upload<'p> {
         // An empty file replaces another one in the same way: its write uses none of the blocks. Without a size, each allocation is as
         // large as all before it, so there are few.
         let mut asked = size.map_or(before.max(part), |size| size.max(1));
+        let is_reserved = size.is_some_and(|size| size > 0 && offset + size <= self.reserved_to);
         let (allocated, open) = loop {
             let wishes = Wishes {
                 takes_shards,
                 avoid: self.avoided.clone(),
+                is_reserved,
             };
             let allocated =
                 files
@@ -485,11 +490,14 @@ impl<'p> Upload<'p> {
         } = failure.unwrap_or_else(|| died("a block was given up").into());
         (self.last_stored, self.permit) = (None, None);
         for _ in 0..NEW_PLACES.0 {
-            if failed.is_empty() || self.new_places == NEW_PLACES.1 {
+            // A DataServer that takes no shards may take replicas.
+            let was_coded = self.sent.allocations[at.0]
+                .blocks
+                .get(at.1)
+                .is_some_and(|it| it.shards.is_some());
+            if failed.is_empty() && !was_coded || self.new_places == NEW_PLACES.1 {
                 break;
             }
-            // A DataServer that takes no shards may take replicas.
-            let was_coded = self.sent.allocations[at.0].blocks[at.1].shards.is_some();
             self.new_places += 1;
             self.avoided.retain(|addr| !failed.contains(addr));
             self.avoided.splice(..0, failed.iter().cloned());
@@ -539,6 +547,10 @@ impl<'p> Upload<'p> {
 
     /// Cuts the allocations before a block.
     async fn give_up_from(&mut self, (allocation, block): (usize, usize)) {
+        if block > 0 {
+            let end = self.sent.allocations[..=allocation].iter().map(room_of).sum();
+            self.reserved_to = self.reserved_to.max(end);
+        }
         self.sent.allocations[allocation].blocks.truncate(block);
         let kept = allocation + usize::from(block > 0);
         self.sent.allocations.truncate(kept);

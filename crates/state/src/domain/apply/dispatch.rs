@@ -56,13 +56,14 @@ pub(super) fn perform_client_op<T: Tables>(
             before,
             plan,
             staged,
-            wishes: _,
+            wishes,
         } => {
             let request = allocations::Request {
                 size: *size,
                 before: *before,
                 plan: plan.as_ref(),
                 staged: *staged,
+                is_reserved: wishes.is_reserved,
             };
             allocations::allocate(tables, cause, target, request)
         }

@@ -1,13 +1,18 @@
 //! Reverts a change that meets the lease of another session, and recalls that lease.
 
-use minfs_leases::Need;
-use minfs_leases::table::By;
+use std::collections::{BTreeMap, BTreeSet};
+
+use minfs_leases::table::{self, By};
+use minfs_leases::{Need, turns};
 use minfs_proto::ids::InodeId;
 
 use super::work::{Metered, Stop};
 use crate::domain::command::{Applied, Outcome, Refusal, RefusalKind};
+use crate::domain::formats::WITH_SOFT_RECALLS;
 use crate::domain::mounts::bookings::takes_booked_room;
+use crate::domain::mounts::claims::Leases;
 use crate::domain::mounts::leases::{first_in_the_way, recall};
+use crate::domain::state::Directory;
 use crate::domain::tables::Tables;
 
 /// Runs `rule`, unless a lease is in its way. It runs to its end first, so that all such leases are recalled at once.
@@ -22,28 +27,73 @@ pub(crate) fn guarded<'t, T: Tables>(
     tables.begin_part()?;
     let applied = rule(tables);
     let (mut needs, session) = (tables.claims.needs.take(), tables.claims.session.0);
-    let quotas = std::mem::take(&mut tables.claims.quotas);
+    let (quotas, wants_turn) = (
+        std::mem::take(&mut tables.claims.quotas),
+        tables.claims.wants_turn,
+    );
     let (tables, by) = (tables.unmetered(), By { session, now_ms });
-    for (inode, before) in quotas {
-        if takes_booked_room(tables, inode, &before).map_err(Stop::Tables)? {
-            needs.insert((inode.0, Need::Flush));
-        }
-    }
-    let met = match &applied {
+    let is_refused = match &applied {
         // Who has no right there must not disturb a mount, or learn of it.
         Err(_)
         | Ok(Err(Refusal {
             kind: RefusalKind::PermissionDenied,
             ..
-        })) => None,
-        Ok(_) => first_in_the_way(tables, by, &needs).map_err(Stop::Tables)?,
+        })) => {
+            tables.keep_part();
+            return applied;
+        }
+        Ok(outcome) => outcome.is_err(),
     };
-    let Some((by, (directory, need))) = met else {
-        tables.keep_part();
-        return applied;
+    let met = || {
+        let of_quotas = quota_needs(tables, &mut needs, quotas, is_refused)?;
+        for &directory in &of_quotas {
+            if table::may_return(&Leases(&*tables), now_ms, directory)? {
+                tables.roll_back()?;
+                for &directory in &of_quotas {
+                    table::recall_softly(&mut Leases(&mut *tables), now_ms, directory)?;
+                }
+                return Ok(Some((directory, Need::Flush)));
+            }
+        }
+        let Some((by, met)) = first_in_the_way(tables, by, &needs)? else {
+            tables.keep_part();
+            return Ok(None);
+        };
+        tables.roll_back()?;
+        recall(tables, by, needs)?;
+        if wants_turn {
+            turns::wait(&mut Leases(tables), by, met.0)?;
+        }
+        Ok(Some(met))
     };
-    tables.roll_back().map_err(Stop::Tables)?;
-    recall(tables, by, needs).map_err(Stop::Tables)?;
-    let directory = InodeId(directory);
-    Ok(Ok(Outcome::Leased { directory, need }))
+    match met().map_err(Stop::Tables)? {
+        Some((directory, need)) => Ok(Ok(Outcome::Leased {
+            directory: InodeId(directory),
+            need,
+        })),
+        None => applied,
+    }
+}
+
+/// Returns the directories with a quota whose write leases are recalled softly first. `quotas` are those that the change has written,
+/// as they were before. Booked room stays a need after that. A refusal does not: it only waits for deletions that may be queued.
+fn quota_needs<T: Tables>(
+    tables: &T,
+    needs: &mut BTreeSet<(u64, Need)>,
+    quotas: BTreeMap<InodeId, Directory>,
+    is_refused: bool,
+) -> Result<Vec<u64>, T::Error> {
+    let mut soft = Vec::new();
+    for (inode, before) in quotas {
+        if takes_booked_room(tables, inode, &before)? {
+            needs.insert((inode.0, Need::Flush));
+            soft.push(inode.0);
+        }
+    }
+    if needs.iter().all(|(_, need)| *need != Need::Flush) || tables.counters()?.format < WITH_SOFT_RECALLS {
+        return Ok(Vec::new());
+    }
+    let of_refusal = needs.extract_if(.., |(_, need)| is_refused && *need == Need::Flush);
+    soft.extend(of_refusal.map(|(directory, _)| directory));
+    Ok(soft)
 }

@@ -215,6 +215,7 @@ fn perform_with_stamp<T: Tables>(
     let (time, has_returned, expects) = step.unwrap_or((Time::of_ms(command.time_ms), false, None));
     if tables.claims.are_possible {
         tables.claims.counted = leases::counted(op, has_returned);
+        tables.claims.wants_turn = leases::wants_turn(op);
     }
     let mut cause = Cause {
         stamp,

@@ -123,6 +123,22 @@ pub fn take_spread(
     Some(chosen.into_iter().map(|(server, _)| server).collect())
 }
 
+/// How many shards of a block a writer must store, so that any of them survive the loss of one DataServer, host or zone. `places`
+/// are those of all its shards. What they all share cannot be survived anyway.
+pub fn write_quorum(scheme: Scheme, places: &[FailureDomains]) -> usize {
+    let fullest = |key: fn(&FailureDomains) -> u32| {
+        let counts = counts_of(places.iter().map(key));
+        counts
+            .values()
+            .copied()
+            .max()
+            .filter(|_| counts.len() > 1)
+            .unwrap_or(1)
+    };
+    let most = fullest(|place| place.zone).max(fullest(|place| place.host));
+    scheme.width().min(scheme.data() + most)
+}
+
 /// How many replicas or shards each of these domains has.
 pub fn counts_of(domains: impl Iterator<Item = u32>) -> BTreeMap<u32, usize> {
     let mut counts = BTreeMap::new();

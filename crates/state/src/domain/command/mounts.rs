@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use minfs_leases::Mode;
+use minfs_leases::{Manner, Mode};
 use minfs_proto::ids::{BlockId, InodeId};
 
 use super::{AllocationPlan, AttributeChange, ClientOp, Target};
@@ -125,6 +125,8 @@ pub enum LeaseOp {
         generation: u64,
         /// The mount can keep to the room of a quota.
         books: bool,
+        /// What it does about others.
+        manner: Manner,
     },
     /// Ends leases.
     GiveBack {
@@ -149,6 +151,8 @@ pub enum LockAction {
     Take,
     /// Only looks for one that is in the way.
     Test,
+    /// The same among the locks of other sessions.
+    TestOthers,
     /// Gives up what the owner has in the range.
     Release,
 }

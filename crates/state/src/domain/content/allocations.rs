@@ -41,6 +41,8 @@ pub(crate) struct Request<'a> {
     pub(crate) before: u64,
     pub(crate) plan: Option<&'a AllocationPlan>,
     pub(crate) staged: bool,
+    /// Another allocation has reserved its room. If that is not true, the quota refuses the file at the end.
+    pub(crate) is_reserved: bool,
 }
 
 /// The place of a file that shall get new content. The file may be missing.
@@ -96,10 +98,14 @@ pub(crate) fn allocate<T: Tables>(
     // A rewrite adds nothing, and must not take the room of the user's own writes.
     if !quotas.is_empty() && !cause.access.only_rewrites() {
         match staged {
+            true if request.is_reserved => {
+                allowed!(quotas.check_open(tables, size)?);
+                growth = Some(None);
+            }
             true => {
                 let credit = Credit::at(tables, &place, request.before)?;
                 size = allowed!(granted(tables, &quotas, credit, &request, plan.block_size)?);
-                growth = Some(credit);
+                growth = Some(Some(credit));
             }
             false => allowed!(quotas.check_possible(tables, size)?),
         }
@@ -109,7 +115,8 @@ pub(crate) fn allocate<T: Tables>(
     }
     let (run, mut write) = allowed!(begin(tables, cause, place, (size, staged), plan)?);
     if let Some(credit) = growth {
-        quotas.reserve(tables, &mut write, credit.growth(size))?;
+        let growth = credit.map(|credit| credit.growth(size));
+        quotas.reserve(tables, &mut write, growth.unwrap_or_default())?;
     }
     let (inode, blocks, write) = (write.inode, run.clone(), WriteState::Open(write));
     tables.put_run(&UsedRun { run, write })?;

@@ -22,7 +22,7 @@ const MOST: Room = Room {
     files: 4096,
 };
 
-/// It gets this part of what is free at most, so others rarely have to recall it: that ends the session of a frozen mount.
+/// It gets this part of what is free at most, so others rarely need it: that ends the session of a frozen mount.
 const SHARE: u64 = 16;
 
 /// What is left of the quota of a directory beside `taken`.

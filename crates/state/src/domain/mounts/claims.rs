@@ -75,6 +75,8 @@ pub(crate) struct Claims {
     pub(crate) quotas: BTreeMap<InodeId, Directory>,
     /// It uses room that its session has booked.
     pub(crate) is_booked: bool,
+    /// It asks for a write lease in turn.
+    pub(crate) wants_turn: bool,
 }
 
 impl Claims {

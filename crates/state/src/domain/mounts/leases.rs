@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use minfs_leases::table::{self, By, Revocation};
-use minfs_leases::{Mode, Need, RESERVED_INODES};
+use minfs_leases::{Manner, Mode, Need, RESERVED_INODES, turns};
 use minfs_proto::ids::{ID_LIMIT, InodeId};
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
@@ -40,6 +40,17 @@ pub(crate) fn counted(op: &ClientOp, has_returned: bool) -> Counted {
         _ if has_returned => Counted::Writes,
         _ => Counted::All,
     }
+}
+
+/// Whether `op` waits for its turn if it meets a lease.
+pub(crate) fn wants_turn(op: &ClientOp) -> bool {
+    matches!(
+        op,
+        ClientOp::Mount(MountOp::Lease(LeaseOp::Take {
+            manner: Manner::InTurn,
+            ..
+        }))
+    )
 }
 
 /// A need that is not met, and for whom leases must be recalled.
@@ -186,7 +197,16 @@ pub(crate) fn change<T: Tables>(tables: &mut T, cause: Cause<'_>, op: &LeaseOp) 
             mode,
             generation,
             books,
-        } => return take(tables, (cause, by), *directory, (*mode, *books), *generation),
+            manner,
+        } => {
+            return take(
+                tables,
+                (cause, by),
+                *directory,
+                (*mode, *manner, *books),
+                *generation,
+            );
+        }
         LeaseOp::Reserve { lacks_space } => return reserve(tables, by, *lacks_space),
         LeaseOp::GiveBack {
             directories,
@@ -209,7 +229,7 @@ fn take<T: Tables>(
     tables: &mut T,
     (cause, by): (Cause<'_>, By),
     directory: InodeId,
-    (mode, books): (Mode, bool),
+    (mode, manner, books): (Mode, Manner, bool),
     generation: u64,
 ) -> Result<Applied, T::Error> {
     let demand = cause.access.to(if mode == Mode::Write {
@@ -227,8 +247,13 @@ fn take<T: Tables>(
     let may_be_refused = mode == Mode::Write
         && (!quotas.is_empty() && !books || versioning_at(tables, directory, "")?.is_some());
     if !may_be_refused && is_in_tree(tables, directory)? {
+        if manner == Manner::InTurn && turns::is_of_other(&Leases(&*tables), by, directory.0)? {
+            let need = Need::Change;
+            return Ok(Ok(Outcome::Leased { directory, need }));
+        }
         let way = way_from(tables, directory)?;
-        if let Some((_, need)) = table::take(&mut Leases(&mut *tables), by, generation, &way, mode)? {
+        if let Some((_, need)) = table::take(&mut Leases(&mut *tables), by, generation, &way, (mode, manner))?
+        {
             tables.claim(directory, need);
             return match quotas.is_empty() {
                 true => Ok(Ok(Outcome::Changed)),

@@ -115,7 +115,7 @@ pub(crate) fn lock<T: Tables>(
         };
         let found = allowed!(resolve(tables, cause.access.to(right), file, Stamp::PRESENT)?);
         allowed!(check_not_revoked(tables, cause, file)?);
-        while let Some((holder, met)) = conflict(tables, session.id, file.inode, &lock)? {
+        while let Some((holder, met)) = conflict(tables, session.id, file.inode, (&lock, action))? {
             if holder.id == session.id || may_keep(tables, cause, &holder, &found, &met)? {
                 // Who has it within its session is nobody else's business.
                 let lock = Lock {
@@ -141,7 +141,7 @@ pub(crate) fn lock<T: Tables>(
     let locks = match action {
         LockAction::Take => with(held, lock),
         LockAction::Release if old.is_some() => without(held, &lock),
-        LockAction::Release | LockAction::Test => return Ok(Ok(Outcome::Changed)),
+        LockAction::Release | LockAction::Test | LockAction::TestOthers => return Ok(Ok(Outcome::Changed)),
     };
     let is_revoked = old.as_ref().is_some_and(|hold| hold.is_revoked);
     let held = put_hold(
@@ -215,12 +215,12 @@ fn conflict<T: ReadTables>(
     tables: &T,
     id: SessionId,
     inode: InodeId,
-    wanted: &Lock,
+    (wanted, action): (&Lock, LockAction),
 ) -> Result<Option<(Session, Lock)>, T::Error> {
     for (session, hold) in tables.holds(inode)? {
         let is_in_the_way = |lock: &Lock| {
             lock.is_flock == wanted.is_flock
-                && (session, lock.owner) != (id, wanted.owner)
+                && (session != id || lock.owner != wanted.owner && action != LockAction::TestOthers)
                 && (lock.is_exclusive || wanted.is_exclusive)
                 && overlap(lock, wanted)
         };

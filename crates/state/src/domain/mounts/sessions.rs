@@ -5,7 +5,9 @@
 //! - A request is applied only if its number is higher than all before it.
 //! - [`Counters::sessions`](crate::domain::state::Counters::sessions) counts the sessions that have not ended.
 
-use minfs_leases::table;
+use minfs_leases::table::{self, By};
+use minfs_leases::turns;
+use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -15,7 +17,7 @@ use crate::domain::access::rights::Access;
 use crate::domain::command::{Applied, Command, Credential, Limit, Outcome, Refusal, SessionGroup, Subject};
 use crate::domain::formats::{WITH_LEASES, WITH_RENEWABLE_SESSIONS};
 use crate::domain::history::inode_names::end_forward;
-use crate::domain::state::{Session, SessionId, Stamp};
+use crate::domain::state::{Right, Session, SessionId, Stamp};
 use crate::domain::tables::{ReadTables, RequestRecord, Tables};
 use crate::domain::tree::walk::{allowed, assign_inode};
 
@@ -94,6 +96,25 @@ pub fn has_met_lock_of<T: ReadTables>(
         |it: &Applied| matches!(it, Ok(Outcome::LockConflict { session, .. }) if *session == holder);
     let last = tables.session_answer(id)?.map(|last| last.applied);
     Ok(matches!(last, Some(Ok(Outcome::Group(answers))) if answers.iter().any(is_of_holder)))
+}
+
+/// [`turns::is_awaited`]. Who may not write there learns nothing of other mounts.
+///
+/// # Errors
+/// Those of the tables.
+pub fn awaits_turn<T: ReadTables>(
+    tables: &T,
+    subject: &Subject,
+    by: By,
+    (directory, awaits_visitors): (InodeId, bool),
+) -> Result<bool, T::Error> {
+    Ok(
+        turns::is_awaited(&Leases(tables), by, directory.0, awaits_visitors)?
+            && match Access::of(tables, subject, by.now_ms)? {
+                Ok(access) => access.to(Right::Write).is_met(tables, directory, "", None)?,
+                Err(_) => false,
+            },
+    )
 }
 
 /// Calls `perform` for a request of a session, unless it is a repeat, and keeps its answer.

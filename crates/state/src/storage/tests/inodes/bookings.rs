@@ -1,13 +1,13 @@
 //! Write leases below nested quotas, with sessions that keep to their room and a client that knows nothing of them.
 
 use minfs_leases::records::Room;
-use minfs_leases::{Mode, bookings};
+use minfs_leases::{Manner, Mode, bookings, table};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::domain::command::{AllocationPlan, LeaseOp, Source, Write, WriteRange};
-use crate::domain::formats::WITH_BOOKINGS;
+use crate::domain::formats::{WITH_BOOKINGS, WITH_SOFT_RECALLS};
 use crate::domain::mounts::claims::Leases;
 use crate::domain::state::Totals;
 
@@ -37,11 +37,9 @@ struct Mount {
     room: Option<Room>,
 }
 
-fn cluster() -> (Rig, Vec<Mount>) {
+fn cluster(format: u32) -> (Rig, Vec<Mount>) {
     let mut rig = Rig::new();
-    rig.ok(UpkeepOp::RaiseFormat {
-        format: WITH_BOOKINGS,
-    });
+    rig.ok(UpkeepOp::RaiseFormat { format });
     for path in [
         "/q",
         "/q/inner",
@@ -78,6 +76,7 @@ impl Mount {
             mode: Mode::Write,
             generation: 0,
             books,
+            manner: Manner::Plain,
         };
         rig.step(self.session, mount(MountOp::Lease(take)))
     }
@@ -189,8 +188,11 @@ fn free(rig: &Rig, (path, limit): (&str, Room)) -> (Room, Room) {
 fn no_returned_step_is_refused_and_nobody_is_refused_because_of_room_that_is_only_booked() {
     let (mut queued, mut recalls, mut refusals) = (0, 0, 0);
     for seed in 0..12 {
-        let ((mut rig, mut mounts), mut dice, mut stored) =
-            (cluster(), StdRng::seed_from_u64(seed), Vec::new());
+        let ((mut rig, mut mounts), mut dice, mut stored) = (
+            cluster([WITH_BOOKINGS, WITH_SOFT_RECALLS][seed as usize % 2]),
+            StdRng::seed_from_u64(seed),
+            Vec::new(),
+        );
         for n in 0..300 {
             let (one, bytes) = (
                 dice.random_range(0..mounts.len()),
@@ -253,16 +255,55 @@ fn no_returned_step_is_refused_and_nobody_is_refused_because_of_room_that_is_onl
 
 #[test]
 fn a_mount_that_does_not_book_gets_no_write_lease_and_an_ended_session_keeps_no_room() {
-    let (mut rig, mut mounts) = cluster();
+    let (mut rig, mut mounts) = cluster(WITH_BOOKINGS);
     assert_eq!(refused(mounts[0].ask(&mut rig, false)), Reason::LimitReached);
     mounts[0].take(&mut rig);
     assert_eq!(free(&rig, QUOTAS[0]).1, Room { bytes: 187, files: 5 });
     let session = mounts[0].session;
     rig.step(session, mount(MountOp::CloseSession)).unwrap();
-    rig.ok(UpkeepOp::RevokeLeases(minfs_leases::table::Revocation {
+    rig.ok(UpkeepOp::RevokeLeases(table::Revocation {
         session: session.0,
         recall: 1,
         ends: true,
     }));
     assert_eq!(free(&rig, QUOTAS[0]).1, Room::default());
+}
+
+#[test]
+fn a_quota_threatens_a_silent_session_only_for_room_that_nobody_else_has() {
+    let threatened = |rig: &Rig| {
+        let standing = rig.storage.reader().read(|view| table::standing(&Leases(view)));
+        Vec::from_iter(standing.unwrap().iter().map(|it| SessionId(it.session)))
+    };
+    let is_leased = |answer: &Applied| matches!(answer, Ok(Outcome::Leased { .. }));
+    let (mut rig, mut mounts) = cluster(WITH_SOFT_RECALLS);
+    mounts[1..].iter_mut().for_each(|it| it.take(&mut rig));
+    let [_, silent, awake] = &mut mounts[..] else {
+        unreachable!()
+    };
+    let mut fill = |rig: &mut Rig, leave: u64| {
+        while let more @ 1.. = (free(rig, QUOTAS[1]).0.bytes - leave).min(CONTENT.len() as u64) {
+            let put = put_whole(
+                &format!("/q/inner/x/{}", free(rig, QUOTAS[1]).0.bytes),
+                more as usize,
+            );
+            if is_leased(&rig.apply(put)) && awake.room.is_some() {
+                awake.give_back(rig);
+            }
+        }
+    };
+    // The room of the mount that answers is enough.
+    let booked = silent.room.unwrap().bytes;
+    fill(&mut rig, booked);
+    assert_eq!(threatened(&rig), []);
+
+    let too_large = || put_whole("/q/inner/x/large", booked as usize + 1);
+    assert!(is_leased(&rig.apply(too_large())));
+    rig.now += table::SOFT_MS;
+    assert_eq!(refused(rig.apply(too_large())), Reason::QuotaExceeded);
+    assert_eq!(threatened(&rig), []);
+    assert!(silent.create(&mut rig, "/late", 1));
+
+    assert!(is_leased(&rig.apply(put_whole("/q/inner/x/last", 1))));
+    assert_eq!(threatened(&rig), [silent.session]);
 }

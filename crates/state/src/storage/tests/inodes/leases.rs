@@ -1,7 +1,7 @@
 //! Which changes meet a lease, and what a step that has returned does. `minfs_leases` has the simulation of the protocol.
 
 use minfs_leases::table::{FLUSH_MS, Revocation, renewal};
-use minfs_leases::{Mode, Need};
+use minfs_leases::{Manner, Mode, Need};
 
 use super::*;
 use crate::domain::command::LeaseOp;
@@ -28,6 +28,7 @@ fn take(rig: &Rig, path: &str, mode: Mode) -> Op {
         mode,
         generation,
         books: false,
+        manner: Manner::Plain,
     }))
 }
 

@@ -1,0 +1,137 @@
+//! One change in the queue of a session, and the steps that carry it.
+//!
+//! The content of a closed file is staged on DataServers. If they are slow or away, it travels in the log instead, in one `Write` for
+//! each [`MAX_INLINE_BYTES`]. So a change that has returned needs only the MetaServers.
+
+use std::sync::Arc;
+
+use minfs_proto::blocks::MAX_INLINE_BYTES;
+use minfs_proto::v1::write_range::Source;
+use minfs_proto::v1::{self, Expected, Step, Time, Write, WriteRange};
+use tokio::sync::oneshot;
+
+use crate::files::{Files, Patch, Staged};
+use crate::{Operation, Outcome, Result};
+
+#[derive(Debug)]
+pub(super) struct Waiting {
+    pub operation: Operation,
+    pub time: Time,
+    pub expected: Expected,
+    pub answer: Option<oneshot::Sender<Result<Outcome>>>,
+    /// The bytes of a `Write` whose caller does not wait for the commit. `staged` says where they are stored.
+    pub content: Option<Arc<(Files, Patch)>>,
+    pub staged: Option<Staged>,
+    /// They travel in parts instead. `content` has those that are not committed.
+    pub is_in_parts: bool,
+    /// It was staged for a request, which may have had no room for it.
+    pub is_due: bool,
+    /// Why its content cannot be stored.
+    pub failure: Option<String>,
+    pub was_sent: bool,
+    /// It was in a request that was refused as a whole, and may be the cause.
+    pub goes_alone: bool,
+}
+
+/// Whether `patch` is the whole content of an empty file, and too large for one inline `Write`.
+pub(super) fn has_parts(patch: &Patch) -> bool {
+    patch.ahead_in.is_some() && matches!(&patch.content[..], [(_, data)] if data.len() > MAX_INLINE_BYTES)
+}
+
+/// What is left of such a patch behind its first part. It appends, because only then does a booking cover it.
+fn rest_of(patch: &Patch) -> Option<Patch> {
+    let (offset, data) = patch.content.first().filter(|_| has_parts(patch))?;
+    let mut rest = Patch {
+        content: vec![(offset + MAX_INLINE_BYTES as u64, data.slice(MAX_INLINE_BYTES..))],
+        appends: true,
+        ..patch.clone()
+    };
+    (rest.write.amends, rest.write.is_same_save) = (true, true);
+    Some(rest)
+}
+
+fn first_part_of(
+    Patch {
+        mut write,
+        content,
+        appends,
+        ..
+    }: Patch,
+) -> Write {
+    write
+        .ranges
+        .extend(content.into_iter().map(|(offset, data)| WriteRange {
+            offset: (!appends).then_some(offset),
+            source: Some(Source::Content(data.slice(..data.len().min(MAX_INLINE_BYTES)))),
+        }));
+    write
+}
+
+impl Waiting {
+    pub fn new(operation: Operation, time: Time) -> Self {
+        Waiting {
+            operation,
+            time,
+            expected: Expected::default(),
+            answer: None,
+            content: None,
+            staged: None,
+            is_in_parts: false,
+            is_due: false,
+            failure: None,
+            was_sent: false,
+            goes_alone: false,
+        }
+    }
+
+    pub fn needs_staging(&self) -> bool {
+        self.content.is_some() && self.staged.is_none() && !self.is_in_parts
+    }
+
+    /// The steps, each with about its bytes.
+    pub fn steps(&self, has_returned: bool) -> Vec<(Step, usize)> {
+        let step = |mut operation: Operation| {
+            if let (Operation::Write(write), Some(staged)) = (&mut operation, &self.staged) {
+                staged.add_to(write);
+            }
+            let (bytes, operation) = (64 + operation.encoded_len(), Some(operation));
+            let step = Step {
+                operation: Some(v1::Operation { operation }),
+                time: Some(self.time),
+                has_returned,
+                expected: Some(self.expected).filter(|it| *it != Expected::default()),
+            };
+            (step, bytes)
+        };
+        match self.content.as_ref().filter(|_| self.is_in_parts) {
+            Some(content) => std::iter::successors(Some(content.1.clone()), rest_of)
+                .map(|patch| step(Operation::Write(first_part_of(patch))))
+                .collect(),
+            None => vec![step(self.operation.clone())],
+        }
+    }
+
+    /// Its first step is committed. Returns whether it has more.
+    pub fn advance(&mut self) -> bool {
+        let content = self.content.as_deref().filter(|_| self.is_in_parts);
+        let Some((files, rest)) = content.and_then(|(files, patch)| Some((files.clone(), rest_of(patch)?)))
+        else {
+            return false;
+        };
+        self.operation = Operation::Write(rest.write.clone());
+        self.content = Some(Arc::new((files, rest)));
+        true
+    }
+
+    /// The servers have refused the way by which its content came. It takes the other one.
+    pub fn change_way(&mut self) {
+        self.is_in_parts =
+            self.staged.take().is_some() && self.content.as_ref().is_some_and(|it| has_parts(&it.1));
+    }
+
+    pub fn tell(self, result: Result<Outcome>) {
+        if let Some(answer) = self.answer {
+            let _ = answer.send(result);
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The locks that the programs of this mount have in one file.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use minfs_client::Session;
+use minfs_client::proto::v1::{Lock, LockConflict, LockMode};
+
+use super::OpenFile;
+use super::ranges::Ranges;
+
+/// The owner, and whether it is one of `flock`.
+pub(super) type Key = (u64, bool);
+
+pub(super) fn key_of(lock: &Lock) -> Key {
+    (lock.owner, lock.flock)
+}
+
+fn range_of(lock: &Lock) -> Range<u64> {
+    lock.start..lock.end.saturating_add(1)
+}
+
+/// The locks of one owner.
+#[derive(Clone)]
+pub(super) struct Holder {
+    shared: Ranges,
+    exclusive: Ranges,
+    pub session: Session,
+    pub pid: u32,
+    /// The `open` by which it has locked last.
+    pub open: Weak<OpenFile>,
+    /// See [`Fs::take_turn`](crate::fs::Fs::take_turn).
+    turn: Option<Arc<()>>,
+}
+
+impl Holder {
+    pub fn is_of(&self, open: &Arc<OpenFile>) -> bool {
+        self.open.as_ptr() == Arc::as_ptr(open)
+    }
+
+    /// Whether it has a byte of `lock`, and whether it has one exclusively.
+    pub fn has(&self, lock: &Lock) -> (bool, bool) {
+        let is_exclusive = self.exclusive.overlaps(&range_of(lock));
+        (
+            is_exclusive || self.shared.overlaps(&range_of(lock)),
+            is_exclusive,
+        )
+    }
+
+    fn set(&mut self, lock: &Lock) {
+        for (mode, ranges) in [
+            (LockMode::Shared, &mut self.shared),
+            (LockMode::Exclusive, &mut self.exclusive),
+        ] {
+            match mode == lock.mode() {
+                true => ranges.insert(range_of(lock)),
+                false => ranges.remove(&range_of(lock)),
+            }
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.shared.len() + self.exclusive.len()
+    }
+}
+
+/// Each owner that has a lock.
+#[derive(Default)]
+pub(super) struct Holders(pub HashMap<Key, Holder>);
+
+impl Holders {
+    /// The number of locks.
+    pub fn count(&self) -> usize {
+        self.0.values().map(Holder::count).sum()
+    }
+
+    /// Notes a lock. Returns what its owner had before.
+    pub fn take(
+        &mut self,
+        lock: &Lock,
+        session: Session,
+        open: &Arc<OpenFile>,
+        turn: Option<Arc<()>>,
+    ) -> Option<Holder> {
+        let before = self.0.remove(&key_of(lock));
+        let (shared, exclusive, earlier_turn) = before
+            .clone()
+            .map(|it| (it.shared, it.exclusive, it.turn))
+            .unwrap_or_default();
+        let mut holder = Holder {
+            shared,
+            exclusive,
+            session,
+            pid: lock.pid,
+            open: Arc::downgrade(open),
+            turn: turn.or(earlier_turn),
+        };
+        holder.set(lock);
+        self.0.insert(key_of(lock), holder);
+        before
+    }
+
+    /// Gives up the range of an unlock.
+    pub fn give_up(&mut self, lock: &Lock) {
+        self.0.entry(key_of(lock)).and_modify(|holder| holder.set(lock));
+        self.0.retain(|_, holder| holder.count() > 0);
+    }
+
+    /// The other owners with locks of the same kind.
+    pub fn others(&self, lock: &Lock) -> impl Iterator<Item = &Holder> {
+        let others = self
+            .0
+            .iter()
+            .filter(|((owner, flock), _)| *flock == lock.flock && *owner != lock.owner);
+        others.map(|(_, holder)| holder)
+    }
+
+    /// A lock that is in the way of `lock`.
+    pub fn conflict(&self, lock: &Lock) -> Option<LockConflict> {
+        let in_the_way = |other: &Holder, mode: LockMode, ranges: &Ranges| {
+            let excludes =
+                lock.mode() != LockMode::Unlock && [mode, lock.mode()].contains(&LockMode::Exclusive);
+            let met = ranges.overlap(&range_of(lock)).filter(|_| excludes)?;
+            Some(LockConflict {
+                session: other.session.id(),
+                mode: mode.into(),
+                start: met.start,
+                end: met.end - 1,
+                pid: other.pid,
+                has_ended: false,
+            })
+        };
+        let each = self.others(lock).flat_map(|it| {
+            [
+                in_the_way(it, LockMode::Exclusive, &it.exclusive),
+                in_the_way(it, LockMode::Shared, &it.shared),
+            ]
+        });
+        each.flatten().min_by_key(|it| it.start)
+    }
+}

@@ -1,0 +1,40 @@
+"""The only MetaServer has a disk of 64 MiB, at METADATA_DISK."""
+
+import itertools
+import os
+from errno import ENOSPC
+from pathlib import Path
+
+from harness import MIB, check, fill, main, refused, sync, until
+
+
+def works(call, *arguments):
+    try:
+        call(*arguments)
+    except OSError as error:
+        assert error.errno == ENOSPC, error
+        return False
+    return True
+
+
+@check
+def queued_changes_wait_for_space_and_the_programs_behind_them_do_not(a, b):
+    disk, closed = Path(os.environ["METADATA_DISK"]), []
+    fill(a / "d")
+    space = os.statvfs(disk)
+    with open(disk / "filler", "wb") as filler:
+        os.posix_fallocate(filler.fileno(), 0, space.f_bavail * space.f_frsize - 6 * MIB)
+    for name in map(str, itertools.islice(itertools.count(100), 20_000)):
+        if not works((a / "d" / name).write_text, name):
+            break
+        closed.append(name)
+    refused(ENOSPC, (a / "d/refused").mkdir)
+    assert set(closed) <= set(os.listdir(a / "d")) and os.statvfs(a).f_blocks > 0
+    was_stored = works(sync, a / "d/0")
+    (disk / "filler").unlink()
+    until("there is space again", lambda: works((a / "d/later").touch) and works(sync, a / "d"))
+    assert [(b / "d" / name).read_text() for name in closed] == closed
+    return f"{len(closed)} files were closed; they had {'not ' * was_stored}to wait"
+
+
+main()
