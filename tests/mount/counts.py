@@ -124,7 +124,7 @@ def sqlite_while_another_mount_has_the_file_open(a, b):
 
         return work
 
-    return at_most(4.5, 200, prepare, a, b)
+    return at_most(4, 200, prepare, a, b)
 
 
 @check

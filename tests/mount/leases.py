@@ -235,6 +235,16 @@ print(counted)
 
 
 @check
+def a_mount_that_only_locks_takes_no_write_lease(a, b):
+    minfs("put", "-", remote(a / "f"))
+    with Mount(remote(a)) as mount, opened(mount.path / "f", os.O_RDONLY) as file:
+        for _ in range(20):
+            fcntl.flock(file, fcntl.LOCK_UN)
+            fcntl.flock(file, fcntl.LOCK_EX)
+        assert session_of(mount.path)["write_leases"] == 0
+
+
+@check
 def a_full_quota_ends_no_frozen_session(a, b):
     minfs("quota", remote(a), "--files", 1000, "--bytes", "1M")
     minfs("mkdir", remote(a / "other"))

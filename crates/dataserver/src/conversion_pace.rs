@@ -31,8 +31,10 @@ impl ConversionPace {
         }
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
         let begins = next.map_or(now, |next| next.max(now));
-        *next = Some(begins + Duration::from_secs_f64(bytes as f64 / RATE));
-        begins - now
+        let slot = Duration::from_secs_f64(bytes as f64 / RATE);
+        *next = Some(begins + slot);
+        // DataServers of one machine get their orders at the same time, and must not work in step.
+        begins - now + slot.mul_f64(rand::random())
     }
 }
 

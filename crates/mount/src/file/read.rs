@@ -159,8 +159,14 @@ enum Plan {
 impl File {
     /// Asks for the version and its blocks.
     pub(super) async fn locate(&self, fs: &Fs) -> Result<()> {
+        self.locate_by(fs, false).await
+    }
+
+    /// `may_lag`: see [`Fs::glance`].
+    pub(super) async fn locate_by(&self, fs: &Fs, may_lag: bool) -> Result<()> {
         let address = self.state().address.clone();
         let transfers = match address.tree.id {
+            0 if may_lag => fs.transfers.with_client(fs.transfers.client().lagging()),
             0 => fs.transfers.clone(),
             _ => fs.transfers.with_client(fs.client(address.tree.moment)),
         };

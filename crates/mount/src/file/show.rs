@@ -200,10 +200,23 @@ impl File {
         tokio::spawn(async move {
             let _held = (following, fs.followers.acquire().await);
             // A request that has come meanwhile shows it, and a notice would void its answer.
-            if file.refresh_by(&fs, Duration::ZERO, true).await.is_ok() && file.state().shown_at == began {
+            if file.glance(&fs).await.is_ok() && file.state().shown_at == began {
                 file.show(&fs, Occasion::Other, began).await;
             }
         });
+    }
+
+    /// Asks for all that [`Self::show`] needs, and disturbs no mount that writes the file.
+    async fn glance(&self, fs: &Fs) -> Result<()> {
+        self.refresh_by(fs, Duration::ZERO, true).await?;
+        let needs_blocks = {
+            let state = self.state();
+            state.view.is_none() && state.kernel.needs_last_byte(state.node.size, false)
+        };
+        match needs_blocks {
+            true => self.locate_by(fs, true).await,
+            false => Ok(()),
+        }
     }
 
     /// Makes the kernel write the pages that mappings have changed.

@@ -239,6 +239,9 @@ impl File {
         };
         let (block_size, appends) = (settings.block_size, offset.is_none());
         let mut state = self.state();
+        if state.pending.collecting.is_none() {
+            fs.leases.note_write(state.address.target.directory);
+        }
         let fits = |batch: &Batch| {
             batch.appends_at.is_some() == appends && batch.admitted.session.id() == admitted.session.id()
         };
@@ -385,7 +388,9 @@ impl File {
             time: now(),
             ..Patch::default()
         };
-        let may_queue = gate.is_ok() && patch.write.truncate == Some(0) && state.pending.is_empty();
+        // The servers refuse the writes of a session whose lock they have revoked.
+        let is_plain = state.pending.is_empty() && state.has_locked.is_none();
+        let may_queue = gate.is_ok() && patch.write.truncate == Some(0) && is_plain;
         if may_queue && state.queue(fs, (&session, 0), |_| Some(patch.clone())).is_some() {
             return None;
         }

@@ -283,7 +283,7 @@ impl Leases {
                     quota,
                 };
             } else if reason != Some(Reason::Leased) {
-                let pause = if way == turns::IN_TURN {
+                let pause = if (way, reason) == (turns::IN_TURN, Some(Reason::LimitReached)) {
                     turns::AFTER_VISITOR
                 } else {
                     PATIENCE

@@ -22,7 +22,7 @@ pub(super) const AFTER_VISITOR: Duration = Duration::from_millis(100);
 /// The pause between two looks at a turn whose lease is recalled.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// A write lease pays after so many exclusive locks in a directory, with no longer pause than [`RECENT`].
+/// A write lease pays after a write and so many exclusive locks in a directory, with no longer pause than [`RECENT`].
 const BUSY: u32 = 3;
 const RECENT: Duration = Duration::from_secs(2);
 
@@ -36,6 +36,8 @@ pub(super) struct Locking(HashMap<u64, Locks>);
 struct Locks {
     exclusive: u32,
     last: Instant,
+    /// Without a write, the mount is a reader, and must not keep other readers waiting.
+    has_written: bool,
     /// Another session has had a lock there. Then a visitor is probably a mount that ends its transaction and wants a turn next. If
     /// this mount began one without a lease, both would stay each other's visitors.
     is_contended: bool,
@@ -52,11 +54,12 @@ impl Locking {
             let locks = self.0.entry(directory).or_insert(Locks {
                 exclusive: 0,
                 last: Instant::now(),
+                has_written: false,
                 is_contended: false,
             });
             (locks.exclusive, locks.last) = (locks.exclusive.saturating_add(1), Instant::now());
         }
-        let locks = self.0.get(&directory)?;
+        let locks = self.0.get(&directory).filter(|it| it.has_written)?;
         (locks.is_contended || locks.exclusive >= BUSY).then_some(locks.is_contended)
     }
 }
@@ -97,6 +100,15 @@ impl Leases {
             // Servers of 0.5.0 do not wait, and each try is a log entry.
             tokio::time::sleep_until((asked + ((asked - began) / 4).clamp(PAUSE, 10 * PAUSE)).into()).await;
         }
+    }
+
+    /// A program writes to a file in a directory.
+    pub(crate) fn note_write(&self, directory: u64) {
+        self.state()
+            .locking
+            .0
+            .entry(directory)
+            .and_modify(|it| it.has_written = true);
     }
 
     /// Another session has a lock in a directory. It needs the directory to go on, so a turn would only delay it.
