@@ -15,6 +15,7 @@ use minfs_proto::v1::{Allocate, Wishes};
 use minfs_security::link::Movement;
 use minfs_security::{Mode, Role};
 use rustix::fs::{CWD, FileType, mknodat};
+use rustix::process::{Pid, Signal, kill_process};
 use tonic::Code;
 
 use crate::patched_files::file::{BLOCK, PatchedFile};
@@ -162,6 +163,23 @@ async fn a_block_whose_data_servers_are_dead_is_placed_anew() {
     let (_cluster, client, mut data) = site("off").await;
     // The allocation names all six, so some of its blocks have two of these three.
     put_across(&client, 0, || (0..3).for_each(|n| data.kill(n))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_put_does_not_wait_for_a_paused_data_server_while_others_are_dead() {
+    let _turn = shared_turn();
+    let (_cluster, client, mut data) = site("off").await;
+    let (paused, began) = (Pid::from_raw(data.process(2) as i32).unwrap(), Instant::now());
+    put_across(&client, 0, || {
+        (0..2).for_each(|n| data.kill(n));
+        kill_process(paused, Signal::STOP).unwrap();
+    })
+    .await;
+    assert!(
+        began.elapsed() < 2 * TransferOptions::default().stall,
+        "{:?}",
+        began.elapsed()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -263,6 +263,20 @@ def a_full_quota_ends_no_frozen_session(a, b):
 
 
 @check
+def a_stream_that_fits_beside_a_booking_ends_no_frozen_session(a, b):
+    minfs("quota", remote(a), "--bytes", "64M")
+    minfs("mkdir", remote(a / "other"))
+    with Mount(remote(a)) as writer:
+        fill(writer.path / "written")
+        session = session_of(writer.path)["id"]
+        (writer.path / "written/queued").write_text("closed")
+        with frozen(writer):
+            run("sh", "-c", 'head -c 40000000 /dev/zero | "$0" put - "$1"', PROGRAM, remote(a / "other/piped"))
+        sync(writer.path)
+        assert session_of(writer.path)["id"] == session and (b / "written/queued").read_text() == "closed"
+
+
+@check
 def below_a_quota_changes_are_queued_and_two_mounts_fill_it_exactly(a, b):
     minfs("quota", remote(a), "--bytes", "1G", "--files", 10_000)
     trees = iter(range(1000))

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::join_all;
 use minfs_security::link::Link;
 use minfs_security::{Channels, Role, Tls};
 use tokio::time::{Instant, sleep, timeout};
@@ -102,6 +103,27 @@ impl HangDetector {
         server.hangs.store(true, Ordering::Relaxed);
         tokio::spawn(self.clone().watch(addr.to_owned(), server.clone()));
         false
+    }
+
+    /// Returns when some of these DataServers hang, and fewer than `needed` of the others can be reached. Returns all that do not
+    /// work. If all hang, the fault is probably here.
+    pub(crate) async fn until_too_few(&self, addresses: &[String], needed: usize) -> Vec<String> {
+        loop {
+            sleep(SILENCE).await;
+            let state = async |addr: &String| match self.check(addr).await {
+                true => Some(timeout(SILENCE, self.is_serving(addr)).await != Ok(None)),
+                false => None,
+            };
+            let states = join_all(addresses.iter().map(state)).await;
+            let count = |wanted| states.iter().filter(|state| **state == wanted).count();
+            if (1..addresses.len()).contains(&count(None)) && count(Some(true)) < needed {
+                let failed = addresses
+                    .iter()
+                    .zip(states)
+                    .filter(|(_, state)| *state != Some(true));
+                return failed.map(|(addr, _)| addr.clone()).collect();
+            }
+        }
     }
 
     /// Waits until a DataServer works again.

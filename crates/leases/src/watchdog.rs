@@ -28,6 +28,14 @@ struct Seen {
 }
 
 impl Watchdog {
+    /// Notes that the log refuses changes while this session is alive. Its queue cannot move then, so the time until `now` does not
+    /// count against it.
+    pub fn excuse(&mut self, session: u64, now: Duration) {
+        if let Some(seen) = self.seen.get_mut(&session) {
+            seen.moved = Some(now);
+        }
+    }
+
     /// Returns what is due. `now` must not run faster than a clock. `silence`: for how long a session was not renewed.
     pub fn check(
         &mut self,

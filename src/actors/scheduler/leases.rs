@@ -13,7 +13,7 @@ use minfs_state::domain::state::SessionId;
 use minfs_state::domain::tables::ReadTables;
 
 use super::SchedulerActor;
-use super::messages::LeaseCheckDue;
+use super::messages::{LeaseCheckDue, SessionRenewed};
 
 /// The time between two checks.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
@@ -35,8 +35,11 @@ pub(super) struct LeasesState {
 }
 
 impl LeasesState {
-    pub(super) fn note_renewal(&mut self, session: SessionId) {
-        self.renewed.insert(session, self.clock);
+    pub(super) fn note_renewal(&mut self, renewed: &SessionRenewed) {
+        self.renewed.insert(renewed.session, self.clock);
+        if renewed.waits_for_space {
+            self.watchdog.excuse(renewed.session.0, self.clock);
+        }
     }
 
     /// These sessions exist.

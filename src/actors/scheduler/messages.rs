@@ -104,6 +104,8 @@ pub struct SessionRenewed {
     pub session: SessionId,
     /// It has pinned each file that it found before this stamp and still needs.
     pub acknowledged: Stamp,
+    /// One of its leases is recalled, and the MetaServers have no space for the changes that it must commit first.
+    pub waits_for_space: bool,
 }
 
 /// A lock is in somebody's way. The answer is whether its session was silent, and has been ended.

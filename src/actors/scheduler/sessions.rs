@@ -138,7 +138,7 @@ impl Handler<SessionRenewed> for SchedulerActor {
     fn handle(&mut self, renewed: SessionRenewed, _: &mut Context<Self>) {
         if self.leadership.is_leader() {
             let heard = self.sessions.heard.entry(renewed.session).or_default();
-            self.leases.note_renewal(renewed.session);
+            self.leases.note_renewal(&renewed);
             heard.silence = Duration::ZERO;
             heard.acknowledged = heard.acknowledged.max(renewed.acknowledged);
         }

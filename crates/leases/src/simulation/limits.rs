@@ -102,6 +102,27 @@ fn a_session_whose_queue_moves_keeps_its_write_lease_for_one_full_queue() {
 }
 
 #[test]
+fn a_session_keeps_its_write_lease_while_the_log_refuses_its_changes() {
+    let standing = Standing {
+        session: 1,
+        recall: 1,
+        last_recall: 1,
+        has_reads: false,
+        has_ended: false,
+        progress: 0,
+    };
+    let mut watchdog = Watchdog::default();
+    let ends_after = (0..100).find(|&n| {
+        let now = END_SLOW_AFTER / 2 * n;
+        if n <= 20 {
+            watchdog.excuse(1, now);
+        }
+        !watchdog.check(now, &[standing], |_| Duration::ZERO).is_empty()
+    });
+    assert_eq!(ends_after, Some(22));
+}
+
+#[test]
 fn a_queue_takes_as_many_bytes_as_it_has_committed_lately() {
     let mut queue = Queue::default();
     let mut fill_and_commit = |now| {

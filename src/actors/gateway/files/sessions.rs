@@ -88,16 +88,12 @@ pub(super) async fn renew(
     let scheduler = &backend.neighbours.scheduler;
     // It counts also while no majority answers: that is not the session's fault.
     if let (Ok(()), last_stamp) = read()? {
-        let acknowledged = Stamp(request.acknowledged).min(last_stamp);
-        scheduler
-            .renew(
-                call,
-                SessionRenewed {
-                    session,
-                    acknowledged,
-                },
-            )
-            .await?;
+        let renewed = SessionRenewed {
+            session,
+            acknowledged: Stamp(request.acknowledged).min(last_stamp),
+            waits_for_space: waits_for_space(backend, call, session).await?,
+        };
+        scheduler.renew(call, renewed).await?;
     }
     backend.neighbours.raft_node.await_confirmed(call, true).await?;
     let (is_alive, last_stamp) = read()?;
@@ -126,6 +122,17 @@ pub(super) async fn renew(
             ..v1::AllocationPlan::default()
         }),
     })
+}
+
+/// Whether a recall of the session stands while the MetaServers refuse changes for lack of space.
+async fn waits_for_space(backend: &Backend, call: &Call, session: SessionId) -> Result<bool, Failure> {
+    let (state, raft_node) = (&backend.scanner.state, &backend.neighbours.raft_node);
+    let renewal = state.read(|view| table::renewal(&Leases(view), session.0))?;
+    Ok(!renewal.is_granted
+        && raft_node
+            .status(call)
+            .await
+            .is_ok_and(|it| it.writes_refused.is_some()))
 }
 
 /// Waits here, because each try of the mount would be a log entry.

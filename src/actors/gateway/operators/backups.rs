@@ -66,6 +66,9 @@ fn located(
         };
         locator.set_allocated(size);
         let mut block = locator.with_shards(used, BlockId(id))?;
+        if request.to_write {
+            block.shards = locator.shards_to_write(&used.run, BlockId(id))?;
+        }
         let wants_content = request.with_content || used.storage() == Storage::Inline && !request.to_write;
         if wants_content
             && content_bytes < CONTENT_BYTES

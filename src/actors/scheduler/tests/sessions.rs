@@ -33,6 +33,7 @@ async fn a_session_whose_lock_is_wanted_ends_after_ten_silent_seconds_of_one_lea
             .send(SessionRenewed {
                 session,
                 acknowledged,
+                waits_for_space: false,
             })
             .await
             .unwrap();

@@ -5,7 +5,7 @@
 //! later.
 //!
 //! The first round leaves out a DataServer that hangs, if enough others answer. Later rounds wait for all, so a DataServer that
-//! only seems to hang fails no write.
+//! only seems to hang fails no write. A writer who can place the block elsewhere does not wait for that.
 
 use std::collections::BTreeSet;
 
@@ -55,6 +55,8 @@ pub(in crate::files) struct NotStored {
     pub(in crate::files) is_full: bool,
     /// The DataServers that have not stored it.
     pub(in crate::files) failed: Vec<String>,
+    /// It was given up because one of them hangs. Waiting may help.
+    pub(in crate::files) is_early: bool,
 }
 
 impl NotStored {
@@ -73,6 +75,7 @@ impl From<TransferError> for NotStored {
             error,
             is_full: false,
             failed: Vec::new(),
+            is_early: false,
         }
     }
 }
@@ -110,6 +113,28 @@ impl Files {
             self.write_shards(&block, (scheme.ok_or_else(unknown)?, shards), &payload)
                 .await
         })
+    }
+
+    /// [`Self::write_block`] for a writer that `may_move` the block. It then fails at once if a DataServer that hangs is needed.
+    pub(in crate::files) async fn try_block(
+        &self,
+        block: Block,
+        (replication, may_move): (u32, bool),
+        payload: Payload,
+    ) -> Result<usize, NotStored> {
+        let (id, locations) = (block.id, block.locations.clone());
+        let too_few = self
+            .data_servers
+            .hangs
+            .until_too_few(&locations, QUORUM.min(replication as usize));
+        tokio::select! {
+            biased;
+            written = self.write_block(block, replication, payload) => written,
+            failed = Box::pin(too_few), if may_move && !locations.is_empty() => {
+                let error = TransferError::DataServers(format!("block {id}: {} do not answer", failed.join(", ")));
+                Err(NotStored { failed, is_early: true, ..error.into() })
+            }
+        }
     }
 
     async fn write_in_rounds(
@@ -160,6 +185,7 @@ impl Files {
         Err(NotStored {
             error,
             is_full: write.is_full,
+            is_early: false,
             failed: Vec::from_iter(
                 block
                     .locations

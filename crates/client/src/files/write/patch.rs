@@ -164,7 +164,8 @@ impl Files {
         }
     }
 
-    /// `avoid`: the DataServers that have failed, if this is not the first try. Only the first one writes shards.
+    /// `avoid`: the DataServers that have failed, if this is not the first try. Only the first one writes shards, and only
+    /// the later ones wait for a DataServer that hangs.
     async fn stage_once(&self, patch: &Patch, avoid: Option<Vec<String>>) -> Result<Staged, NotStored> {
         let block_size = patch.block_size.max(1);
         let groups = allocations(Span::all(&patch.content), block_size);
@@ -180,7 +181,7 @@ impl Files {
         });
         let mut staged = Staged::default();
         let allocations = self.allocate_for(patch, sizes.collect(), &mut staged).await?;
-        let mut stores = Vec::new();
+        let (mut stores, may_move) = (Vec::new(), avoid.is_none());
         for (spans, allocated) in groups.iter().zip(&allocations) {
             let mut at = 0;
             for span in spans {
@@ -198,7 +199,7 @@ impl Files {
                         false => None,
                     };
                     let payload = Payload::new(bytes_of(spans, range));
-                    self.write_block(block.clone(), allocated.replication, payload)
+                    self.try_block(block.clone(), (allocated.replication, may_move), payload)
                         .await
                 });
             }

@@ -38,7 +38,7 @@ pub(super) const SMALL: u64 = MAX_BLOCK_BYTES as u64;
 const HASHED_HERE: usize = 64 << 10;
 
 /// How many new places are tried for the same bytes, and for all bytes of an upload. Each adds parts to the file.
-const NEW_PLACES: (usize, usize) = (3, 100);
+const NEW_PLACES: (usize, usize) = (4, 100);
 
 /// Content that is written, and not yet part of a file. See [`Files::finish`].
 #[derive(Debug, Default)]
@@ -423,7 +423,7 @@ impl<'p> Upload<'p> {
         let before = self.last_stored.replace(is_stored);
         let write = async move {
             let (_permit, data) = (permit, payload.data.clone());
-            let written = files.write_block(block, replication, payload).await;
+            let written = files.try_block(block, (replication, true), payload).await;
             match (written, OptionFuture::from(before).await) {
                 (Ok(missing), None | Some(Ok(()))) => {
                     let _ = stored.send(());
@@ -486,10 +486,11 @@ impl<'p> Upload<'p> {
         let NotStored {
             mut error,
             mut failed,
+            mut is_early,
             ..
         } = failure.unwrap_or_else(|| died("a block was given up").into());
         (self.last_stored, self.permit) = (None, None);
-        for _ in 0..NEW_PLACES.0 {
+        for tries in 1..=NEW_PLACES.0 {
             // A DataServer that takes no shards may take replicas.
             let was_coded = self.sent.allocations[at.0]
                 .blocks
@@ -516,9 +517,11 @@ impl<'p> Upload<'p> {
                 blocks, replication, ..
             } = &mut self.sent.allocations[at.0];
             let others = blocks[0].locations.iter().filter(|addr| !failed.contains(addr));
-            if !was_coded && others.count() < QUORUM.min(*replication as usize) {
+            let is_better = others.count() >= QUORUM.min(*replication as usize);
+            if !is_better && !was_coded && !is_early {
                 break;
             }
+            let may_move = is_better && tries < NEW_PLACES.0;
             let mut rest = data.clone();
             let writes = blocks.iter_mut().map(|block| {
                 let part = rest.split_to(rest.len().min(block.size as usize));
@@ -527,7 +530,7 @@ impl<'p> Upload<'p> {
                 let (length, written) = (
                     part.len(),
                     self.files
-                        .write_block(block.clone(), *replication, Payload::new(part)),
+                        .try_block(block.clone(), (*replication, may_move), Payload::new(part)),
                 );
                 written.map_ok(move |missing| (length, missing))
             });
@@ -538,8 +541,12 @@ impl<'p> Upload<'p> {
                     return Ok(());
                 }
                 // The failure of the replicas says more, for example that the disks are full.
-                Err(again) if was_coded => (error, failed) = (again.error, again.failed),
-                Err(again) => failed = again.failed,
+                Err(again) => {
+                    if was_coded || is_early {
+                        error = again.error;
+                    }
+                    (failed, is_early) = (again.failed, again.is_early);
+                }
             }
         }
         Err(error)

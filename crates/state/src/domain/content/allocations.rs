@@ -18,7 +18,9 @@ use crate::domain::blocks::epoch::{is_earlier, stored_limit};
 use crate::domain::blocks::placement::blocks_in;
 use crate::domain::blocks::replicas::discard_run;
 use crate::domain::command::{AllocationPlan, Applied, AttributeChange, Outcome, Refusal, Target};
-use crate::domain::formats::{WITH_LIMITS, WITH_NO_REUSE_ACROSS_EPOCHS, WITH_QUOTA_RESERVATIONS};
+use crate::domain::formats::{
+    WITH_LIMITS, WITH_NO_REUSE_ACROSS_EPOCHS, WITH_QUOTA_RESERVATIONS, WITH_SOFT_RECALLS,
+};
 use crate::domain::history::change_versions::what_stays;
 use crate::domain::history::past::Cause;
 use crate::domain::names::namespace::new_entry;
@@ -56,6 +58,17 @@ pub(crate) fn place_to_write<T: ReadTables>(
         true => Err(refusals::is_a_directory(target).into()),
         false => Ok(place),
     })
+}
+
+impl Request<'_> {
+    /// The fewest bytes that help the client. It is less than `size` for a stream, whose size is a guess.
+    fn least(&self) -> u64 {
+        match (self.before, self.size) {
+            (0, STREAM_PART) => STREAM_START,
+            (1.., STREAM_PART..) => 2,
+            (_, size) => size,
+        }
+    }
 }
 
 /// Allocates blocks for new content of a file. If a plain allocation of the same size is open, the answer is that
@@ -99,7 +112,7 @@ pub(crate) fn allocate<T: Tables>(
     if !quotas.is_empty() && !cause.access.only_rewrites() {
         match staged {
             true if request.is_reserved => {
-                allowed!(quotas.check_open(tables, size)?);
+                allowed!(quotas.check_replacing(tables, size)?);
                 growth = Some(None);
             }
             true => {
@@ -115,8 +128,12 @@ pub(crate) fn allocate<T: Tables>(
     }
     let (run, mut write) = allowed!(begin(tables, cause, place, (size, staged), plan)?);
     if let Some(credit) = growth {
-        let growth = credit.map(|credit| credit.growth(size));
-        quotas.reserve(tables, &mut write, growth.unwrap_or_default())?;
+        let mut growth = credit.map(|credit| credit.growth(size)).unwrap_or_default();
+        // A guess at a size is no reason to take booked room from a mount. The end of the write checks the exact size.
+        if request.least() < request.size && tables.counters()?.format >= WITH_SOFT_RECALLS {
+            growth.bytes = growth.bytes.min(quotas.room_beside_bookings(tables)?);
+        }
+        quotas.reserve(tables, &mut write, growth)?;
     }
     let (inode, blocks, write) = (write.inode, run.clone(), WriteState::Open(write));
     tables.put_run(&UsedRun { run, write })?;
@@ -220,11 +237,7 @@ fn granted<T: ReadTables>(
     request: &Request<'_>,
     block_size: u64,
 ) -> Result<Result<u64, Refusal>, T::Error> {
-    let least = match (request.before, request.size) {
-        (0, STREAM_PART) => STREAM_START,
-        (1.., STREAM_PART..) => 2,
-        (_, size) => size,
-    };
+    let least = request.least();
     allowed!(quotas.check(tables, least, credit.growth(least))?);
     let room = quotas.room().saturating_add(credit.0.bytes);
     let fits = |size| Ok(quotas.check(tables, size, credit.growth(size))?.is_ok());

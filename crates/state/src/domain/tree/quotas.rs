@@ -14,6 +14,7 @@ use super::walk::{allowed, path_of};
 use crate::domain::access::rights::Access;
 use crate::domain::command::{Refusal, Target};
 use crate::domain::formats::{WITH_BOOKINGS, WITH_LIMITS, WITH_QUOTA_COUNTS, WITH_QUOTA_RESERVATIONS};
+use crate::domain::mounts::claims::Leases;
 use crate::domain::state::{
     Directory, Entry, OpenWrite, Quota, Reservation, Reserved, Right, Totals, Unlinked, UsedRun, WriteState,
 };
@@ -22,6 +23,9 @@ use crate::domain::tables::{ReadTables, Tables};
 /// Overwrites add nothing in the end, but take space meanwhile. All open writes together may have so many times the quota: a
 /// file that fills it can be written again while a failed attempt is still open.
 const OPEN_FACTOR: u64 = 2;
+
+/// The same with allocations that replace the unused ends of others. A writer makes one each time its DataServers fail.
+const REPLACING_FACTOR: u64 = 5;
 
 /// So many open writes are possible under the smallest quota of files.
 const MIN_OPEN_WRITES: u64 = 1000;
@@ -146,8 +150,12 @@ impl Excess {
 
     /// The same for all open writes together, with one more of `size` bytes.
     fn of_open(record: &Directory, size: u64) -> Option<Excess> {
+        Self::of_open_beyond(record, size, OPEN_FACTOR)
+    }
+
+    fn of_open_beyond(record: &Directory, size: u64, factor: u64) -> Option<Excess> {
         let over = |limit: Option<u64>, unit, has: u64, open: u64, more: u64| {
-            let most = limit?.max(has).saturating_mul(OPEN_FACTOR);
+            let most = limit?.max(has).saturating_mul(factor);
             let (limit, is_over) = (limit?, open.saturating_add(more) > most);
             let open = Some(open);
             is_over.then_some(Excess { limit, unit, open })
@@ -188,6 +196,12 @@ impl Excess {
 /// The quotas that an open write counts for.
 pub(crate) struct Quotas(Vec<(InodeId, Directory)>);
 
+/// The bytes of a directory's quota that are neither used nor reserved. `None` if it has no such quota.
+fn room_of(record: &Directory) -> Option<u64> {
+    let taken = used(record).plus(record.reserved.growth);
+    Some(record.quota.bytes?.saturating_sub(taken.bytes))
+}
+
 impl Quotas {
     /// Those of a write in `directory`.
     pub(crate) fn at<T: ReadTables>(tables: &T, directory: InodeId) -> Result<Quotas, T::Error> {
@@ -224,11 +238,20 @@ impl Quotas {
 
     /// The bytes that are neither used nor reserved.
     pub(crate) fn room(&self) -> u64 {
-        let room = |(_, record): &(InodeId, Directory)| {
-            let taken = used(record).plus(record.reserved.growth);
-            Some(record.quota.bytes?.saturating_sub(taken.bytes))
-        };
-        self.0.iter().filter_map(room).min().unwrap_or(u64::MAX)
+        let rooms = self.0.iter().filter_map(|(_, record)| room_of(record));
+        rooms.min().unwrap_or(u64::MAX)
+    }
+
+    /// The most bytes that a write can reserve without taking room that mounts have booked.
+    pub(crate) fn room_beside_bookings<T: ReadTables>(&self, tables: &T) -> Result<u64, T::Error> {
+        let mut most = u64::MAX;
+        for (inode, record) in &self.0 {
+            let booked = minfs_leases::bookings::booked(&Leases(tables), inode.0)?.bytes;
+            if let Some(room) = room_of(record).filter(|_| booked > 0) {
+                most = most.min(room.saturating_sub(booked));
+            }
+        }
+        Ok(most)
     }
 
     /// Checks that a write of `size` bytes may begin, which adds `growth` in the end.
@@ -262,6 +285,17 @@ impl Quotas {
         size: u64,
     ) -> Result<Result<(), Refusal>, T::Error> {
         self.first(tables, |record| Excess::of_open(record, size))
+    }
+
+    /// The same for an allocation that replaces the unused end of another one.
+    pub(crate) fn check_replacing<T: ReadTables>(
+        &self,
+        tables: &T,
+        size: u64,
+    ) -> Result<Result<(), Refusal>, T::Error> {
+        self.first(tables, |record| {
+            Excess::of_open_beyond(record, size, REPLACING_FACTOR)
+        })
     }
 
     /// Checks an allocation that an old reader may have made by accident. No reader has seen a file that is larger than the
