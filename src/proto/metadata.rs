@@ -26,6 +26,9 @@ pub const SESSION: &str = "minfs-session";
 /// From a mount: a read waits for no write lease. So its answer may lack what other mounts have queued.
 pub const MAY_LAG: &str = "minfs-may-lag";
 
+/// The inode of a directory. A new snapshot is for its tree alone, so it waits only for the mounts that write there.
+pub const SNAPSHOT_OF: &str = "minfs-snapshot-of";
+
 /// From a DataServer: the `position` in the last answer to its heartbeats. MetaServers whose state lacks it do not answer.
 pub const SERVED: &str = "minfs-served";
 

@@ -277,6 +277,21 @@ def a_stream_that_fits_beside_a_booking_ends_no_frozen_session(a, b):
 
 
 @check
+def a_copy_of_a_tree_waits_only_for_the_mounts_that_write_in_it(a, b):
+    minfs("mkdir", "-p", remote(a / "source"), remote(a / "elsewhere"))
+    with Mount(remote(a / "elsewhere")) as writer:
+        fill(writer.path / "written")
+        session = session_of(writer.path)["id"]
+        (writer.path / "written/queued").write_text("closed")
+        with frozen(writer):
+            fill(a / "source/deep")
+            (a / "source/deep/queued").write_text("closed")
+            minfs("cp", "-r", f"minfs:{remote(a / 'source')}", f"minfs:{remote(a / 'copy')}")
+        sync(writer.path)
+        assert session_of(writer.path)["id"] == session and (b / "copy/deep/queued").read_text() == "closed"
+
+
+@check
 def below_a_quota_changes_are_queued_and_two_mounts_fill_it_exactly(a, b):
     minfs("quota", remote(a), "--bytes", "1G", "--files", 10_000)
     trees = iter(range(1000))

@@ -76,6 +76,8 @@ pub struct Client {
     moment: Moment,
     /// See [`Client::acting_for`].
     acts_for: Option<MetadataValue<Ascii>>,
+    /// See [`Client::with_snapshots_of`].
+    snapshot_of: Option<u64>,
     /// See [`Client::with_rights_by_policy`].
     by_policy: Vec<MetadataValue<Binary>>,
     /// See [`Client::judged_by_key`].
@@ -129,6 +131,7 @@ impl Client {
         Ok(Self {
             moment: Moment::PRESENT,
             acts_for: None,
+            snapshot_of: None,
             by_policy: Vec::new(),
             by_key: None,
             is_linearizable: false,
@@ -197,6 +200,15 @@ impl Client {
     pub fn at(&self, moment: Moment) -> Self {
         Self {
             moment,
+            ..self.clone()
+        }
+    }
+
+    /// A client whose snapshots are meant for the tree of the directory with this inode. They wait only for the mounts that write in
+    /// that tree. Elsewhere they may lack changes that mounts have queued.
+    pub fn with_snapshots_of(&self, directory: u64) -> Self {
+        Self {
+            snapshot_of: Some(directory),
             ..self.clone()
         }
     }
@@ -294,6 +306,9 @@ impl Client {
             && let Ok(served) = MetadataValue::try_from(served.borrow().as_str())
         {
             headers.insert(metadata::SERVED, served);
+        }
+        if let Some(directory) = self.snapshot_of {
+            headers.insert(metadata::SNAPSHOT_OF, directory.into());
         }
         if self.may_lag {
             headers.insert(metadata::MAY_LAG, MetadataValue::from_static("1"));

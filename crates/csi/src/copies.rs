@@ -181,13 +181,19 @@ impl Copies {
             ))),
             None => Ok(()),
         };
-        check_size(directory(&client.at(at), &from).await?.size)?;
+        let source = directory(&client.at(at), &from).await?;
+        check_size(source.size)?;
         client
             .create_with_parents(self.new.as_str())
             .await
             .map_err(status)?;
         let snapshot = format!("{}{attempt}", self.prefix);
-        let at = client.at(at).create_snapshot(&snapshot).await.map_err(status)?;
+        let at = client
+            .at(at)
+            .with_snapshots_of(source.inode)
+            .create_snapshot(&snapshot)
+            .await
+            .map_err(status)?;
         client
             .create(above.as_str(), Kind::Directory)
             .await

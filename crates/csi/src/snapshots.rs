@@ -88,12 +88,10 @@ impl Snapshots {
                 // Somebody has deleted the snapshot of the cluster.
                 unless_missing(self.client.delete(&self.records.child_text(id), false).await)?;
             }
-            let size = directory(&self.client, &path_of(&self.root, volume, None)?)
-                .await?
-                .size;
+            let source = directory(&self.client, &path_of(&self.root, volume, None)?).await?;
             let extended = [
                 (VOLUME.to_owned(), volume.into()),
-                (BYTES.to_owned(), size.to_string().into()),
+                (BYTES.to_owned(), source.size.to_string().into()),
             ];
             let record = Operation::Create(Create {
                 target: Some(self.records.child(id).as_str().into()),
@@ -113,7 +111,8 @@ impl Snapshots {
                 .create_with_parents(self.records.as_str())
                 .await
                 .map_err(status)?;
-            match self.client.change_all(vec![snapshot, record]).await {
+            let client = self.client.with_snapshots_of(source.inode);
+            match client.change_all(vec![snapshot, record]).await {
                 Ok(_) => log::info!("created the snapshot {id} of {volume}"),
                 Err(Error::AlreadyExists(_)) => (),
                 Err(error) => return Err(status(error)),

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use minfs_daemon::connections::{Connection, Tenant};
 use minfs_daemon::record::{Author, Deed};
+use minfs_proto::ids::InodeId;
 use minfs_proto::metadata;
 use minfs_security::old_clients::FromOldClient;
 use minfs_state::domain::command::{Caller, Refusal, RequestId, Subject};
@@ -205,6 +206,19 @@ impl Call {
     pub fn served(&self) -> &str {
         let served = self.metadata.get(metadata::SERVED);
         served.and_then(|served| served.to_str().ok()).unwrap_or_default()
+    }
+
+    /// The directory whose tree a new snapshot is meant for.
+    pub fn snapshot_of(&self) -> InodeId {
+        let named = || {
+            self.metadata
+                .get(metadata::SNAPSHOT_OF)?
+                .to_str()
+                .ok()?
+                .parse()
+                .ok()
+        };
+        named().map_or(InodeId::ROOT, InodeId)
     }
 
     /// Begins the next command of a request that needs several. It has an id of its own, which a repeat gets, too.

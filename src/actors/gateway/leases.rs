@@ -58,11 +58,12 @@ impl Recaller {
         }
     }
 
-    /// A snapshot has all that has returned in mounts. A right that is taken away is gone from their caches, too.
+    /// Mounts queue changes that their programs regard as done. So a snapshot recalls their write leases first, or it would miss those
+    /// changes. A command that takes a right away is answered when the user's mounts have dropped their caches.
     async fn propose_among_mounts(&self, call: &Call, op: &Op) -> Result<Outcome, Failure> {
         if op.creates_snapshot() && self.may_administer(call)? {
             self.raft_node.await_read(call).await?;
-            self.recall(call, vec![InodeId::ROOT], Need::Flush).await?;
+            self.recall(call, vec![call.snapshot_of()], Need::Flush).await?;
         }
         let outcome = self.until_applied(call, op).await?;
         // It has happened, so its outcome must get out.

@@ -180,7 +180,7 @@ impl Restore {
             (true, _) => plan.preview(observe).await?,
             (false, false) => plan.apply(observe).await?,
             (false, true) => {
-                let (held, _) = HeldMoment::of(then).await?;
+                let (held, _) = HeldMoment::of(then, from).await?;
                 let summary = plan.apply(observe).await;
                 held.release().await;
                 summary?

@@ -16,8 +16,9 @@ pub(crate) struct HeldMoment {
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl HeldMoment {
-    /// Keeps the moment of `client` readable, and returns it.
-    pub(crate) async fn of(client: &Client) -> Result<(Self, Moment), Error> {
+    /// Keeps the moment of `client` readable for the tree at `path`, and returns it.
+    pub(crate) async fn of(client: &Client, path: &str) -> Result<(Self, Moment), Error> {
+        let client = &client.with_snapshots_of(client.stat(path).await?.inode);
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let name = format!(
             "{TEMPORARY_SNAPSHOT}{}-{}",

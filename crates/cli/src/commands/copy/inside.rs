@@ -41,7 +41,7 @@ impl Copying<'_> {
             let below = step.from.path[from.len()..].trim_start_matches('/');
             !filter.excludes(&filter.below(way, below), Kind::of_node(step.pair.node()))
         };
-        let (held, at) = HeldMoment::of(self.source.client()).await?;
+        let (held, at) = HeldMoment::of(self.source.client(), from).await?;
         let mut plan = Plan::new(
             self.source.client(),
             from,

@@ -240,7 +240,12 @@ fn granted<T: ReadTables>(
     let least = request.least();
     allowed!(quotas.check(tables, least, credit.growth(least))?);
     let room = quotas.room().saturating_add(credit.0.bytes);
-    let fits = |size| Ok(quotas.check(tables, size, credit.growth(size))?.is_ok());
+    // A refusal recalls write leases, and a size that is only tried must not. Older formats have done so.
+    let only_tries = tables.counters()?.format >= WITH_SOFT_RECALLS;
+    let fits = |size| match only_tries {
+        true => Ok(quotas.allow(size, credit.growth(size))),
+        false => Ok(quotas.check(tables, size, credit.growth(size))?.is_ok()),
+    };
     if least == request.size || fits(request.size)? {
         return Ok(Ok(request.size));
     }

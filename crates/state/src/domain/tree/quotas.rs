@@ -148,6 +148,11 @@ impl Excess {
             .or_else(|| over(quota.files, "files", has.files, open.files, more.files))
     }
 
+    /// The limit that a new write of `size` bytes would pass, which adds `growth` in the end.
+    fn of_write(record: &Directory, size: u64, growth: Totals) -> Option<Excess> {
+        Self::of(record, record.reserved.growth, growth).or_else(|| Self::of_open(record, size))
+    }
+
     /// The same for all open writes together, with one more of `size` bytes.
     fn of_open(record: &Directory, size: u64) -> Option<Excess> {
         Self::of_open_beyond(record, size, OPEN_FACTOR)
@@ -261,9 +266,13 @@ impl Quotas {
         size: u64,
         growth: Totals,
     ) -> Result<Result<(), Refusal>, T::Error> {
-        self.first(tables, |record| {
-            Excess::of(record, record.reserved.growth, growth).or_else(|| Excess::of_open(record, size))
-        })
+        self.first(tables, |record| Excess::of_write(record, size, growth))
+    }
+
+    /// Whether [`Self::check`] would pass. It makes no refusal, and so recalls no lease.
+    pub(crate) fn allow(&self, size: u64, growth: Totals) -> bool {
+        let mut records = self.0.iter();
+        records.all(|(_, record)| Excess::of_write(record, size, growth).is_none())
     }
 
     /// Checks what the directories have grown by since they were read.
