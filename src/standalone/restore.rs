@@ -118,6 +118,9 @@ impl Restore {
             progress: &Tenths::default(),
         };
         let report = self.place.repair(&self.manifest, &files, &job).await?;
+        if let Some(warning) = report.warning() {
+            say(&warning);
+        }
         for damage in &report.damage {
             let bundle = damage.bundle.as_deref().unwrap_or("the backup lacks blocks:");
             let (count, first) = (damage.files.len(), &damage.files[..damage.files.len().min(NAMED)]);

@@ -69,6 +69,22 @@ pub struct Report {
     pub bytes: u64,
     /// What could not be read. Everything else is done.
     pub damage: Vec<Damage>,
+    /// The blocks that a repair has stored without all their replicas or shards.
+    #[serde(skip)]
+    pub degraded: usize,
+}
+
+impl Report {
+    /// What the operator must know about [`Self::degraded`] blocks, if there are any.
+    pub fn warning(&self) -> Option<String> {
+        (self.degraded > 0).then(|| {
+            format!(
+                "warning: {} blocks lack replicas or shards, because a DataServer has not stored them. \
+                 The cluster makes them later: keep the backup until `minfs fsck` is healthy",
+                self.degraded
+            )
+        })
+    }
 }
 
 /// Blocks that cannot be read.

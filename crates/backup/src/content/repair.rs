@@ -2,6 +2,7 @@
 //!
 //! It only adds replicas, so it can be interrupted and repeated, and clients can work meanwhile.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -52,14 +53,15 @@ impl Place {
             // What the backup has never had, the cluster still has only if it has lost nothing else.
             let (_, lacking) = index.by_bundle(|_| !lost.is_empty());
             drop((index, lost));
-            let written = Mutex::new(Vec::new());
-            let take = |blocks| store(files, manifest, blocks, &written).boxed();
+            let (written, degraded) = (Mutex::new(Vec::new()), AtomicUsize::new(0));
+            let take = |blocks| store(files, manifest, blocks, &written, &degraded).boxed();
             let mut report = self
                 .read_blocks(manifest, (bundles, lacking), job.progress, &take)
                 .await?;
             let mut unreported = std::mem::take(&mut *written.lock().unwrap_or_else(PoisonError::into_inner));
             unreported.sort_unstable_by_key(|block| block.id);
             await_reports(client, manifest, unreported).await?;
+            report.degraded = degraded.load(Ordering::Relaxed);
             self.name_files(manifest, job, &mut report.damage).await?;
             Ok(self.conclude(report).await)
         })
@@ -146,11 +148,13 @@ fn requests(blocks: &[Stored]) -> Vec<Vec<StoredBlocks>> {
 }
 
 /// Stores the blocks, and adds them to `written`. If a DataServer has become full or has failed, the leader places its blocks anew.
+/// `degraded` counts the blocks that can be read, but lack replicas or shards.
 async fn store(
     files: &Files,
     manifest: &Manifest,
     mut blocks: Blocks,
     written: &Mutex<Vec<Stored>>,
+    degraded: &AtomicUsize,
 ) -> Result<()> {
     let begun = Instant::now();
     while !blocks.is_empty() {
@@ -171,7 +175,10 @@ async fn store(
         });
         for (block, stored, content) in join_all(stores.collect::<Vec<_>>()).await {
             match stored {
-                Ok(_) => written.lock().unwrap_or_else(PoisonError::into_inner).push(block),
+                Ok(missing) => {
+                    degraded.fetch_add(missing.min(1), Ordering::Relaxed);
+                    written.lock().unwrap_or_else(PoisonError::into_inner).push(block);
+                }
                 Err(error) if begun.elapsed() > PLACED_ANEW => {
                     return Err(Error::NotMoved(error.to_string()));
                 }
@@ -183,6 +190,7 @@ async fn store(
             blocks.sort_unstable_by_key(|(block, _)| block.id);
             let failed = blocks.iter().map(|(block, _)| *block).collect();
             let lost = place_lost(files.client(), manifest, failed, false).await?;
+            degraded.fetch_add(blocks.len() - lost.len(), Ordering::Relaxed);
             blocks.retain(|(block, _)| lost.iter().any(|lost| lost.id == block.id));
         }
     }

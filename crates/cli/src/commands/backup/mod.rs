@@ -241,8 +241,9 @@ impl Backups<'_> {
             true => format!("{name}: the cluster has lost none of its blocks"),
             false => format!("{name}: restored {blocks} blocks, {} {rate}", human(report.bytes)),
         };
-        let fields = json!({"restored_blocks": blocks, "restored_bytes": report.bytes});
-        Ok(outcome(out, &manifest, &[line], fields, &report.damage))
+        let fields = json!({"restored_blocks": blocks, "restored_bytes": report.bytes, "degraded_blocks": report.degraded});
+        let lines = Vec::from_iter([line].into_iter().chain(report.warning()));
+        Ok(outcome(out, &manifest, &lines, fields, &report.damage))
     }
 
     async fn prune(
