@@ -1,10 +1,10 @@
 //! Access to the replicated state: the rules read and change it only through these traits. `storage` implements them
 //! over LMDB.
 
-use std::ops::{Range, RangeInclusive};
+use std::ops::{Deref, Range, RangeInclusive};
 
 use minfs_leases::Need;
-use minfs_leases::records::Key;
+use minfs_leases::records::{Key, Store, StoreMut};
 use minfs_proto::ids::{BlockId, InodeId, PATCHED_FROM, ServerId};
 
 use crate::domain::command::{Applied, Refusal, RequestId};
@@ -275,4 +275,25 @@ pub trait Tables: ReadTables {
     fn put_request(&mut self, id: &RequestId, request: &RequestRecord) -> Result<(), Self::Error>;
     /// Removes the record of a request.
     fn remove_request(&mut self, id: &RequestId, sequence: u64) -> Result<(), Self::Error>;
+}
+
+/// The tables, for the rules of [`minfs_leases::table`].
+pub struct Leases<T>(pub T);
+
+impl<T: Deref<Target: ReadTables>> Store for Leases<T> {
+    type Error = <T::Target as ReadTables>::Error;
+
+    fn scan(&self, keys: RangeInclusive<Key>, limit: usize) -> Result<Vec<(Key, Vec<u8>)>, Self::Error> {
+        self.0.lease_records(keys, limit)
+    }
+
+    fn damaged(error: prost::DecodeError) -> Self::Error {
+        T::Target::damaged(format!("record of leases: {error}"))
+    }
+}
+
+impl<T: Tables> StoreMut for Leases<&mut T> {
+    fn set(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), T::Error> {
+        self.0.set_lease_record(key, value)
+    }
 }

@@ -5,36 +5,14 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Deref, RangeInclusive};
 
-use minfs_leases::records::{Key, Store, StoreMut};
 use minfs_leases::{Need, table};
 use minfs_proto::ids::InodeId;
 
 use crate::domain::state::{Directory, Entry, HIDDEN, Quota, SessionId};
-use crate::domain::tables::{ReadTables, Tables};
+pub use crate::domain::tables::Leases;
+use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::Versioning;
-
-/// The tables, for the rules of [`minfs_leases::table`].
-pub struct Leases<T>(pub T);
-
-impl<T: Deref<Target: ReadTables>> Store for Leases<T> {
-    type Error = <T::Target as ReadTables>::Error;
-
-    fn scan(&self, keys: RangeInclusive<Key>, limit: usize) -> Result<Vec<(Key, Vec<u8>)>, Self::Error> {
-        self.0.lease_records(keys, limit)
-    }
-
-    fn damaged(error: prost::DecodeError) -> Self::Error {
-        T::Target::damaged(format!("record of leases: {error}"))
-    }
-}
-
-impl<T: Tables> StoreMut for Leases<&mut T> {
-    fn set(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), T::Error> {
-        self.0.set_lease_record(key, value)
-    }
-}
 
 /// The directory where another session may have queued a change of what a read has `found` in `parent`.
 ///

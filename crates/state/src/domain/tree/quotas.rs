@@ -14,11 +14,10 @@ use super::walk::{allowed, path_of};
 use crate::domain::access::rights::Access;
 use crate::domain::command::{Refusal, Target};
 use crate::domain::formats::{WITH_BOOKINGS, WITH_LIMITS, WITH_QUOTA_COUNTS, WITH_QUOTA_RESERVATIONS};
-use crate::domain::mounts::claims::Leases;
 use crate::domain::state::{
     Directory, Entry, OpenWrite, Quota, Reservation, Reserved, Right, Totals, Unlinked, UsedRun, WriteState,
 };
-use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tables::{Leases, ReadTables, Tables};
 
 /// Overwrites add nothing in the end, but take space meanwhile. All open writes together may have so many times the quota: a
 /// file that fills it can be written again while a failed attempt is still open.
