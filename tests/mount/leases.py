@@ -278,17 +278,17 @@ def a_stream_that_fits_beside_a_booking_ends_no_frozen_session(a, b):
 
 @check
 def a_copy_of_a_tree_waits_only_for_the_mounts_that_write_in_it(a, b):
-    minfs("mkdir", "-p", remote(a / "source"), remote(a / "elsewhere"))
+    minfs("mkdir", "-p", remote(a / "source"), remote(a / "elsewhere/below"))
     with Mount(remote(a / "elsewhere")) as writer:
-        fill(writer.path / "written")
+        fill(a / "source/deep")
+        for n in range(12):
+            (writer.path / str(n)).write_text("closed")
         session = session_of(writer.path)["id"]
-        (writer.path / "written/queued").write_text("closed")
         with frozen(writer):
-            fill(a / "source/deep")
             (a / "source/deep/queued").write_text("closed")
-            minfs("cp", "-r", f"minfs:{remote(a / 'source')}", f"minfs:{remote(a / 'copy')}")
+            minfs("cp", "-r", f"minfs:{remote(a / 'source')}", f"minfs:{remote(a / 'elsewhere/below/copy')}")
         sync(writer.path)
-        assert session_of(writer.path)["id"] == session and (b / "copy/deep/queued").read_text() == "closed"
+        assert session_of(writer.path)["id"] == session and (b / "elsewhere/below/copy/deep/queued").read_text() == "closed"
 
 
 @check

@@ -30,7 +30,8 @@ impl Exposure {
     /// Looks at a place as its bucket is now, if the user may. That is for a restore without a plan, and for a copy.
     pub async fn add_present(&mut self, client: &Client, root: &str, path: &str, is_folder: bool) {
         if let Some((bucket, key)) = place_of(root, path, is_folder)
-            && let Ok(bucket) = Bucket::at(client, &bucket).await
+            // Mounts queue no change of a bucket's settings, so this need not wait for them.
+            && let Ok(bucket) = Bucket::at(&client.lagging(), &bucket).await
             && let Ok(node) = client.find(path).await
             && let public = bucket.public(&key, node.as_ref().filter(|_| !is_folder))
             && public.is_any()
@@ -92,6 +93,9 @@ pub async fn has_other_access(client: &Client, root: &str, path: &str, at: Momen
     let Some((bucket, _)) = place_of(root, path, true) else {
         return false;
     };
-    let (then, now) = (client.at(at).stat(&bucket).await, client.stat(&bucket).await);
+    let (then, now) = (
+        client.at(at).stat(&bucket).await,
+        client.lagging().stat(&bucket).await,
+    );
     then.is_ok_and(|then| now.is_ok_and(|now| then.access != now.access))
 }

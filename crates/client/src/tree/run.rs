@@ -162,8 +162,10 @@ impl<O: FnMut(&Step)> Run<'_, O> {
     /// Brings back the missing directories above a restore. Returns the step of the nearest one.
     async fn parents(&mut self) -> Result<Option<Arc<Step>>> {
         let (path, mut above) = (self.plan.to.path.as_str(), None);
+        // The lookup of the whole path has made mounts commit what concerns it. These need not wait for their other files.
+        let (source, present) = (self.source.lagging(), self.present.lagging());
         for path in path.match_indices('/').skip(1).map(|(end, _)| &path[..end]) {
-            let pair = match try_join(self.source.find(path), self.present.find(path)).await {
+            let pair = match try_join(source.find(path), present.find(path)).await {
                 Err(Error::Denied(_)) => None,
                 found => found.map(|(then, now)| Pair::of(then, now))?,
             };

@@ -25,6 +25,18 @@ impl RealPaths {
             let parts = path.rsplit('/').filter(|part| !part.is_empty() && *part != ".");
             parts.map(str::to_owned).collect()
         };
+        // One lookup of the whole path makes mounts commit what concerns it. The lookups of its directories then need not wait for
+        // mounts that only write other files there.
+        let whole = match follow {
+            true => client.stat(path).await,
+            false => client.stat_link(path).await,
+        };
+        if let Err(error) = whole
+            && !error.is_user_mistake()
+        {
+            return Err(error);
+        }
+        let client = &client.lagging();
         let (mut real, mut rest, mut links) = ("/".to_owned(), parts(path), 0);
         while let Some(name) = rest.pop() {
             if name == ".." {
