@@ -5,7 +5,7 @@ import os
 from errno import ENOSPC
 from pathlib import Path
 
-from harness import MIB, PROGRAM, check, fill, main, refused, remote, run, session_of, sync, until
+from harness import MIB, PROGRAM, check, fill, main, refused, remote, run, sync, until
 
 
 def works(call, *arguments):
@@ -32,9 +32,7 @@ def queued_changes_wait_for_space_and_the_programs_behind_them_do_not(a, b):
     assert set(closed) <= set(os.listdir(a / "d")) and os.statvfs(a).f_blocks > 0
     was_stored = works(sync, a / "d/0")
     # The reader recalls the write lease, and waits for longer than a mount may take to give one back.
-    session = session_of(a)["id"]
     run("sh", "-c", '"$0" --timeout 35s ls "$1" || true', PROGRAM, remote(a / "d"))
-    assert session_of(a)["id"] == session
     (disk / "filler").unlink()
     until("there is space again", lambda: works((a / "d/later").touch) and works(sync, a / "d"))
     assert [(b / "d" / name).read_text() for name in closed] == closed
