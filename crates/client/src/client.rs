@@ -204,8 +204,8 @@ impl Client {
         }
     }
 
-    /// A client whose snapshots are meant for the tree of the directory with this inode. They wait only for the mounts that write in
-    /// that tree. Elsewhere they may lack changes that mounts have queued.
+    /// Returns a client whose new snapshots wait only for the mounts that write in one tree. `directory` is the inode of its top.
+    /// Outside that tree, such a snapshot may lack changes that mounts have queued.
     pub fn with_snapshots_of(&self, directory: u64) -> Self {
         Self {
             snapshot_of: Some(directory),

@@ -28,7 +28,7 @@ pub(crate) const BOOKING: u8 = 25;
 /// By directory: the [`Room`] of all bookings that count for its quota.
 pub(crate) const BOOKED: u8 = 26;
 
-/// By slot: a [`Waiter`]. It exists since the first request in turn, so older formats have none.
+/// The [`Waiter`] of a slot of directories. The first request for a turn there creates it, so older formats have none.
 pub(crate) const WAITER: u8 = 27;
 
 /// By directory and session: its leases are in the way of `need`. The value is the number of their recall, or 0.

@@ -69,7 +69,7 @@ struct State {
 struct Progress {
     committed: u64,
     has_ended: bool,
-    /// The next change that has returned waits for space on the MetaServers.
+    /// The MetaServers have no space for the next queued change, which its program already regards as done.
     is_full: bool,
 }
 

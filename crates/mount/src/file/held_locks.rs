@@ -39,7 +39,7 @@ impl Holder {
         self.open.as_ptr() == Arc::as_ptr(open)
     }
 
-    /// Whether it has a byte of `lock`, and whether it has one exclusively.
+    /// Returns whether these locks cover any byte of `lock`, and whether an exclusive one does.
     pub fn has(&self, lock: &Lock) -> (bool, bool) {
         let is_exclusive = self.exclusive.overlaps(&range_of(lock));
         (

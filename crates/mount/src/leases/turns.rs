@@ -22,7 +22,8 @@ pub(super) const AFTER_VISITOR: Duration = Duration::from_millis(100);
 /// The pause between two looks at a turn whose lease is recalled.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// A write lease pays after a write and so many exclusive locks in a directory, with no longer pause than [`RECENT`].
+/// A mount asks for a directory's write lease when programs have written there and taken this many exclusive locks. The count starts
+/// again after a pause of [`RECENT`].
 const BUSY: u32 = 3;
 const RECENT: Duration = Duration::from_secs(2);
 

@@ -25,8 +25,8 @@ impl RealPaths {
             let parts = path.rsplit('/').filter(|part| !part.is_empty() && *part != ".");
             parts.map(str::to_owned).collect()
         };
-        // One lookup of the whole path makes mounts commit what concerns it. The lookups of its directories then need not wait for
-        // mounts that only write other files there.
+        // This lookup waits until mounts have committed their queued changes to the names in this path. After it, the lookup of each
+        // directory can skip the wait, so a mount that writes other files there does not delay the copy.
         let whole = match follow {
             true => client.stat(path).await,
             false => client.stat_link(path).await,

@@ -113,7 +113,7 @@ impl Files {
             "fewer than {quorum} DataServers store a shard of block {id}: {}",
             errors.join("; ")
         );
-        // These take replicas, so the next place need not avoid them.
+        // DataServers that are too old for shards still take replicas, so the next allocation may use them.
         failed.retain(|addr| !too_old.contains(&addr));
         Err(NotStored {
             failed,

@@ -271,8 +271,8 @@ impl Write for Sparse {
     }
 }
 
-/// What to compute of a file's content: the MD5 only if it is the one checksum to compare, or if the caller `wants_md5` and the
-/// cluster has none.
+/// Chooses the checksums that a read computes. The MD5 is slow, so it is computed in two cases only: the file has no other checksum
+/// to compare, or the caller `wants_md5` and the cluster has not stored one.
 pub(super) fn hash_for(node: &Node, wants_md5: bool) -> ContentHash {
     let needs_md5 = match node.md5.is_empty() {
         true => wants_md5,
