@@ -8,7 +8,11 @@ use crate::support::process::program;
 use crate::support::s3::modules;
 use crate::support::skip::root_or_skip;
 
-/// `tests` are names for `python3 -m unittest`. Whatever they start or mount ends with their namespaces.
+/// Runs `unittest`. A suite that hangs would hold up all later tests, so it prints the stacks of its threads and fails.
+const RUNNER: &str = "import faulthandler, unittest; faulthandler.dump_traceback_later(600, exit=True); unittest.main(None, verbosity=2)";
+
+/// `tests` are names for `python3 -m unittest`. Whatever they start or mount ends with their namespaces. Each suite has a network of
+/// its own: while one restarts its `minfs server`, a new server of another suite would take the ports.
 fn run(tests: &[&str]) {
     let _turn = shared_turn();
     if !root_or_skip() {
@@ -18,8 +22,16 @@ fn run(tests: &[&str]) {
         return;
     };
     let output = Command::new("unshare")
-        .args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc"])
-        .args(["python3", "-W", "ignore", "-m", "unittest"])
+        .args([
+            "--net",
+            "--mount",
+            "--pid",
+            "--fork",
+            "--kill-child",
+            "--mount-proc",
+        ])
+        .args(["sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
+        .args(["python3", "-W", "ignore", "-c", RUNNER])
         .args(tests)
         .current_dir("tests/integrations")
         .env("PYTHONPATH", modules)

@@ -211,7 +211,9 @@ class Events(unittest.TestCase):
     def test_watch_prints_each_change_at_once(self):
         self.site.minfs("mkdir", "/watched")
         command = [servers.PROGRAMS / "minfs", *self.site.options, "--json", "watch", "/watched"]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as watch:
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as watch, contextlib.ExitStack() as end:
+            # After a failure, `with` would wait for ever for its end.
+            end.callback(watch.kill)
             self.assertIn("watching", watch.stderr.readline())
             self.site.put("/watched/a b", "123")
             self.assertLess({"event": "changed", "path": "/watched/a b", "size": 3}.items(), json.loads(watch.stdout.readline()).items())
