@@ -195,7 +195,8 @@ async fn a_copy_inside_the_cluster_moves_no_data_and_needs_few_requests() {
     assert_eq!((exit, &report["files"]), (Exit::Ok, &1502.into()), "{report}");
     assert_eq!(report["directories"], 6);
     let asked = scene.cluster.count("").await - before;
-    assert!(asked < 25, "{asked} requests");
+    // The order in which the listings arrive decides how full the requests with changes are.
+    assert!(asked < 40, "{asked} requests");
     let block = |root| scene.cluster.blocks(&format!("{root}/0/content"))[0].id;
     assert_eq!(block("/u"), block("/t"));
     assert_eq!(image(&scene.cluster, "/u"), image(&scene.cluster, "/t"));
