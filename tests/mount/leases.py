@@ -292,6 +292,24 @@ def a_copy_of_a_tree_waits_only_for_the_mounts_that_write_in_it(a, b):
 
 
 @check
+def a_copy_or_a_restore_of_the_past_waits_for_no_mount(a, b):
+    minfs("mkdir", "-p", remote(a / "source/old"))
+    minfs("snapshot", "create", "before-the-writer")
+    minfs("mkdir", "-p", remote(a / "source/new/deep"))
+    with Mount(remote(a / "source/new/deep")) as writer:
+        for n in range(12):
+            (writer.path / str(n)).write_text("closed")
+        session, source = session_of(writer.path)["id"], remote(a / "source")
+        with frozen(writer):
+            minfs("cp", "-r", "--at", "before-the-writer", f"minfs:{source}", f"minfs:{source}-copy")
+            minfs("restore", "--at", "before-the-writer", source, "--to", f"{source}-restored")
+        sync(writer.path)
+        assert session_of(writer.path)["id"] == session
+    assert os.listdir(b / "source-copy") == os.listdir(b / "source-restored") == ["old"]
+    minfs("snapshot", "delete", "before-the-writer")
+
+
+@check
 def below_a_quota_changes_are_queued_and_two_mounts_fill_it_exactly(a, b):
     minfs("quota", remote(a), "--bytes", "1G", "--files", 10_000)
     trees = iter(range(1000))

@@ -40,7 +40,7 @@ pub(super) struct Recaller {
 impl Recaller {
     /// Proposes a command until no lease is in its way. The steps of a session never wait here: its mount sends them again.
     pub async fn propose(&self, call: &Call, op: &Op) -> Result<Outcome, Failure> {
-        let is_special = op.creates_snapshot() || op.restricted_user().is_some();
+        let is_special = op.snapshots_the_present() || op.restricted_user().is_some();
         if is_special && self.state.read(|view| view.counters())?.sessions > 0 {
             return Box::pin(self.propose_among_mounts(call, op)).await;
         }
@@ -59,9 +59,10 @@ impl Recaller {
     }
 
     /// Mounts queue changes that their programs regard as done. So a snapshot recalls their write leases first, or it would miss those
-    /// changes. A command that takes a right away is answered when the user's mounts have dropped their caches.
+    /// changes. A snapshot of an earlier moment cannot have them in any case. A command that takes a right away is answered when the
+    /// user's mounts have dropped their caches.
     async fn propose_among_mounts(&self, call: &Call, op: &Op) -> Result<Outcome, Failure> {
-        if op.creates_snapshot() && self.may_administer(call)? {
+        if op.snapshots_the_present() && self.may_administer(call)? {
             self.raft_node.await_read(call).await?;
             self.recall(call, vec![call.snapshot_of()], Need::Flush).await?;
         }

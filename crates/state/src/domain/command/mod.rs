@@ -16,6 +16,7 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+use crate::domain::state::Stamp;
 use crate::domain::state::{SessionId, Tenure};
 
 mod answer;
@@ -181,6 +182,12 @@ impl Op {
     pub fn creates_snapshot(&self) -> bool {
         let mut ops = self.client_ops().iter();
         ops.any(|op| matches!(op, ClientOp::CreateSnapshot { .. }))
+    }
+
+    /// Whether it makes a snapshot of the present, and not of an earlier moment.
+    pub fn snapshots_the_present(&self) -> bool {
+        let mut ops = self.client_ops().iter();
+        ops.any(|op| matches!(op, ClientOp::CreateSnapshot { at, .. } if *at == Stamp::PRESENT))
     }
 
     /// The session that asks for it.
