@@ -89,7 +89,8 @@ def coded_put(mbit):
     meta_server(NEAR, replication=2, scheduler="erasure_delay: 1h")
     for number in (1, 2, 3):
         data_server(number, NEAR)
-    run("minfs erasure 2+1 --yes")
+    # A new cluster takes its format a moment after its first election, and only then knows who stores shards.
+    until("the scheme is set", lambda: "is 2+1" in run("minfs erasure 2+1 --yes", None))
     random_file("file", size)
     before, began = carried()[0], time.monotonic()
     run(f"{there} minfs put file /file")
