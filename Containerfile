@@ -17,7 +17,7 @@ ENV PATH=/usr/bin MINFS_DATA=/data MINFS_S3=:9000
 # A number, so that Kubernetes can tell that it is not root.
 USER 10001:10001
 VOLUME /data
-EXPOSE 9000 13000
+EXPOSE 9000 9443 13000
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["minfs", "ready"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["minfs"]

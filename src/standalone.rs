@@ -7,6 +7,7 @@
 //!   can become the first node of a cluster (`docs/guides/standalone.md`). `credentials`: the first key for S3.
 //! - `ports`, `meta_server`, `ready`: the start. `restore`: the start from a backup.
 //! - `disk`: watches the directory, and keeps a reserve for a full disk. `doors`: S3, `console` and `mount`.
+//! - `network`, `relay`: the certificates and the port for other machines.
 //! - `disks`: the same with several directories, each in a process of its own.
 //!
 //! Invariants: unless `security.open_to_all` is set, only the account that runs it and root get files without a key or a token.
@@ -43,16 +44,19 @@ mod disks;
 mod doors;
 mod meta_server;
 mod mount;
+mod network;
 mod ports;
 mod ready;
+mod relay;
 mod restore;
 
 use self::credentials::Credentials;
 use self::directory::Directory;
 use self::disk::{Reserve, Watch};
-use self::doors::Doors;
+use self::doors::{Backend, Doors};
 use self::meta_server::MetaServer;
 use self::ready::Servers;
+use self::relay::Targets;
 use self::restore::Restore;
 
 /// How long requests to S3 and the mount's last writes may go on after a signal, and how long the whole stop may take. Container runtimes kill after 10 s.
@@ -254,11 +258,22 @@ async fn serve_single(
             why = servers.watch_disk(&store, is_full) => Err(why),
         }
     };
-    let data = std::slice::from_ref(&dir.top);
+    let targets = Targets {
+        meta_servers: vec![address.clone()],
+        data_servers: vec![format!(
+            "localhost:{}",
+            minfs_daemon::addresses::data_port_beside(address)
+        )],
+    };
+    let backend = Backend {
+        client: &client,
+        servers: address,
+        directories: std::slice::from_ref(&dir.top),
+        condition: &of_disks,
+        targets: Box::new(move || targets.clone()),
+    };
     // After a failure nothing more is written, so there is no clean stop.
-    let unmounted = doors
-        .serve((&client, address), (data, of_disks), is_ready, until)
-        .await?;
+    let unmounted = doors.serve(backend, is_ready, until).await?;
     data_server.stop().await;
     meta_server.stop().await;
     unmounted

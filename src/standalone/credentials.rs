@@ -2,15 +2,15 @@
 //!
 //! The file has the format of AWS's programs, so they can read it (`AWS_SHARED_CREDENTIALS_FILE`).
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use minfs_daemon::durable;
 use minfs_s3::OneKey;
 use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
 use rand::distr::{Alphanumeric, SampleString};
+
+use super::network::Network;
 
 const ACCESS_KEY: &str = "aws_access_key_id";
 const SECRET_KEY: &str = "aws_secret_access_key";
@@ -84,7 +84,13 @@ impl Credentials {
     }
 
     /// What a new user tries first.
-    pub(super) fn instructions(&self, endpoint: &str, meta_server: &str, console: Option<&str>) -> String {
+    pub(super) fn instructions(
+        &self,
+        endpoint: &str,
+        meta_server: &str,
+        console: Option<&str>,
+        network: Option<&Network>,
+    ) -> String {
         // Other accounts can read the journal, so it gets nothing that signs in.
         let is_logged = prints_to_journal();
         let console = console.map(|link| match link.split_once("login?") {
@@ -107,6 +113,31 @@ impl Credentials {
                 format!("AWS_ACCESS_KEY_ID=\"${id_in}\" AWS_SECRET_ACCESS_KEY=\"${secret_in}\""),
             ),
         };
+        let ca_file = network
+            .filter(|it| it.entrance.endpoint_has_ca)
+            .and_then(|it| it.ca_file.as_ref());
+        let [aws_ca, rclone_ca] = ["AWS_CA_BUNDLE=", "--ca-cert "].map(|option| {
+            ca_file
+                .map(|file| format!(" {option}{}", quoted(file)))
+                .unwrap_or_default()
+        });
+        let (relay, invite) = network
+            .map(|network| {
+                let invite = format!(
+                    "
+To connect a person on another machine:
+
+  minfs --server {meta_server} user add anna
+  minfs --server {meta_server} user grant anna write /photos
+  minfs --server {meta_server} user invite anna        # she gives the text to `minfs connect`
+"
+                );
+                (
+                    format!("network  {}\n", network.entrance.servers.join(",")),
+                    invite,
+                )
+            })
+            .unwrap_or_default();
         format!(
             "\
 MinFS is ready.
@@ -114,14 +145,14 @@ MinFS is ready.
 S3       {endpoint}
 key      {key}
 minfs    --server {meta_server}
-{console}
+{relay}{console}
 Try it in another terminal:
 
-  export AWS_ENDPOINT_URL={endpoint} {export}
+  export AWS_ENDPOINT_URL={endpoint} {export}{aws_ca}
   aws s3 mb s3://photos
-  rclone copy ~/Pictures \":s3,provider=Other,env_auth,endpoint='{endpoint}':photos\"
+  rclone{rclone_ca} copy ~/Pictures \":s3,provider=Other,env_auth,endpoint='{endpoint}':photos\"
   minfs --server {meta_server} ls -l -R /
-"
+{invite}"
         )
     }
 }
@@ -149,24 +180,8 @@ fn read(path: &Path) -> io::Result<AccessKey> {
 fn create(path: &Path) -> io::Result<String> {
     let secret_key = Alphanumeric.sample_string(&mut rand::rng(), 40);
     let text = format!("[default]\n{ACCESS_KEY} = minfs\n{SECRET_KEY} = {secret_key}\n");
-    write_private(path, text.as_bytes())?;
+    durable::replace_private_file(path, text.as_bytes())?;
     Ok(text)
-}
-
-/// Writes a file that only its owner can read. After a crash it is complete or missing.
-pub(super) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let write = || {
-        let mut file = options.open(&new)?;
-        file.write_all(content)?;
-        minfs_daemon::checksum::record(&file, content);
-        file.sync_all()?;
-        fs::rename(&new, path)
-    };
-    write().map_err(|error| durable::with_path(path, &error))?;
-    durable::sync_dir(path.parent().unwrap_or(Path::new(".")))
 }
 
 fn in_file(path: &Path, what: &str) -> io::Error {
@@ -176,6 +191,8 @@ fn in_file(path: &Path, what: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
+
+    use std::fs;
 
     use super::*;
 

@@ -13,7 +13,6 @@ use minfs_dataserver::block_store::{BlockStore, PACKED_BELOW};
 use minfs_proto::ids::BlockId;
 use minfs_security::Mode;
 
-use super::credentials::write_private;
 use super::{Result, ports, say};
 use crate::config::{CONFIG_DIR, Config, NodeSettings, Overrides, Peer, STANDALONE_TITLE, Security};
 use crate::domain::state::{ServerMode, Storage};
@@ -338,7 +337,7 @@ impl Directory {
             return Ok(());
         }
         durable::create_dir_all(&self.path.join("security"))?;
-        write_private(&self.path.join(SECRET), &rand::random::<[u8; 32]>())
+        durable::replace_private_file(&self.path.join(SECRET), &rand::random::<[u8; 32]>())
     }
 
     /// Refuses a setting or a link that leads into another data directory: this one is a copy of it.

@@ -1,4 +1,4 @@
-//! The ways to the files: the S3 gateway, the console and the mount.
+//! The ways to the files: the S3 gateway, the console, the mount, and the relay for other machines.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -18,10 +18,23 @@ use tokio::time::timeout;
 
 use super::credentials::Credentials;
 use super::mount::Mount;
+use super::network::Network;
 use super::ports::{self, HttpPort};
+use super::relay::Targets;
 use super::{REQUESTS_END_WITHIN, Result, console, say};
 use crate::config::NodeSettings;
 use crate::domain::access::rights::ADMIN;
+
+/// The servers behind the doors.
+pub(super) struct Backend<'a> {
+    pub client: &'a Client,
+    /// The addresses of the MetaServers, as `--server` takes them.
+    pub servers: &'a str,
+    pub directories: &'a [PathBuf],
+    /// What the MetaServers are told about the disks.
+    pub condition: &'a (dyn Fn() -> Condition + Sync),
+    pub targets: Box<dyn Fn() -> Targets + Send + Sync>,
+}
 
 /// The doors, before they serve.
 pub(super) struct Doors<'a> {
@@ -29,33 +42,34 @@ pub(super) struct Doors<'a> {
     startup: Startup,
     credentials: Credentials,
     s3: HttpPort,
+    network: Option<Network>,
     monitoring_port: Option<u16>,
 }
 
 impl<'a> Doors<'a> {
-    /// Takes the port of S3, so that a start that cannot have it ends early.
+    /// Takes the ports of S3 and of the relay, so that a start that cannot have them ends early.
     pub async fn listen(
         (arguments, startup): (&'a ServerArguments, Startup),
         settings: &NodeSettings,
         credentials: Credentials,
     ) -> Result<Self> {
+        let s3 = ports::listen_for_http("--s3", &arguments.on_network(&arguments.s3), addresses::S3).await?;
         Ok(Doors {
+            network: Network::open(arguments, settings, s3.listener.local_addr()?, &startup.https).await?,
             arguments,
             startup,
             credentials,
-            s3: ports::listen_for_http("--s3", &arguments.s3, addresses::S3).await?,
+            s3,
             // A configured port is the MetaServer's. Only "off" holds for the gateway, too.
             monitoring_port: settings.config.monitoring.port.filter(|port| *port == 0),
         })
     }
 
-    /// Serves the files of the MetaServers at `servers`, whose directories are `data`, and prints where. `of_disks` is what the
-    /// MetaServers are told about the disks. It stops when `until` ends. If `until` succeeds, running requests get time to finish. The
+    /// Serves the files, and prints where. It stops when `until` ends. If `until` succeeds, running requests get time to finish. The
     /// inner result says whether the unmount worked.
     pub async fn serve(
         self,
-        (client, servers): (&Client, &str),
-        (data, of_disks): (&[PathBuf], impl Fn() -> Condition),
+        backend: Backend<'_>,
         is_ready: &AtomicBool,
         until: impl Future<Output = Result<()>>,
     ) -> Result<Result<()>> {
@@ -64,15 +78,24 @@ impl<'a> Doors<'a> {
             mut startup,
             credentials,
             s3,
+            network,
             monitoring_port,
         } = self;
+        let client =
+            &(backend.client).with_https(network.as_ref().map_or(&startup.https, |it| &it.https).clone());
+        let (scheme, host) = (
+            client.options().tls.http_scheme(),
+            network.as_ref().map(|it| &*it.host),
+        );
+        let entrance = network.as_ref().map(|it| it.entrance.clone());
         let (public_url, s3_address) = (arguments.endpoint()?, s3.listener.local_addr()?);
         let started = startup.run(client, say).await;
         started.map_err(|error| format!("{error} (--apply)"))?;
         let (sign_on, problems) = (startup.sign_on.clone(), startup.problems.clone());
         let condition = || Condition {
             problems: problems.all(),
-            ..of_disks()
+            entrance: entrance.clone(),
+            ..(backend.condition)()
         };
         let reporting = client.start_reporting(condition).await;
         let keys = Arc::new(ClusterKeys::new(client, None).and(credentials.keys(ADMIN)));
@@ -89,18 +112,39 @@ impl<'a> Doors<'a> {
             problems: problems.clone(),
         };
         // It chooses its port last, so that it never takes that of another server.
-        let console = ports::listen_for_console(arguments.console.as_deref(), s3_address).await?;
+        let console = arguments
+            .console
+            .as_deref()
+            .map(|typed| arguments.on_network(typed));
+        let console = ports::listen_for_console(console.as_deref(), s3_address).await?;
+        let console_url = console.as_ref().map(|port| port.url(scheme, host)).transpose()?;
+        let mut of_console = minfs_console::Settings::default();
+        of_console.sign_on = sign_on;
+        of_console.s3_port = s3_address.port();
+        let s3_url = s3.url(scheme, host)?;
+        of_console.s3_endpoint = public_url.or(match host {
+            // On all networks, S3 is on whichever host the browser uses.
+            _ if s3_address.ip().is_unspecified() => None,
+            Some(_) => Some(s3_url.clone()),
+            None => Some(format!("{scheme}://{s3_address}")),
+        });
         let start = |port| {
-            let (of_s3, stopped) = ((s3_address, public_url), stopped.clone().boxed());
             console::start(
                 port,
-                (client, keys.clone(), sign_on),
+                (client, keys.clone()),
+                of_console,
                 credentials.id(),
-                of_s3,
-                stopped,
+                stopped.clone().boxed(),
             )
         };
         let (link, console) = console.map(start).unzip();
+        let link = console_url.zip(link).map(|(url, link)| format!("{url}/{link}"));
+        let instructions =
+            credentials.instructions(&s3_url, backend.servers, link.as_deref(), network.as_ref());
+        // It ends with the stop, or with the process.
+        if let Some(network) = network {
+            tokio::spawn(network.serve(backend.targets, stopped.clone().boxed()));
+        }
         let gateway = minfs_s3::serve_with(
             s3.listener,
             extras,
@@ -111,13 +155,9 @@ impl<'a> Doors<'a> {
         );
         let mut gateway = tokio::spawn(gateway);
         is_ready.store(true, Ordering::SeqCst);
-        let mut mount = Mount::start(client, arguments.mount.as_deref(), data).await?;
+        let mut mount = Mount::start(client, arguments.mount.as_deref(), backend.directories).await?;
         // A closed terminal does not end the servers.
-        let _ = io::stdout().write_all(
-            credentials
-                .instructions(&s3.endpoint, servers, link.as_deref())
-                .as_bytes(),
-        );
+        let _ = io::stdout().write_all(instructions.as_bytes());
         let ended = tokio::select! {
             biased;
             ended = until => ended,

@@ -3,13 +3,22 @@
 //! `localhost` stands for two addresses, and the servers listen on one. Invariant: no other program listens on the second one,
 //! so an address that is printed reaches this process.
 
+use std::convert::Infallible;
+use std::future::ready;
 use std::io::{self, ErrorKind};
 use std::net::{self, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use minfs_daemon::addresses::{self, parse_listen};
 use minfs_daemon::listener;
 use minfs_proto::address::HostPort;
-use tokio::net::{TcpListener, TcpSocket, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::body::Body;
 
 use super::Result;
 
@@ -77,9 +86,20 @@ pub(super) fn reserve_for_servers(meta_server: &str) -> Result<Vec<TcpSocket>> {
 /// The port of the S3 gateway or of the console.
 pub(super) struct HttpPort {
     pub listener: TcpListener,
-    /// The URL that reaches it from this machine.
-    pub endpoint: String,
+    /// The `host:port` that reaches it from this machine.
+    local: String,
     pub reserved: Option<TcpSocket>,
+}
+
+impl HttpPort {
+    /// Its URL. It has `host` if there is one, and if other machines reach this port.
+    pub fn url(&self, scheme: &str, host: Option<&str>) -> io::Result<String> {
+        let address = self.listener.local_addr()?;
+        Ok(match host.filter(|_| !address.ip().is_loopback()) {
+            Some(host) => format!("{scheme}://{host}:{}", address.port()),
+            None => format!("{scheme}://{}", self.local),
+        })
+    }
 }
 
 /// Listens where `option` says.
@@ -111,17 +131,17 @@ async fn http_port(listener: TcpListener) -> Result<HttpPort> {
         // `::` takes IPv4, too, and a container may lack `::1`.
         reached.set_ip(LOCALHOST[0]);
     }
-    let (mut endpoint, mut reserved) = (format!("http://{reached}"), None);
+    let (mut local, mut reserved) = (reached.to_string(), None);
     let named = lookup_host(("localhost", reached.port())).await;
     if named.is_ok_and(|mut named| named.any(|named| named == reached))
         && let Ok(socket) = reserve((LOCALHOST[usize::from(reached.is_ipv4())], reached.port()).into())
     {
         // With a name, programs can put the bucket into the host.
-        (endpoint, reserved) = (format!("http://localhost:{}", reached.port()), socket);
+        (local, reserved) = (format!("localhost:{}", reached.port()), socket);
     }
     Ok(HttpPort {
         listener,
-        endpoint,
+        local,
         reserved,
     })
 }
@@ -139,4 +159,12 @@ async fn listen(address: &str) -> io::Result<TcpListener> {
         )),
         None => TcpListener::bind(&*addresses).await,
     }
+}
+
+/// Refuses each gRPC call on this connection with `status`, for a short time. A closed connection would tell the client nothing.
+pub(super) async fn answer_grpc_with(client: TcpStream, status: Status) {
+    const LASTS: Duration = Duration::from_secs(2);
+    let answer = service_fn(|_| ready(Ok::<_, Infallible>(status.clone().into_http::<Body>())));
+    let served = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(client), answer);
+    let _ = timeout(LASTS, served).await;
 }

@@ -34,6 +34,11 @@ fn bad_days() {
 }
 
 #[test]
+fn an_office() {
+    run("office", &[]);
+}
+
+#[test]
 #[ignore = "takes five minutes"]
 fn slow_links() {
     run("links", &[]);

@@ -108,6 +108,27 @@ def is_encrypted(site):
     site.wait_until_it_survives(disks=1)
 
 
+def opens_to_the_office(site):
+    [m1], laptop = site.hosts, Host(site, "laptop", [])
+    with site.stopped():
+        m1("echo MINFS_NETWORK=m1 >>/etc/minfs/server.env")
+    site.minfs("user", "add", "bert")
+    site.minfs("user", "grant", "bert", "write", "/office")
+    site.minfs("mkdir", "/office")
+    site.minfs("user", "invite", "bert", "--to", site.shared / "bert.txt")
+    laptop("minfs connect /shared/bert.txt | grep 'minfs:/ ' | sed 's|/mnt/minfs|/media|' >>/etc/fstab; mount /media")
+    run("install", "-m", "644", laptop.root / "root/.config/minfs/profiles/default.d/ca.pem", site.shared / "office.pem")
+    site.gateway, site.ca = "https://m1:9000", site.shared / "office.pem"
+    laptop("cp /usr/bin/ls /media/office/; sync /media")
+    with site.stopped():
+        pass
+    laptop("cp /usr/bin/cat /media/office/; umount /media; for it in ls cat; do minfs cat /office/$it | cmp - /usr/bin/$it; done")
+    site.minfs("user", "delete", "bert")
+    laptop("minfs ls /office", code=11)
+    site.minfs("rm", "-r", "/office")
+    laptop.cut_power()
+
+
 def install_host(host, plan):
     # A MetaServer needs a disk that can be encrypted, too.
     host.plug("meta")
@@ -300,6 +321,6 @@ def burns(site):
 
 
 CHAPTERS = [
-    begins, is_upgraded, gets_more_disks, is_encrypted, grows, codes, loses_a_disk, loses_a_host, renews_certificates, runs_full,
-    has_a_wrong_clock, has_a_slow_link, undoes_a_delete, burns,
+    begins, is_upgraded, gets_more_disks, is_encrypted, opens_to_the_office, grows, codes, loses_a_disk, loses_a_host,
+    renews_certificates, runs_full, has_a_wrong_clock, has_a_slow_link, undoes_a_delete, burns,
 ]

@@ -15,7 +15,7 @@ from receiver import Receiver
 from sites import client
 
 NETWORK = "10.32.0.0/24"
-ADDRESSES = {name: f"10.32.0.{number}" for number, name in enumerate(["m1", "m2", "m3", "m4", "n1", "n2", "n3"], 1)}
+ADDRESSES = {name: f"10.32.0.{number}" for number, name in enumerate(["m1", "m2", "m3", "m4", "n1", "n2", "n3", "laptop"], 1)}
 # The manual asks for the first line. The others let the story set the clock of a machine's servers.
 UNIT = """[Service]
 ReadWritePaths=/srv/backups /mnt/clock

@@ -12,8 +12,8 @@ use minfs_daemon::values::{accept_home, accept_homes};
 use crate::commands::help::{self, EXIT_CODES, TEMPLATE};
 use crate::commands::users::{TokenCommand, UserCommand};
 use crate::commands::{
-    apply, attributes, backup, cluster, console, copy, csi, diff, edit, encryption, erasure, find, fsck,
-    init_cluster, list, members, mirror, mount, mounts, nodes, past, profile, public, ready, rename,
+    apply, attributes, backup, cluster, connect, console, copy, csi, diff, edit, encryption, erasure, find,
+    fsck, init_cluster, list, members, mirror, mount, mounts, nodes, past, profile, public, ready, rename,
     replicas, restore, s3, security, server, share, stat, transfer, usage, watch,
 };
 use crate::shared::connection::Connection;
@@ -127,6 +127,7 @@ pub(crate) enum Command {
     Console(console::Console),
     InitCluster(init_cluster::InitCluster),
     Ready(ready::Ready),
+    Connect(connect::Connect),
     #[command(subcommand)]
     Profile(profile::ProfileCommand),
     Completions(help::Completions),
@@ -247,6 +248,7 @@ impl Command {
             | Command::Node(_)
             | Command::User(_)
             | Command::Token(_)
+            | Command::Connect(_)
             | Command::Profile(_)
             | Command::Ready(_)
             | Command::InitCluster(_)

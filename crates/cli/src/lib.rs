@@ -225,6 +225,7 @@ async fn run_command(
         Command::ReplaceDisk(replace) => replace.run(out),
         Command::Encrypt(encrypt) => encrypt.run(out).await,
         Command::Ready(ready) => ready.run(out, connection.timeout).await,
+        Command::Connect(connect) => connect.run(out, &connection, environment).await,
         Command::Profile(command) => profile::run(out, command, &connection, environment),
         Command::Completions(completions) => {
             completions.run(out, [vec![Arguments::command()], (beside.programs)()].concat())

@@ -108,16 +108,18 @@ impl Session {
             Command::Backup(backup) => backup.run(client, self.catalog, out).await,
             Command::Node(command) => members::run(client, out, command).await,
             Command::User(command) => users::run(client, out, command).await,
-            Command::Token(command) => users::narrow(self.settings.token()?, out, command),
+            Command::Token(command) => users::narrow(self.settings.token()?, out, command).await,
             Command::Leader => cluster::leader(client, out).await,
             Command::Security(command) => security::run(out, command),
             Command::InitCluster(init) => init.run(out),
             Command::Ready(ready) => ready.run(out, None).await,
-            Command::Encrypt(_) | Command::Profile(_) | Command::Completions(_) | Command::ManPages(_) => {
-                Err(Failure::Usage(
-                    "this command works only outside the shell".to_string(),
-                ))
-            }
+            Command::Encrypt(_)
+            | Command::Connect(_)
+            | Command::Profile(_)
+            | Command::Completions(_)
+            | Command::ManPages(_) => Err(Failure::Usage(
+                "this command works only outside the shell".to_string(),
+            )),
             Command::Shell => Err(Failure::Usage("this is already the shell".to_string())),
             Command::Server(_) => Err(Failure::Usage("the shell cannot become a server".to_string())),
             Command::Mount(_) => Err(Failure::Usage("the shell cannot become a mount".to_string())),

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use minfs_proto::admin::Grant;
 use minfs_proto::metadata;
 use minfs_proto::old_servers::OldServers;
-use minfs_security::{Tls, Token};
+use minfs_security::{Https, Tls, Token};
 use prost::Message;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -121,7 +121,8 @@ impl Client {
     /// # Errors
     /// [`Error::Address`] for an invalid address, [`Error::Unavailable`] when etcd does not answer or has no
     /// MetaServer.
-    pub async fn connect(source: Source, options: Options) -> Result<Self> {
+    pub async fn connect(source: Source, mut options: Options) -> Result<Self> {
+        options.tls = options.tls.without_relay();
         let tls = options.tls.clone();
         let servers = match &source {
             Source::Servers(addresses) => Servers::new(addresses, &options)?,
@@ -178,6 +179,14 @@ impl Client {
             fails_when_full,
             ..self.clone()
         }
+    }
+
+    /// The same client for a gateway or a console, which serve HTTPS with these certificates.
+    #[doc(hidden)]
+    pub fn with_https(&self, https: Https) -> Self {
+        let mut client = self.clone();
+        client.options.tls = client.options.tls.with_https(https);
+        client
     }
 
     /// The same with another limit for the first attempt.

@@ -67,6 +67,7 @@
 //! - `backups`: the whole state, and blocks by their numbers
 //! - [`view`]: the servers, their health and what `fsck` advises, as plain data
 //! - `users`: users, their rights and keys. [`grants`]: rights as a file has them
+//! - [`invitation`]: the text with which a person connects another machine
 //! - [`keys`]: finds the user of an access key, for programs that act for users
 //! - [`files`]: reading and writing the content of files
 //! - `endpoints`: the addresses of the MetaServers, given or read from etcd
@@ -95,6 +96,7 @@ mod gather;
 pub mod grants;
 #[doc(hidden)]
 pub mod hangs;
+pub mod invitation;
 pub mod keys;
 mod legacy_server;
 mod local;

@@ -9,7 +9,7 @@ use minfs_client::files::{Files, TransferOptions};
 use minfs_client::keys::{Holder, Key, Keys, TemporaryKey};
 use minfs_client::view::FileCheck;
 use minfs_daemon::record::Recorder;
-use minfs_security::Guesses;
+use minfs_security::{Guesses, Mode};
 use minfs_sign_on::SignOn;
 use tokio::sync::Semaphore;
 
@@ -114,6 +114,12 @@ impl Console {
     /// The client without a user.
     pub(crate) fn client(&self) -> &Client {
         self.files.client()
+    }
+
+    /// Whether other machines reach the site with TLS, so that it can invite people.
+    pub(crate) fn has_entrance(&self) -> bool {
+        let tls = &self.client().options().tls;
+        tls.mode() != Mode::Off || tls.https().own.is_some()
     }
 
     pub(crate) fn files_of(&self, user: &str) -> Files {

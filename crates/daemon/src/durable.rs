@@ -5,6 +5,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// Creates a directory and its missing parents, and flushes their names.
@@ -45,9 +46,27 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
 /// # Errors
 /// Any error of the system, with the file's name.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    replace_with_mode(path, content, 0o666)
+}
+
+/// The same for a file that only its owner can read, whatever the umask is.
+///
+/// # Errors
+/// Any error of the system, with the file's name.
+pub fn replace_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    replace_with_mode(path, content, 0o600)
+}
+
+fn replace_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let write = || {
-        let mut file = File::create(&temporary)?;
+        let mut options = File::options();
+        let mut file = options
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(mode)
+            .open(&temporary)?;
         file.write_all(content)?;
         crate::checksum::record(&file, content);
         file.sync_all()?;

@@ -4,7 +4,7 @@
 
 use std::future::pending;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,6 +44,11 @@ pub trait Monitored: Send + Sync + 'static {
 
     /// All metrics now, except those of connections.
     fn metrics(&self) -> BoxFuture<'_, Registry>;
+
+    /// Whether other machines get the metrics, too. They always get `/live` and `/ready`.
+    fn has_public_metrics(&self) -> bool {
+        true
+    }
 }
 
 /// The configured port cannot be used.
@@ -118,7 +123,7 @@ impl Protocol for Pages {
             Box::pin(async move {
                 // It keeps its place while it waits for this server, and not while this server waits for it.
                 connection.mark_verified();
-                let response = answer(&pages, request.uri().path()).await;
+                let response = answer(&pages, request.uri().path(), connection.address()).await;
                 connection.mark_unverified();
                 response
             })
@@ -128,7 +133,7 @@ impl Protocol for Pages {
     }
 }
 
-async fn answer(Pages { server, connections }: &Pages, path: &str) -> Response<http1::Body> {
+async fn answer(Pages { server, connections }: &Pages, path: &str, client: IpAddr) -> Response<http1::Body> {
     let (status, content_type, body) = match path {
         "/live" => (StatusCode::OK, PLAIN_TEXT, "live\n".to_owned()),
         "/ready" => match server.check_ready().await {
@@ -139,6 +144,11 @@ async fn answer(Pages { server, connections }: &Pages, path: &str) -> Response<h
                 format!("not ready: {why}\n"),
             ),
         },
+        "/metrics" if !server.has_public_metrics() && !client.is_loopback() => (
+            StatusCode::FORBIDDEN,
+            PLAIN_TEXT,
+            "the metrics are served only on the machine of this server\n".to_owned(),
+        ),
         "/metrics" => {
             let mut registry = server.metrics().await;
             connections.register(&mut registry);

@@ -97,15 +97,12 @@ impl Authority {
         }
         let failed = |error: rcgen::Error| authority_error(dir, error);
         let key = KeyPair::generate_for(KEYS).map_err(failed)?;
-        let mut params = valid_for(CA_VALIDITY);
         // With the same name, the certificates of another cluster would only seem to be damaged.
         let mut number = [0; 4];
         let drawn = SystemRandom::new().fill(&mut number);
         drawn.map_err(|_| failed(rcgen::Error::RingUnspecified))?;
         let name = format!("MinFS cluster CA {:08x}", u32::from_be_bytes(number));
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let params = authority_params(name, valid_for(CA_VALIDITY));
         let certificate = params.self_signed(&key).map_err(failed)?;
         create_dir(dir)?;
         replace(&dir.join(CA_KEY), key.serialize_pem().as_bytes(), SECRET_MODE)?;
@@ -155,28 +152,8 @@ impl Authority {
             return Err(IssueError::Taken { path: dir, owner });
         }
         let failed = |error: rcgen::Error| authority_error(&self.dir, error);
-        let name = |error: rcgen::Error| IssueError::Name(format!("{}: {error}", identity.name));
         let key = KeyPair::generate_for(KEYS).map_err(failed)?;
-        let mut params = valid_for(valid);
-        let uri = identity.to_uri().try_into().map_err(name)?;
-        params.subject_alt_names = vec![SanType::URI(uri)];
-        for host in hosts {
-            params.subject_alt_names.push(host_name(host)?);
-        }
-        params
-            .distinguished_name
-            .push(DnType::CommonName, identity.name.as_str());
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = match identity.role {
-            Role::User => vec![ExtendedKeyUsagePurpose::ClientAuth],
-            Role::MetaServer | Role::DataServer | Role::Gateway => {
-                vec![
-                    ExtendedKeyUsagePurpose::ClientAuth,
-                    ExtendedKeyUsagePurpose::ServerAuth,
-                ]
-            }
-        };
+        let params = identity_params(identity, hosts, valid_for(valid))?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
         self.remember(&certificate)?;
         create_dir(&dir)?;
@@ -216,6 +193,43 @@ impl Authority {
     }
 }
 
+/// Completes `params` for the certificate of a CA.
+pub(crate) fn authority_params(name: String, mut params: CertificateParams) -> CertificateParams {
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+/// Completes `params` for the certificate of a server or a user.
+pub(crate) fn identity_params(
+    identity: &Identity,
+    hosts: &[String],
+    mut params: CertificateParams,
+) -> Result<CertificateParams, IssueError> {
+    let name = |error: rcgen::Error| IssueError::Name(format!("{}: {error}", identity.name));
+    let uri = identity.to_uri().try_into().map_err(name)?;
+    params.subject_alt_names = vec![SanType::URI(uri)];
+    for host in hosts {
+        params.subject_alt_names.push(host_name(host)?);
+    }
+    params
+        .distinguished_name
+        .push(DnType::CommonName, identity.name.as_str());
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = match identity.role {
+        Role::User => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        Role::MetaServer | Role::DataServer | Role::Gateway => {
+            vec![
+                ExtendedKeyUsagePurpose::ClientAuth,
+                ExtendedKeyUsagePurpose::ServerAuth,
+            ]
+        }
+    };
+    Ok(params)
+}
+
 /// The name becomes that of a directory, and a part of a URI.
 fn check_name(name: &str) -> Result<(), IssueError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
@@ -248,10 +262,14 @@ fn host_name(host: &str) -> Result<SanType, IssueError> {
 
 fn valid_for(time: Duration) -> CertificateParams {
     let now = SystemTime::now();
+    valid_between(now - CLOCK_DIFFERENCE, now + time)
+}
+
+pub(crate) fn valid_between(from: SystemTime, until: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.not_before = (now - CLOCK_DIFFERENCE).into();
+    params.not_before = from.into();
     // The second that a certificate names is its last one.
-    params.not_after = (now + time - Duration::from_secs(1)).into();
+    params.not_after = (until - Duration::from_secs(1)).into();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params
 }

@@ -24,7 +24,7 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ServerConfig};
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
 use crate::Identity;
 use crate::trust::Trust;
@@ -36,7 +36,7 @@ pub(crate) const KEY: &str = "node.key";
 pub(crate) const CRL: &str = "crl.pem";
 
 /// HTTP/2, which all connections speak.
-const PROTOCOL: &[u8] = b"h2";
+pub(crate) const PROTOCOL: &[u8] = b"h2";
 
 /// Why the files of `security.dir` cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -100,9 +100,7 @@ impl Certificates {
                 chain_expires: None,
             });
         };
-        let key_path = dir.join(KEY);
-        let key = PrivateKeyDer::from_pem_slice(read_key(&key_path)?.as_bytes())
-            .map_err(|error| invalid(&key_path, error))?;
+        let key = read_private_key(&dir.join(KEY))?;
         let identity =
             Identity::of(certificate).ok_or_else(|| invalid(&path, "the certificate names no owner"))?;
         let expires =
@@ -140,6 +138,19 @@ fn provider() -> CryptoProvider {
         kx_groups: vec![X25519, SECP256R1, SECP384R1],
         ..ring::default_provider()
     }
+}
+
+/// The configuration of a server that asks its clients for no certificates.
+pub(crate) fn server_without_clients(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<ServerConfig>, rustls::Error> {
+    let mut server = ServerConfig::builder_with_provider(Arc::new(provider()))
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(chain, key)?;
+    server.send_tls13_tickets = 0;
+    Ok(Arc::new(server))
 }
 
 fn client_config(mut config: ClientConfig) -> Arc<ClientConfig> {
@@ -186,6 +197,10 @@ pub(crate) fn read_key(path: &Path) -> Result<String, TlsError> {
     Ok(read_blocks(path, Content::Key)?.swap_remove(0).to_pem())
 }
 
+pub(crate) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    PrivateKeyDer::from_pem_slice(read_key(path)?.as_bytes()).map_err(|error| invalid(path, error))
+}
+
 /// The host names and IP addresses in a certificate.
 pub(crate) fn hosts(certificate: &CertificateDer<'_>) -> Vec<String> {
     use x509_parser::extensions::GeneralName;
@@ -208,9 +223,17 @@ pub(crate) fn hosts(certificate: &CertificateDer<'_>) -> Vec<String> {
 }
 
 pub(crate) fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
+    Some(validity(certificate)?.1)
+}
+
+/// From when and until when a certificate is valid.
+pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<(SystemTime, SystemTime)> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let seconds = u64::try_from(parsed.validity().not_after.timestamp()).ok()?;
-    Some(UNIX_EPOCH + Duration::from_secs(seconds))
+    let time = |time: ASN1Time| UNIX_EPOCH + Duration::from_secs(time.timestamp().try_into().unwrap_or(0));
+    Some((
+        time(parsed.validity().not_before),
+        time(parsed.validity().not_after),
+    ))
 }
 
 /// Which versions of the files were read: it changes with each of them.

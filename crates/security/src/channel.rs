@@ -11,6 +11,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::channel::endpoint;
+use rustix::net::sockopt;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -19,8 +20,10 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tower::Service;
 
+use crate::certificates::PROTOCOL;
 use crate::link::{Link, Watched};
-use crate::{Expected, Role, Stream, Tls};
+use crate::tls::refused;
+use crate::{Expected, Mode, Role, Stream, Tls, relay};
 
 /// The maximum number of connections, more than a cluster needs. When it is reached, all are closed and
 /// opened again on demand.
@@ -58,11 +61,41 @@ impl Tls {
     /// # Errors
     /// The server cannot be reached, or is another one.
     pub async fn connect_to(&self, address: &str, role: Role) -> io::Result<Stream> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        self.connect_in(self.mode_for(address, role), &Expected::any(role), host, || {
-            dial(address)
-        })
-        .await
+        if let Some(relay) = self.relay.before(address) {
+            return self.connect_through(&relay, address).await;
+        }
+        let protocols = [PROTOCOL, relay::PROTOCOL.as_bytes()];
+        let protocols = &protocols[..if role == Role::MetaServer { 2 } else { 1 }];
+        let (mode, expected) = (self.mode_for(address, role), Expected::any(role));
+        let stream = self
+            .connect_in(mode, &expected, host_of(address), protocols, || dial(address))
+            .await?;
+        if speaks(&stream, relay::PROTOCOL) {
+            self.relay.set(address);
+        }
+        Ok(stream)
+    }
+
+    /// A relay has the certificate of a MetaServer, whichever server is behind it.
+    async fn connect_through(&self, relay: &str, address: &str) -> io::Result<Stream> {
+        let (protocol, expected) = (
+            format!("{} {address}", relay::PROTOCOL),
+            Expected::any(Role::MetaServer),
+        );
+        let stream = self
+            .connect_in(
+                Mode::Required,
+                &expected,
+                host_of(relay),
+                &[protocol.as_bytes()],
+                || dial_relay(relay),
+            )
+            .await;
+        let stream = stream.map_err(|error| relay::unreachable(relay, address, error))?;
+        match speaks(&stream, &protocol) {
+            true => Ok(stream),
+            false => Err(refused(format!("{relay} is no relay any more"))),
+        }
     }
 
     fn connector(
@@ -81,6 +114,27 @@ impl Tls {
             }
         })
     }
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+fn speaks(stream: &Stream, protocol: &str) -> bool {
+    matches!(stream, Stream::Tls(stream) if stream.protocol() == Some(protocol.as_bytes()))
+}
+
+/// In a home network, either machine may get another address, and nobody closes the old connections. So the kernel ends those that
+/// get no answer, also the idle ones. Otherwise a write would wait for each of them in turn.
+async fn dial_relay(relay: &str) -> io::Result<TcpStream> {
+    const PROBE: Duration = Duration::from_secs(3);
+    const GIVE_UP_MS: u32 = 9000;
+    let socket = dial(relay).await?;
+    sockopt::set_socket_keepalive(&socket, true)?;
+    sockopt::set_tcp_keepidle(&socket, PROBE)?;
+    sockopt::set_tcp_keepintvl(&socket, PROBE)?;
+    sockopt::set_tcp_user_timeout(&socket, GIVE_UP_MS)?;
+    Ok(socket)
 }
 
 /// Of the addresses of a name, each is tried when the one before has failed or takes long (RFC 8305).

@@ -4,6 +4,9 @@
 //! servers put that into the extensions of each request. [`Authority`] makes certificates. A [`Token`] proves a user without a
 //! certificate. [`Secrets`] encrypts what the replicated state must not show.
 //!
+//! A single server has an [`OwnAuthority`] instead, and other machines reach it through its [`relay`]. [`Https`] has the certificates
+//! for S3 and the console.
+//!
 //! `docs/guides/security.md` is for operators.
 
 pub mod accounts;
@@ -15,10 +18,14 @@ pub mod cipher;
 pub mod fuzzing;
 mod guesses;
 mod hosts;
+mod https;
 mod identity;
 pub mod link;
 pub mod old_clients;
+mod own_authority;
 mod process;
+mod public_certificate;
+pub mod relay;
 mod revocation;
 mod secrets;
 pub mod settings;
@@ -34,8 +41,11 @@ pub use authority::{Authority, IssueError};
 pub use certificates::TlsError;
 pub use channel::{Channels, is_refusal, refuses_http2, with_root_cause};
 pub use guesses::Guesses;
+pub use https::Https;
 pub use identity::{Identity, Role};
+pub use own_authority::{OwnAuthority, OwnCertificate};
 pub use process::{act_as_process, is_this_process, this_process};
+pub use public_certificate::PublicCertificate;
 pub use revocation::Revoked;
 pub use secrets::{Secrets, SecretsError};
 pub use settings::{Mode, Settings};

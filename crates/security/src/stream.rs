@@ -88,9 +88,8 @@ impl AsyncWrite for Stream {
 pub struct Encrypted {
     stream: TlsStream<TcpStream>,
     opened: UnixTime,
-    shared: Arc<Shared>,
-    /// With these the other end was verified.
-    certificates: Arc<Certificates>,
+    /// The files of `security.dir`, and their version with which the other end was verified. `None`: this end has no such files.
+    verified_with: Option<(Arc<Shared>, Arc<Certificates>)>,
     looked: Instant,
     is_refused: bool,
 }
@@ -99,14 +98,12 @@ impl Encrypted {
     /// A connection whose handshake used these certificates.
     pub(crate) fn new(
         stream: impl Into<TlsStream<TcpStream>>,
-        shared: &Arc<Shared>,
-        certificates: Arc<Certificates>,
+        verified_with: Option<(Arc<Shared>, Arc<Certificates>)>,
     ) -> Encrypted {
         Encrypted {
             stream: stream.into(),
             opened: UnixTime::now(),
-            shared: shared.clone(),
-            certificates,
+            verified_with,
             looked: Instant::now(),
             is_refused: false,
         }
@@ -116,15 +113,23 @@ impl Encrypted {
         self.stream.get_ref().1.peer_certificates()?.first()
     }
 
+    /// The application protocol (ALPN) that both ends have agreed on.
+    pub(crate) fn protocol(&self) -> Option<&[u8]> {
+        self.stream.get_ref().1.alpn_protocol()
+    }
+
     /// Verifies the other end again if there are new files in `security.dir`.
     fn verify(&mut self) -> io::Result<()> {
-        if !self.is_refused && self.looked.elapsed() >= LOOK_INTERVAL {
+        if let Some((shared, certificates)) = &mut self.verified_with
+            && !self.is_refused
+            && self.looked.elapsed() >= LOOK_INTERVAL
+        {
             self.looked = Instant::now();
-            let current = self.shared.current();
-            if !Arc::ptr_eq(&current, &self.certificates) {
+            let current = shared.current();
+            if !Arc::ptr_eq(&current, certificates) {
                 let verified = current.trust.verify(&self.stream, self.opened);
                 self.is_refused = verified.is_err();
-                self.certificates = current;
+                *certificates = current;
                 if let Err(error) = verified {
                     let peer = self.peer().and_then(Identity::of);
                     let peer = peer.map_or("somebody".to_owned(), |peer| peer.to_string());

@@ -1,5 +1,6 @@
 //! TLS between two ends in this process: who is accepted, and who is not.
 
+mod https;
 mod revocation;
 
 use std::path::PathBuf;

@@ -19,10 +19,11 @@ use tonic::Status;
 use tonic::codegen::http::Extensions;
 
 use crate::accounts::{Account, OWNER_ONLY, Owner};
-use crate::certificates::{CERTIFICATE, CRL, Certificates, FileVersions, TlsError};
+use crate::certificates::{CERTIFICATE, CRL, Certificates, FileVersions, PROTOCOL, TlsError};
 use crate::old_clients::{FromOldClient, OldClients};
+use crate::relay::{self, KnownRelay};
 use crate::stream::Encrypted;
-use crate::{Identity, Mode, Role, Settings, Stream};
+use crate::{Https, Identity, Mode, Role, Settings, Stream};
 
 /// How often the files are looked at, at most. Tests do not wait.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 1 });
@@ -32,9 +33,9 @@ const EXPIRES_SOON: Duration = Duration::from_secs(14 * DAY);
 const DAY: u64 = 24 * 3600;
 
 /// The first byte of a TLS connection: the type of a handshake record. HTTP/2 begins with a letter.
-const HANDSHAKE: u8 = 0x16;
+pub(crate) const HANDSHAKE: u8 = 0x16;
 
-const MUST_ENCRYPT: &str = "only encrypted connections are served here";
+pub(crate) const MUST_ENCRYPT: &str = "only encrypted connections are served here";
 
 /// How a program secures its connections. Clones share the certificates.
 #[derive(Debug, Clone, Default)]
@@ -47,6 +48,8 @@ pub struct Tls {
     /// `None`: all accounts of this machine are treated alike.
     owner: Option<Owner>,
     on_refusal: Option<Arc<dyn OnRefusal>>,
+    https: Https,
+    pub(crate) relay: KnownRelay,
 }
 
 /// Gets the client's address and the reason when a connection is refused.
@@ -62,7 +65,7 @@ impl std::fmt::Debug for dyn OnRefusal {
 
 #[derive(Debug)]
 pub(crate) struct Shared {
-    mode: Mode,
+    pub mode: Mode,
     dir: Arc<Path>,
     current: Mutex<Current>,
     old_data_servers: OldServers,
@@ -162,6 +165,38 @@ impl Tls {
     #[must_use]
     pub fn owned_by(self, owner: Option<Owner>) -> Tls {
         Tls { owner, ..self }
+    }
+
+    /// Gives this program further certificates for [`Self::accept_http`].
+    #[must_use]
+    pub fn with_https(self, https: Https) -> Tls {
+        Tls { https, ..self }
+    }
+
+    /// The certificates of [`Self::with_https`].
+    pub fn https(&self) -> &Https {
+        &self.https
+    }
+
+    /// How the URLs of this program's S3 gateway and console begin.
+    pub fn http_scheme(&self) -> &'static str {
+        if self.https.is_on() {
+            "https"
+        } else {
+            self.mode().http_scheme()
+        }
+    }
+
+    /// The same certificates for a new client. It may be one of another site, so it finds out by itself whether it has a [`relay`].
+    #[must_use]
+    pub fn without_relay(self) -> Tls {
+        let relay = KnownRelay::default();
+        Tls { relay, ..self }
+    }
+
+    /// Whether the MetaServer that was reached is behind a [`relay`].
+    pub fn has_relay(&self) -> bool {
+        self.relay.get().is_some()
     }
 
     /// Calls `report` with the client's address and the reason for each connection that this server refuses.
@@ -322,14 +357,17 @@ impl Tls {
     where
         F: Future<Output = io::Result<TcpStream>>,
     {
-        self.connect_in(self.mode(), expected, host, dial).await
+        self.connect_in(self.mode(), expected, host, &[PROTOCOL], dial)
+            .await
     }
 
+    /// The server may choose one of the application `protocols`.
     pub(crate) async fn connect_in<F>(
         &self,
         mode: Mode,
         expected: &Expected,
         host: &str,
+        protocols: &[&[u8]],
         dial: impl Fn() -> F,
     ) -> io::Result<Stream>
     where
@@ -344,9 +382,10 @@ impl Tls {
             ServerName::try_from(host.clone()).unwrap_or(ServerName::IpAddress(Ipv4Addr::UNSPECIFIED.into()));
         let certificates = shared.current();
         let connector = TlsConnector::from(certificates.client.clone());
+        let connector = connector.with_alpn(protocols.iter().map(|it| it.to_vec()).collect());
         match connector.connect(hint, dial().await?).await {
             Ok(stream) => {
-                let stream = Encrypted::new(stream, shared, certificates);
+                let stream = Encrypted::new(stream, Some((shared.clone(), certificates)));
                 check_server(expected, &host, stream.peer())?;
                 Ok(Stream::Tls(Box::new(stream)))
             }
@@ -380,8 +419,14 @@ impl Tls {
         }
     }
 
-    async fn identify(&self, socket: TcpStream, address: IpAddr) -> io::Result<(Stream, Caller)> {
-        let account = self.owner.map_or(Account::Any, |owner| owner.account_of(&socket));
+    async fn identify(&self, mut socket: TcpStream, mut address: IpAddr) -> io::Result<(Stream, Caller)> {
+        let mut account = self.owner.map_or(Account::Any, |owner| owner.account_of(&socket));
+        // Only the owner runs a relay. From anybody else its header is not understood, and the connection ends.
+        if account == Account::Owner
+            && let Some(client) = relay::read_header(&mut socket).await?
+        {
+            (account, address) = (Account::Other, client);
+        }
         let plain = |socket, must_encrypt| {
             let caller = Caller {
                 address,
@@ -417,7 +462,7 @@ impl Tls {
             return Ok(plain(socket, shared.mode == Mode::Required));
         };
         let stream = TlsAcceptor::from(server).accept(socket).await?;
-        let stream = Encrypted::new(stream, shared, certificates);
+        let stream = Encrypted::new(stream, Some((shared.clone(), certificates)));
         let identity = match stream.peer() {
             None => None,
             Some(certificate) => {
@@ -441,39 +486,22 @@ impl Tls {
     /// The client disconnected, does not speak TLS correctly, or does not encrypt although it must.
     pub async fn accept_http(&self, socket: TcpStream) -> io::Result<Stream> {
         let address = socket.peer_addr()?.ip().to_canonical();
-        let accepted = self.handshake_http(socket).await;
+        let accepted = self.https.accept(socket, self.shared.as_ref()).await;
         accepted.inspect_err(|error| self.report(address, error))
-    }
-
-    async fn handshake_http(&self, socket: TcpStream) -> io::Result<Stream> {
-        let Some(shared) = &self.shared else {
-            return Ok(Stream::Plain(socket));
-        };
-        let is_encrypted = begins_with_handshake(&socket).await?;
-        let certificates = shared.current();
-        match certificates.server.as_deref() {
-            Some(server) if is_encrypted => {
-                let mut server = server.clone();
-                server.alpn_protocols = vec![b"http/1.1".to_vec()];
-                let stream = TlsAcceptor::from(Arc::new(server)).accept(socket).await?;
-                Ok(Stream::Tls(Box::new(Encrypted::new(
-                    stream,
-                    shared,
-                    certificates,
-                ))))
-            }
-            _ if shared.mode == Mode::Required => Err(refused(MUST_ENCRYPT)),
-            _ => Ok(Stream::Plain(socket)),
-        }
     }
 }
 
 /// Waits for the first byte from the client. Returns whether the client begins to encrypt.
-async fn begins_with_handshake(socket: &TcpStream) -> io::Result<bool> {
+pub(crate) async fn begins_with_handshake(socket: &TcpStream) -> io::Result<bool> {
+    Ok(first_byte(socket).await? == HANDSHAKE)
+}
+
+/// Waits for the first byte from the client, and leaves it in the socket.
+pub(crate) async fn first_byte(socket: &TcpStream) -> io::Result<u8> {
     let mut first = [0];
     match socket.peek(&mut first).await? {
         0 => Err(ErrorKind::UnexpectedEof.into()),
-        _ => Ok(first == [HANDSHAKE]),
+        _ => Ok(first[0]),
     }
 }
 

@@ -18,6 +18,8 @@ s3:
   serviceType: ClusterIP
   # Accept SSE-C in each bucket that does not block it. It needs TLS.
   allowSseC: false
+  # A secret of the type kubernetes.io/tls, as cert-manager makes it. S3 and the console serve HTTPS with it, and follow its renewals.
+  certificateSecret: ""
 
 # Users, keys and buckets, as in the file of `minfs apply`: docs/guides/apply.md. The pods that serve S3 apply it when they start.
 setup: {}
@@ -51,6 +53,9 @@ tolerations: []
 standalone:
   # So many volumes of this size. With 3 or more, the server goes on when one is lost. It is fixed at the installation.
   disks: 1
+  # Opens the server to mounts, `minfs` and the chart minfs-csi, with TLS on all ports: docs/guides/network.md. These are the hosts at
+  # which clients reach its service, such as [minfs.default.svc]. The service gets the port 9443.
+  network: []
   storage: 10Gi
   resources: { requests: { cpu: 100m, memory: 256Mi } }
 

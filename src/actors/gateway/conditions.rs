@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use minfs_proto::admin::Condition;
+use prost::Message;
 use tokio::sync::watch;
 
 /// How long a report counts.
@@ -26,6 +27,7 @@ impl Conditions {
             problems,
             directories,
             needs_both_disks,
+            entrance,
         }: Condition,
         now: Instant,
     ) {
@@ -35,6 +37,7 @@ impl Conditions {
             problems: problems.into_iter().take(MAX_ENTRIES).map(short).collect(),
             directories: directories.map(|(name, dir)| (short(name), short(dir))).collect(),
             needs_both_disks,
+            entrance: entrance.filter(|it| it.encoded_len() <= MAX_ENTRIES * MAX_CHARS),
         };
         self.0.send_modify(|all| {
             all.retain(|other, (at, _)| *other != reporter && now < *at + LASTS);
@@ -61,6 +64,7 @@ impl Conditions {
                 .collect(),
             directories: directories.take(MAX_ENTRIES).collect(),
             needs_both_disks: current().any(|it| it.needs_both_disks),
+            entrance: current().find_map(|it| it.entrance.clone()),
         }
     }
 }

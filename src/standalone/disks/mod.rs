@@ -22,7 +22,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::doors::Doors;
+use super::doors::{Backend, Doors};
+use super::relay::Targets;
 use super::restore::Restore;
 use super::{Result, owner_by, say};
 
@@ -135,6 +136,19 @@ impl State {
         addresses
     }
 
+    /// Where the relay may connect. A stand-in holds the ports of a disk that is away.
+    fn targets(&self) -> Targets {
+        let disks = || self.set.disks.iter().filter(|disk| disk.is_used);
+        Targets {
+            meta_servers: self
+                .meta_servers()
+                .chain(disks())
+                .map(|disk| disk.grpc_addr.clone())
+                .collect(),
+            data_servers: disks().map(Disk::data_addr).collect(),
+        }
+    }
+
     /// The first directory on the device of `slot`.
     fn first_on_device<'s>(&'s self, slot: &'s Slot) -> &'s Slot {
         let same = self
@@ -224,7 +238,7 @@ impl State {
         Condition {
             directories: named.collect(),
             needs_both_disks: self.needs_both_disks,
-            problems: Vec::new(),
+            ..Condition::default()
         }
     }
 
@@ -298,8 +312,15 @@ pub(super) async fn serve(
             why = seats::keep(&shared) => Err(why),
         }
     };
-    let data = (&*paths, || shared.borrow().condition());
-    let unmounted = doors.serve((&client, &servers), data, is_ready, until).await?;
+    let state = shared.subscribe();
+    let backend = Backend {
+        client: &client,
+        servers: &servers,
+        directories: &paths,
+        condition: &|| shared.borrow().condition(),
+        targets: Box::new(move || state.borrow().targets()),
+    };
+    let unmounted = doors.serve(backend, is_ready, until).await?;
     seats::tell_witness(&shared).await;
     shared.send_modify(|state| state.is_stopping = true);
     keepers.join_all().await;

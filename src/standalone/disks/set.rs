@@ -16,7 +16,6 @@ use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::Peer;
-use crate::standalone::credentials::write_private;
 use crate::standalone::directory::{CONFIG, CREDENTIALS, DATA_SERVER_ID, Directory, IDENTITY, LABEL, SECRET};
 use crate::standalone::{Result, ports, say};
 
@@ -277,7 +276,7 @@ impl Label {
             if is_due {
                 let path = dir.join(name);
                 durable::create_dir_all(path.parent().unwrap_or(dir))?;
-                write_private(&path, content)?;
+                durable::replace_private_file(&path, content)?;
             }
         }
         if before.as_ref() != Some(self) {

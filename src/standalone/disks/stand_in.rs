@@ -4,14 +4,9 @@
 //!
 //! Invariant: only the owner's connections are passed on, because the other end takes them for the owner's.
 
-use std::convert::Infallible;
-use std::future::ready;
 use std::io;
 use std::time::Duration;
 
-use hyper::server::conn::http2;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use minfs_daemon::listener;
 use minfs_proto::address::{HostPort, localhost};
 use minfs_proto::metadata;
@@ -19,18 +14,18 @@ use minfs_security::accounts::{Account, Owner};
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::Status;
-use tonic::body::Body;
 
 use super::Shared;
 use super::set::Disk;
+use crate::standalone::ports::answer_grpc_with;
 
 /// The pause after a port has failed.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// So many connections of other accounts are answered at once, each for so long.
-const STRANGERS: (usize, Duration) = (64, Duration::from_secs(2));
+/// So many connections of other accounts are answered at once.
+const STRANGERS: usize = 64;
 
 /// Holds the ports until the result is dropped. `runs`: the disk's DataServer has its own.
 pub(super) fn stand_in(shared: &Shared, disk: &Disk, runs: bool, owner: Option<Owner>) -> JoinSet<()> {
@@ -76,7 +71,7 @@ async fn hold(port: u16, shared: Option<Shared>, owner: Option<Owner>) {
             Some(other) if owner.is_none_or(|owner| owner.account_of(&client) == Account::Owner) => {
                 of_owner.spawn(pass_on(client, other));
             }
-            Some(other) if of_others.len() < STRANGERS.0 => drop(of_others.spawn(redirect(client, other))),
+            Some(other) if of_others.len() < STRANGERS => drop(of_others.spawn(redirect(client, other))),
             Some(_) | None => {}
         }
     }
@@ -91,13 +86,9 @@ async fn pass_on(mut client: TcpStream, to: String) -> io::Result<()> {
 }
 
 async fn redirect(client: TcpStream, to: String) {
-    let answer = service_fn(|_| {
-        let mut status = Status::unavailable(format!("this disk has no MetaServer now: ask {to}"));
-        if let Ok(to) = to.parse() {
-            status.metadata_mut().insert(metadata::LEADER, to);
-        }
-        ready(Ok::<_, Infallible>(status.into_http::<Body>()))
-    });
-    let served = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(client), answer);
-    let _ = timeout(STRANGERS.1, served).await;
+    let mut status = Status::unavailable(format!("this disk has no MetaServer now: ask {to}"));
+    if let Ok(to) = to.parse() {
+        status.metadata_mut().insert(metadata::LEADER, to);
+    }
+    answer_grpc_with(client, status).await;
 }

@@ -4,15 +4,17 @@ use std::path::PathBuf;
 
 use clap::Args;
 use minfs_client::Client;
+use minfs_client::proto::admin::Condition;
 use minfs_console::{PORT_OFFSET, Settings};
 use minfs_daemon::addresses;
+use minfs_daemon::problems::Problems;
 use minfs_security::{Mode, Role};
 use serde_json::json;
 
 use crate::shared::door;
 use crate::shared::endpoint::Endpoint;
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::Output;
+use crate::shared::output::{Output, printable};
 use crate::shared::paths::clean;
 
 /// Run the web console
@@ -37,10 +39,15 @@ pub(crate) struct Console {
     record: Option<PathBuf>,
     #[command(flatten)]
     providers: door::Providers,
+    #[command(flatten)]
+    certificate: door::Certificate,
 }
 
 impl Console {
     pub(crate) async fn run(self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
+        let https = self.certificate.watch().map_err(Failure::Usage)?;
+        door::check_certificate(&https).map_err(Failure::Usage)?;
+        let client = &client.with_https(https.clone());
         let tls = &client.options().tls;
         // With any other identity, whoever signs in would have the rights of that one.
         let is_gateway = tls
@@ -65,15 +72,34 @@ impl Console {
         let (listener, address) = door::listen(&self.listen, addresses::S3 + PORT_OFFSET).await?;
         let record = door::record(self.record.as_deref())?;
         settings.record = record.clone();
-        if tls.mode() != Mode::Required && !address.ip().is_loopback() {
+        if tls.mode() != Mode::Required && !https.is_on() && !address.ip().is_loopback() {
             log::warn!(
                 "{address} takes requests without encryption: others on the network can read secrets and files"
             );
         }
-        let line = format!("serving the console on {}://{address}/", tls.mode().http_scheme());
+        let line = format!("serving the console on {}://{address}/", tls.http_scheme());
         let stop = door::announce(out, &json!({"address": address.to_string()}), line)?;
         let console = minfs_console::Console::new(client.clone(), keys, settings);
-        console.serve(listener, stop).await;
+        let problems = Problems::default();
+        let condition = || {
+            let all = Vec::from_iter(
+                https
+                    .problems()
+                    .iter()
+                    .map(|it| printable(&format!("the console at {address}: {it}"))),
+            );
+            for new in problems.set("certificate", all.clone()) {
+                log::warn!("{new}");
+            }
+            Condition {
+                problems: all,
+                ..Condition::default()
+            }
+        };
+        tokio::select! {
+            () = console.serve(listener, stop) => {}
+            never = async { client.start_reporting(condition).await.await } => match never {},
+        }
         record.flush();
         Ok(Exit::Ok)
     }

@@ -47,7 +47,8 @@ Control access
 Automate, and type less
   apply        users, buckets from a file watch        print changes as they come
   profile      save options by name       shell        run commands in turn
-  completions  for bash, zsh and fish     help         help for a command
+  connect      take an invitation         completions  for bash, zsh and fish
+  help         help for a command
 
 Options:
 {options}{after-help}";

@@ -8,6 +8,7 @@ pub(crate) mod apply;
 pub(crate) mod attributes;
 pub(crate) mod backup;
 pub(crate) mod cluster;
+pub(crate) mod connect;
 pub(crate) mod console;
 pub(crate) mod copy;
 pub(crate) mod csi;

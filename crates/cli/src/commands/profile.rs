@@ -14,7 +14,7 @@ use crate::shared::endpoint::Endpoint;
 use crate::shared::environment::Environment;
 use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::output::{Output, printable};
-use crate::shared::profiles::{Profile, directory, file_of, read};
+use crate::shared::profiles::{Profile, directory, file_of, read, secrets_of};
 
 /// Save servers, certificates and other options under a name
 ///
@@ -43,7 +43,7 @@ pub(crate) enum ProfileCommand {
     /// List the profiles
     #[command(alias = "ls")]
     List,
-    /// Delete a profile
+    /// Delete a profile, with the token that `minfs connect` has saved for it
     #[command(alias = "rm")]
     Delete {
         /// Its name
@@ -86,13 +86,17 @@ pub(crate) fn run(
                 ErrorKind::NotFound => Error::NotFound(format!("there is no profile {name}")).into(),
                 _ => local_failure(&path, error),
             })?;
+            let secrets = secrets_of(&path);
+            if secrets.join("token").exists() {
+                std::fs::remove_dir_all(&secrets).map_err(|error| local_failure(&secrets, error))?;
+            }
             out.if_json(&json!({"deleted": name}));
         }
     }
     Ok(Exit::Ok)
 }
 
-fn save(mut profile: Profile, path: &Path) -> Result<(), Failure> {
+pub(super) fn save(mut profile: Profile, path: &Path) -> Result<(), Failure> {
     for list in profile.server.iter().chain(&profile.etcd) {
         parse_servers(list, addresses::META_SERVER).map_err(Failure::Usage)?;
     }

@@ -55,6 +55,8 @@ impl S3 {
     pub(crate) async fn run(self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let security = client.options().tls.mode();
         let mut startup = Startup::read(&self.files, &self.buckets, &self.root).map_err(Failure::Usage)?;
+        door::check_certificate(&startup.https).map_err(Failure::Usage)?;
+        let client = &client.with_https(startup.https.clone());
         self.files.providers.check(client)?;
         let keys = door::keys(client, "gateway")?;
         let (listener, address) = door::listen(&self.listen, addresses::S3).await?;
@@ -67,7 +69,7 @@ impl S3 {
             .as_ref()
             .and_then(|listener| listener.local_addr().ok());
         let record = door::record(self.record.as_deref())?;
-        if security != Mode::Required && !address.ip().is_loopback() {
+        if security != Mode::Required && !startup.https.is_on() && !address.ip().is_loopback() {
             log::warn!(
                 "{address} takes requests without encryption: others on the network can read the objects"
             );
@@ -102,7 +104,7 @@ impl S3 {
         let stop = door::announce(
             out,
             &document,
-            format!("serving S3 on {}://{address}", security.http_scheme()),
+            format!("serving S3 on {}://{address}", client.options().tls.http_scheme()),
         )?;
         let extras = Extras {
             monitoring,

@@ -2,16 +2,19 @@
 
 use std::ffi::OsStr;
 use std::fs;
+use std::net::Ipv6Addr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::ArgPredicate;
 use minfs_client::Error;
+use minfs_daemon::addresses::{Typed, split_list};
 use serde_json::json;
 
 use crate::commands::startup::Startup;
-use crate::shared::door::{Buckets, GatewayFiles, Proxies};
+use crate::shared::door::{Buckets, GatewayFiles, Proxies, check_certificate};
 use crate::shared::endpoint::Endpoint;
 use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::output::{Output, printable};
@@ -54,12 +57,21 @@ pub struct ServerArguments {
     /// Run the servers of one disk for the parent process
     #[arg(long, hide = true)]
     pub as_disk: bool,
-    /// Where S3 listens. 9000: only on this machine; :9000: on all networks
+    /// Open the server to other machines, with TLS. They reach it at these host names or IP addresses; may be repeated
+    #[arg(long, value_name = "HOST[,…]", env = "MINFS_NETWORK", hide_env_values = true, value_parser = hosts)]
+    network: Vec<String>,
+    /// With --network: where `minfs` and mounts on other machines connect [default: 443 above the port of S3]
+    #[arg(long, value_name = "[HOST:]PORT", env = "MINFS_RELAY", hide_env_values = true)]
+    relay: Option<String>,
+    /// Where S3 listens. 9000: only on this machine; :9000: on all networks. With --network, the default and a port alone mean
+    /// all networks
     #[arg(
         long,
         alias = "address",
         value_name = "[HOST:]PORT",
-        default_value = "localhost:9000"
+        default_value = "localhost:9000",
+        // An empty variable is not set, and must not open the port.
+        default_value_ifs = [("network", ArgPredicate::from(""), Some("localhost:9000")), ("network", ArgPredicate::IsPresent, Some(":9000"))]
     )]
     #[arg(env = "MINFS_S3", hide_env_values = true)]
     pub s3: String,
@@ -138,6 +150,30 @@ impl ServerArguments {
         }
     }
 
+    /// The hosts of `--network`. An IPv6 address is in brackets.
+    pub fn network_hosts(&self) -> Vec<String> {
+        let hosts = self.network.iter().flat_map(|list| split_list(list));
+        hosts.map(str::to_owned).collect()
+    }
+
+    /// An address to listen on. With `--network`, a port without a host stands for all networks.
+    pub fn on_network(&self, typed: &str) -> String {
+        match Typed::parse(typed) {
+            Ok(Typed {
+                host: None,
+                port: Some(port),
+                ..
+            }) if !self.network_hosts().is_empty() => format!(":{port}"),
+            _ => typed.to_owned(),
+        }
+    }
+
+    /// The address of `--relay`, if one is named.
+    pub fn relay(&self) -> Option<String> {
+        let typed = self.relay.as_deref().filter(|typed| !typed.is_empty());
+        typed.map(|typed| self.on_network(typed))
+    }
+
     /// The URL at which others reach S3, if one is named.
     ///
     /// # Errors
@@ -146,16 +182,51 @@ impl ServerArguments {
         Endpoint::public_url(self.endpoint.clone()).map_err(|why| format!("{why} (--endpoint)"))
     }
 
-    /// Reads the files of `--sign-on`, `--webhooks` and `--apply`.
+    /// Reads the files of `--https-cert`, `--sign-on`, `--webhooks` and `--apply`.
     ///
     /// # Errors
     /// The message names the file and the option.
     pub fn startup(&self) -> Result<Startup, String> {
         let startup = Startup::read(&self.files, &self.buckets, "/")?;
+        // With its own certificate, the server can serve its mounts and most of S3 meanwhile.
+        if self.network_hosts().is_empty() {
+            check_certificate(&startup.https)?;
+            if self.relay().is_some() {
+                return Err("--relay needs --network".to_owned());
+            }
+        }
         if self.console.as_deref() != Some("off") {
             startup.sign_on.iter().try_for_each(|it| it.check_console())?;
         }
         Ok(startup)
+    }
+}
+
+/// Checks the value of `--network`, and brings it into the form that certificates and URLs have.
+fn hosts(list: &str) -> Result<String, String> {
+    let host = |typed: &str| {
+        let name = typed.trim_end_matches('.').to_ascii_lowercase();
+        let name = name
+            .parse::<Ipv6Addr>()
+            .map_or(name, |address| format!("[{address}]"));
+        match Typed::parse(&name)? {
+            Typed {
+                host: Some(host),
+                port: None,
+                ..
+            } if !["0.0.0.0", "[::]", "true", "yes", "on", "false", "no", "off"].contains(&&*host) => {
+                Ok(host)
+            }
+            _ => Err(format!(
+                "`{typed}` is no host name or IP address at which others reach this server, such as nas.example.com. The ports are in \
+                 --s3, --console and --relay"
+            )),
+        }
+    };
+    let hosts = split_list(list).map(host).collect::<Result<Vec<_>, _>>()?;
+    match hosts.is_empty() && !list.is_empty() {
+        true => Err("it names no host".to_owned()),
+        false => Ok(hosts.join(",")),
     }
 }
 

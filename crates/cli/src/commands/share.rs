@@ -64,7 +64,7 @@ impl Share {
         let (path, root) = (clean(&self.path)?, clean(&self.root)?);
         content::files(client, 1).stat_file(&path).await?;
         let object = object_of(&path, &root)?;
-        let (endpoint, key) = self.gateway(client, profile)?;
+        let (endpoint, key) = self.gateway(client, profile).await?;
         let ((scheme, host), now) = (endpoint.parts(), Utc::now());
         let link = Link {
             host,
@@ -86,7 +86,7 @@ impl Share {
         Ok(Exit::Ok)
     }
 
-    fn gateway(&self, client: &Client, profile: &Profile) -> Result<(Endpoint, AccessKey), Failure> {
+    async fn gateway(&self, client: &Client, profile: &Profile) -> Result<(Endpoint, AccessKey), Failure> {
         let named = self
             .endpoint
             .clone()
@@ -117,7 +117,12 @@ impl Share {
             Some(key) => key,
             None => of_variables(MINIO_VARIABLES)?.ok_or_else(|| Failure::Usage(NO_KEY.to_owned()))?,
         };
-        let endpoint = named.or(of_aws.flatten()).unwrap_or_else(|| {
+        let named = match named.or(of_aws.flatten()) {
+            // A `minfs server --network` knows its URL.
+            None => (client.entrance().await.ok().map(|it| it.endpoint)).filter(|url| !url.is_empty()),
+            named => named,
+        };
+        let endpoint = named.unwrap_or_else(|| {
             let server = client.addresses().into_iter().next().unwrap_or_default();
             let scheme = client.options().tls.mode().http_scheme();
             let host = server.rsplit_once(':').map_or("localhost", |(host, _)| host);

@@ -1,4 +1,4 @@
-//! What a gateway does at its start for its options: `--bucket`, `--apply`, `--webhooks` and `--sign-on`.
+//! What a gateway does at its start for its options: `--bucket`, `--apply`, `--https-cert`, `--webhooks` and `--sign-on`.
 //!
 //! Invariant: a part that fails does not keep the gateway from serving, unless it would take a right away. It becomes a problem,
 //! and is tried again.
@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use minfs_client::Client;
 use minfs_daemon::problems::Problems;
 use minfs_s3::Webhooks;
+use minfs_security::Https;
 use minfs_sign_on::SignOn;
 
 use crate::commands::apply::{Pending, Setup};
@@ -24,6 +25,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// The options of a gateway, with their files.
 #[derive(Debug)]
 pub struct Startup {
+    /// `--https-cert`
+    pub https: Https,
     /// `--sign-on`
     pub sign_on: Option<Arc<SignOn>>,
     /// `--webhooks`
@@ -46,6 +49,7 @@ impl Startup {
             .map(Webhooks::read)
             .transpose();
         let startup = Startup {
+            https: files.certificate.watch()?,
             sign_on: files.providers.read()?,
             webhooks: Arc::new(
                 webhooks
@@ -73,6 +77,7 @@ impl Startup {
                 let new = problems.set(subject, now.iter().map(|it| printable(it)).collect());
                 new.iter().for_each(|it| say(&format!("warning: {it}")));
             };
+            set("certificate", self.https.problems());
             set("webhooks", self.webhooks.problems());
             set(
                 "sign-on",

@@ -9,12 +9,15 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand, ValueEnum};
+use minfs_client::proto::address::HostPort;
 use minfs_client::proto::admin::user_change::Change;
-use minfs_client::proto::admin::{self, Grant, NewUser, User};
+use minfs_client::proto::admin::{self, Entrance, Grant, NewUser, User};
 use minfs_client::proto::path::CleanPath;
-use minfs_client::{Client, NewKey, Token, TokenLimit, grants};
+use minfs_client::{Client, NewKey, Token, TokenLimit, grants, invitation};
+use minfs_daemon::addresses::{META_SERVER, parse_servers};
 use serde_json::json;
 
+use crate::shared::endpoint::Endpoint;
 use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::options::duration;
 use crate::shared::output::{Output, printable, time};
@@ -78,6 +81,23 @@ pub(crate) enum UserCommand {
         /// The user's name
         name: String,
     },
+    /// Make an invitation: one text that connects a person on another machine
+    ///
+    /// It has the addresses of this site, its CA, and a new token of the user, so it is a secret. The person gives it to `minfs
+    /// connect`. `minfs user key --delete` ends the access. The site needs TLS: `minfs server --network`, or a secured cluster.
+    Invite {
+        #[command(flatten)]
+        to: SecretFile,
+        /// Where the other machine reaches the site, such as the outer side of a port forwarding: host:port,… [default: the site's own
+        /// addresses]
+        #[arg(long, value_name = "ADDRESSES")]
+        address: Option<String>,
+        /// The URL at which it reaches S3 [default: that of `minfs server`]
+        #[arg(long, value_name = "URL")]
+        endpoint: Option<String>,
+        /// The user's name
+        name: String,
+    },
     /// Show the users with their rights and keys
     List,
 }
@@ -112,40 +132,34 @@ pub(crate) struct SecretFile {
 }
 
 impl SecretFile {
-    /// Refuses what would put the secret into a JSON document, before there is a secret.
-    fn check(&self, out: &Output) -> Result<(), Failure> {
-        match out.json() && self.to.is_none() {
-            true => Err(Failure::Usage(
-                "with --json the secret needs a file: --to FILE".to_owned(),
-            )),
-            false => Ok(()),
-        }
-    }
-
-    /// Opens the file before the secret exists, so that none is lost.
-    fn open(&self, out: &Output) -> Result<Option<std::fs::File>, Failure> {
-        self.check(out)?;
-        let open = |path: &PathBuf| {
-            let file = OpenOptions::new()
-                .write(true)
-                .create_new(true)
-                .mode(0o600)
-                .open(path);
-            file.map_err(|error| local_failure(path, error))
+    /// Prints the secret that `make` returns, or writes it into the file. The file is made first, so that no secret is lost.
+    async fn fill<T>(
+        &self,
+        out: &mut Output,
+        make: impl AsyncFnOnce(&mut Output) -> Result<(String, T), Failure>,
+    ) -> Result<T, Failure> {
+        let Some(path) = &self.to else {
+            if out.json() {
+                return Err(Failure::Usage(
+                    "with --json the secret needs a file: --to FILE".to_owned(),
+                ));
+            }
+            let (secret, rest) = make(out).await?;
+            out.line(secret);
+            return Ok(rest);
         };
-        self.to.as_ref().map(open).transpose()
-    }
-
-    fn write(&self, file: Option<std::fs::File>, out: &mut Output, secret: &str) -> Result<(), Failure> {
-        match (file, &self.to) {
-            (Some(mut file), Some(path)) => {
-                writeln!(file, "{secret}").map_err(|error| local_failure(path, error))
-            }
-            _ => {
-                out.line(secret);
-                Ok(())
-            }
-        }
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path);
+        let mut file = file.map_err(|error| local_failure(path, error))?;
+        // An empty file would be in the way of the next try.
+        let (secret, rest) = make(out)
+            .await
+            .inspect_err(|_| drop(std::fs::remove_file(path)))?;
+        writeln!(file, "{secret}").map_err(|error| local_failure(path, error))?;
+        Ok(rest)
     }
 }
 
@@ -163,6 +177,21 @@ pub(crate) enum Right {
 pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand) -> Result<Exit, Failure> {
     let (name, change) = match command {
         UserCommand::List => return list(client, out).await,
+        UserCommand::Invite {
+            to,
+            address,
+            endpoint,
+            name,
+        } => {
+            return invite(
+                client,
+                out,
+                &to,
+                &name,
+                entrance(client, address, endpoint).await?,
+            )
+            .await;
+        }
         UserCommand::Token { to, name } => return token(client, out, &to, &name).await,
         UserCommand::Key {
             to,
@@ -193,18 +222,62 @@ pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand)
 }
 
 async fn key(client: &Client, out: &mut Output, to: &SecretFile, name: &str) -> Result<Exit, Failure> {
-    let file = to.open(out)?;
-    let NewKey { id, secret } = client.add_key(name).await?;
-    out.result(&json!({"user": name, "key": id}), &id);
-    to.write(file, out, &secret)?;
-    Ok(Exit::Ok)
+    let make = async |out: &mut Output| {
+        let NewKey { id, secret } = client.add_key(name).await?;
+        out.result(&json!({"user": name, "key": id}), &id);
+        Ok((secret, Exit::Ok))
+    };
+    to.fill(out, make).await
 }
 
 async fn token(client: &Client, out: &mut Output, to: &SecretFile, name: &str) -> Result<Exit, Failure> {
-    let file = to.open(out)?;
-    let (token, id) = client.add_token(name).await?;
-    to.write(file, out, &token.to_string())?;
+    let make = async |_: &mut Output| {
+        let (token, id) = client.add_token(name).await?;
+        Ok((token.to_string(), id))
+    };
+    let id = to.fill(out, make).await?;
     out.if_json(&json!({"user": name, "key": id}));
+    Ok(Exit::Ok)
+}
+
+/// How the person of an invitation reaches the site: as the options say, and otherwise as the site says.
+async fn entrance(
+    client: &Client,
+    address: Option<String>,
+    endpoint: Option<String>,
+) -> Result<Entrance, Failure> {
+    let mut entrance = client.entrance().await?;
+    if let Some(list) = address {
+        let usual = entrance.servers.first().and_then(|it| HostPort::split(it));
+        let port = usual.map_or(META_SERVER, |usual| usual.port);
+        entrance.servers = parse_servers(&list, port).map_err(Failure::Usage)?;
+    }
+    // MINFS_ENDPOINT does not replace what the server knows.
+    if (endpoint.is_some() || entrance.endpoint.is_empty())
+        && let Some(url) = Endpoint::public_url(endpoint)?
+    {
+        (entrance.endpoint, entrance.endpoint_has_ca) = (url, false);
+    }
+    Ok(entrance)
+}
+
+async fn invite(
+    client: &Client,
+    out: &mut Output,
+    to: &SecretFile,
+    name: &str,
+    entrance: Entrance,
+) -> Result<Exit, Failure> {
+    let servers = entrance.servers.clone();
+    let make = async |_: &mut Output| {
+        let (made, key) = client.invite(name, entrance).await?;
+        Ok((invitation::text(&made), key))
+    };
+    let id = to.fill(out, make).await?;
+    out.if_json(&json!({"user": name, "key": id, "servers": servers}));
+    out.note(printable(&format!(
+        "on the other machine, run `minfs connect` with this invitation. To end the access: minfs user key {name} --delete {id}"
+    )));
     Ok(Exit::Ok)
 }
 
@@ -254,7 +327,11 @@ fn document(user: &User) -> serde_json::Value {
 }
 
 /// Runs `token narrow`.
-pub(crate) fn narrow(token: Option<Token>, out: &mut Output, command: TokenCommand) -> Result<Exit, Failure> {
+pub(crate) async fn narrow(
+    token: Option<Token>,
+    out: &mut Output,
+    command: TokenCommand,
+) -> Result<Exit, Failure> {
     let TokenCommand::Narrow {
         to,
         below,
@@ -275,8 +352,7 @@ pub(crate) fn narrow(token: Option<Token>, out: &mut Output, command: TokenComma
         let end = i64::try_from(end.as_millis()).unwrap_or(i64::MAX);
         token = token.narrow(TokenLimit::Until(end));
     }
-    let file = to.open(out)?;
-    to.write(file, out, &token.to_string())?;
+    to.fill(out, async |_| Ok((token.to_string(), ()))).await?;
     out.if_json(&json!({"user": token.user(), "key": token.key()}));
     Ok(Exit::Ok)
 }

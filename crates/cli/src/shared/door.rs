@@ -12,8 +12,8 @@ use minfs_client::keys::{AccessKey, ClusterKeys, MINIO_VARIABLES, OneKey, VARIAB
 use minfs_daemon::addresses::{parse_listen, split_list};
 use minfs_daemon::listener::bind_named;
 use minfs_daemon::record::{self, Recorder};
-use minfs_security::Mode;
 use minfs_security::old_clients::parse_network;
+use minfs_security::{Https, Mode, PublicCertificate};
 use minfs_sign_on::SignOn;
 use serde_json::Value;
 use tokio::net::TcpListener;
@@ -122,9 +122,41 @@ impl Providers {
     }
 }
 
+/// The options `--https-cert` and `--https-key`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Certificate {
+    /// Serve HTTPS with this certificate of a public CA: a PEM file with its chain, such as fullchain.pem. It is reloaded when it
+    /// changes
+    #[arg(long, value_name = "FILE", env = "MINFS_HTTPS_CERT", hide_env_values = true)]
+    https_cert: Option<OsString>,
+    /// The private key of that certificate [default: it is in the same file]
+    #[arg(long, value_name = "FILE", env = "MINFS_HTTPS_KEY", hide_env_values = true)]
+    https_key: Option<OsString>,
+}
+
+impl Certificate {
+    /// Begins to watch the files. They may be unusable: see [`check_certificate`].
+    pub(crate) fn watch(&self) -> Result<Https, String> {
+        let public = match (named(self.https_cert.as_ref()), named(self.https_key.as_ref())) {
+            (None, None) => None,
+            (None, Some(_)) => return Err("--https-key needs --https-cert".to_owned()),
+            (Some(chain), key) => Some(PublicCertificate::watch(chain.clone(), key.unwrap_or(chain))),
+        };
+        Ok(Https { own: None, public })
+    }
+}
+
+/// Checks that the files of `--https-cert` and `--https-key` can be served.
+pub(crate) fn check_certificate(https: &Https) -> Result<(), String> {
+    let checked = https.public.iter().try_for_each(|it| it.check());
+    checked.map_err(|why| format!("{why} (--https-cert, --https-key)"))
+}
+
 /// The files that a gateway reads at its start.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GatewayFiles {
+    #[command(flatten)]
+    pub(crate) certificate: Certificate,
     #[command(flatten)]
     pub(crate) providers: Providers,
     /// A YAML file with the webhooks to which buckets can send events

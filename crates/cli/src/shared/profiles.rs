@@ -13,7 +13,7 @@ use super::failure::{Failure, local_failure};
 use super::options::duration;
 
 /// The profile that is used when no server is named.
-const DEFAULT: &str = "default";
+pub(crate) const DEFAULT: &str = "default";
 
 /// Each setting has the name and the form of its option.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -100,6 +100,11 @@ pub(crate) fn directory(environment: &Environment) -> Result<&Path, Failure> {
 pub(crate) fn file_of(name: &str, environment: &Environment) -> Result<PathBuf, Failure> {
     parse_id(name).map_err(|why| Failure::Usage(format!("the name of a profile {why}")))?;
     Ok(directory(environment)?.join(format!("{name}.yaml")))
+}
+
+/// Where `minfs connect` keeps the CA and the token of the profile in this file.
+pub(crate) fn secrets_of(file: &Path) -> PathBuf {
+    file.with_extension("d")
 }
 
 /// The profile of this name, or in this file.

@@ -145,6 +145,7 @@ struct Connect<'a> {
     /// By program.
     commands: Vec<(&'static str, String)>,
     has_s3: bool,
+    has_entrance: bool,
 }
 
 /// The URL of the S3 gateway.
@@ -153,7 +154,7 @@ fn endpoint(visit: &Visit) -> String {
     settings.s3_endpoint.clone().unwrap_or_else(|| {
         let host = visit.request.host();
         let host = HostPort::split(host).map_or(host, |address| address.host);
-        let scheme = visit.client().options().tls.mode().http_scheme();
+        let scheme = visit.client().options().tls.http_scheme();
         format!("{scheme}://{host}:{}", settings.s3_port)
     })
 }
@@ -186,14 +187,22 @@ pub(crate) fn commands(visit: &Visit) -> Result<Response> {
         quoted(&visit.client().addresses().join(",")),
         quoted(place.path.as_str()),
     );
+    let has_entrance = visit.request.console.has_entrance();
+    // After `minfs connect`, a profile has the servers. Naming them would switch that profile off.
+    let server = if has_entrance {
+        String::new()
+    } else {
+        format!(" --server {servers}")
+    };
     commands.push((
         "Mount",
-        format!("mkdir -p ~/minfs && minfs --server {servers} mount --daemon {path} ~/minfs"),
+        format!("mkdir -p ~/minfs && minfs{server} mount --daemon {path} ~/minfs"),
     ));
     let page = Connect {
         place: &place,
         commands,
         has_s3: prefix.is_some(),
+        has_entrance,
     };
     visit.page("files", &format!("Connect to {}", place.title()), &page)
 }

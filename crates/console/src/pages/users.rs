@@ -1,9 +1,9 @@
 //! Users, their rights and their keys. The MetaServers decide who may change which.
 
 use askama::Template;
-use minfs_client::NewKey;
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Grant, NewUser, Right, User};
+use minfs_client::{NewKey, invitation};
 
 use crate::failure::{Failure, Result};
 use crate::place::encode;
@@ -70,6 +70,8 @@ struct OneUser<'a> {
     /// The page of one's own keys.
     is_own: bool,
     key_in_use: &'a str,
+    /// Other machines can connect to this site.
+    can_invite: bool,
 }
 
 #[derive(Template)]
@@ -77,6 +79,15 @@ struct OneUser<'a> {
 struct Secret<'a> {
     account: &'a str,
     key: NewKey,
+    back: &'a str,
+}
+
+#[derive(Template)]
+#[template(path = "invitation.html")]
+struct Invited<'a> {
+    account: &'a str,
+    key: &'a str,
+    text: &'a str,
     back: &'a str,
 }
 
@@ -112,6 +123,7 @@ async fn user(visit: &Visit, name: &str) -> Result<Response> {
         account: Account::new(user, view),
         is_own: view == "keys",
         key_in_use: &visit.identity.key,
+        can_invite: visit.request.console.has_entrance(),
     };
     visit.page(view, if page.is_own { "Your keys" } else { name }, &page)
 }
@@ -141,8 +153,30 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
             let (key, back) = (client.add_key(account).await?, &back);
             return visit.page(view, "New key", &Secret { account, key, back });
         }
+        "invite" => return invite(visit, account, &back).await,
         other => return Err(Failure::invalid(format!("'{other}' is no change of a user"))),
     };
     client.change_user(account, change).await?;
     Ok(redirect(&back))
+}
+
+async fn invite(visit: &Visit, account: &str, back: &str) -> Result<Response> {
+    let console = &visit.request.console;
+    // Only the console itself may ask the MetaServers for their addresses. The key is made with the rights of the visitor.
+    let mut entrance = console.client().entrance().await?;
+    if entrance.endpoint.is_empty() {
+        entrance.endpoint = console.settings.s3_endpoint.clone().unwrap_or_default();
+    }
+    let (made, key) = visit.client().invite(account, entrance).await?;
+    let (key, text) = (&key, &invitation::text(&made));
+    visit.page(
+        &visit.request.view,
+        "Invitation",
+        &Invited {
+            account,
+            key,
+            text,
+            back,
+        },
+    )
 }

@@ -127,7 +127,7 @@ impl Call {
         let host = headers.get(header::HOST)?.to_str().ok()?;
         // Whoever lies here only gets a wrong answer.
         let scheme = forwarded_scheme(headers);
-        let scheme = scheme.unwrap_or(self.session.client().options().tls.mode().http_scheme());
+        let scheme = scheme.unwrap_or(self.session.client().options().tls.http_scheme());
         let key = url_encoded(key);
         Some(match self.is_virtual_host {
             true => format!("{scheme}://{host}/{key}"),

@@ -103,6 +103,11 @@ pub(crate) struct Monitor {
 }
 
 impl Monitored for Monitor {
+    /// `minfs server --network` promises that the network gets nothing without a key.
+    fn has_public_metrics(&self) -> bool {
+        self.gateway.tls.https().own.is_none()
+    }
+
     /// A linearizable read needs a leader, a majority, and a certificate that the cluster accepts.
     fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {

@@ -145,11 +145,21 @@ readinessProbe:
 {{- end }}
 {{- end }}
 
-{{/* What a pod needs for those files: its `annotations`, `args`, `consoleArgs`, `volumeMounts` or `volumes`. */}}
+{{/* What a pod needs for those files and for s3.certificateSecret: its `annotations`, `args`, `consoleArgs`, `volumeMounts` or `volumes`. */}}
 {{- define "minfs.withFiles" }}
 {{- $ := first . }}
 {{- $part := last . }}
 {{- $files := include "minfs.files" $ | fromYaml }}
+{{- with $.Values.s3.certificateSecret }}
+{{- if has $part (list "args" "consoleArgs") }}
+- --https-cert=/etc/minfs/https/tls.crt
+- --https-key=/etc/minfs/https/tls.key
+{{- else if eq $part "volumeMounts" }}
+- { name: https, mountPath: /etc/minfs/https, readOnly: true }
+{{- else if eq $part "volumes" }}
+- { name: https, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
+{{- end }}
+{{- end }}
 {{- if not $files }}
 {{- else if eq $part "annotations" }}
 minfs/files: {{ toJson $files | sha256sum | quote }}

@@ -5,8 +5,11 @@
 {{- end }}
 {{- if eq .Values.mode "standalone" }}
 {{- if or (ne $tls "off") .Values.metaservers.config }}
-{{- fail "tls and metaservers.config need mode=cluster" }}
+{{- fail "tls and metaservers.config need mode=cluster. A single server gets TLS with standalone.network" }}
 {{- end }}
+{{- end }}
+{{- if and .Values.standalone.network (eq .Values.mode "cluster") }}
+{{- fail "standalone.network needs mode=standalone: a cluster is secured with tls" }}
 {{- end }}
 {{- if and .Values.signOn (eq .Values.mode "cluster") (eq $tls "off") }}
 {{- fail "signOn needs tls in a cluster" }}

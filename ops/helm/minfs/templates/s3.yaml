@@ -9,6 +9,9 @@ spec:
   selector: {{- include "minfs.selector" $c | nindent 4 }}
   ports:
     - { name: s3, port: 9000, targetPort: s3 }
+    {{- if .Values.standalone.network }}
+    - { name: relay, port: 9443, targetPort: relay }
+    {{- end }}
 {{- if not .Values.s3.existingSecret }}
 {{- $former := lookup "v1" "Secret" .Release.Namespace (include "minfs.keySecret" .) }}
 ---

@@ -30,6 +30,9 @@ spec:
             - --data=/{{ . }}
             {{- end }}
             - --s3=:9000
+            {{- range .Values.standalone.network }}
+            - {{ print "--network=" . | quote }}
+            {{- end }}
             {{- range .Values.s3.domains }}
             - {{ print "--domain=" . | quote }}
             {{- end }}
@@ -38,6 +41,9 @@ spec:
             {{- include "minfs.encryption" (list $ "env") | indent 12 }}
           ports:
             - { name: s3, containerPort: 9000 }
+            {{- if .Values.standalone.network }}
+            - { name: relay, containerPort: 9443 }
+            {{- end }}
             - { name: monitoring, containerPort: 12000 }
             - { name: console, containerPort: 13000 }
           resources: {{ toJson .Values.standalone.resources }}

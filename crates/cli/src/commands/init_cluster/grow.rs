@@ -41,7 +41,13 @@ WantedBy=multi-user.target
 const REPLACED: [&str; 5] = ["server", "raft", "etcd", "security", "monitoring"];
 
 /// The variables of the unit `minfs-server` that a gateway takes, too.
-const OF_THE_GATEWAY: [&str; 3] = ["MINFS_WEBHOOKS", "MINFS_SIGN_ON", "MINFS_ALLOW_SSE_C"];
+const OF_THE_GATEWAY: [&str; 5] = [
+    "MINFS_HTTPS_CERT",
+    "MINFS_HTTPS_KEY",
+    "MINFS_WEBHOOKS",
+    "MINFS_SIGN_ON",
+    "MINFS_ALLOW_SSE_C",
+];
 
 /// A server that becomes the first host.
 pub(super) struct Former {

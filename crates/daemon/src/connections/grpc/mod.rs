@@ -215,9 +215,13 @@ impl Grpc {
         if self.limits.verify_timeout.is_none() {
             connection.mark_verified();
         }
+        // Behind a relay, the caller has another address than the socket.
+        let address = connection
+            .caller()
+            .map_or(connection.peer.ip(), |caller| caller.address);
         request.extensions_mut().insert(TcpConnectInfo {
             local_addr: None,
-            remote_addr: Some(connection.peer),
+            remote_addr: Some((address, connection.peer.port()).into()),
         });
         request.extensions_mut().insert(connection.clone());
         self.handler.call(request)

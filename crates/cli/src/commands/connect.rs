@@ -1,0 +1,191 @@
+//! `connect`: turns an invitation into a profile.
+//!
+//! Invariant: nothing is saved before the site has accepted the token, and the profile of another site is never replaced.
+
+use std::fs;
+use std::io::{self, BufRead, IsTerminal};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use minfs_client::proto::admin::Entrance;
+use minfs_client::{Error, Token, invitation};
+use minfs_daemon::durable;
+use minfs_input::{home, text_file};
+use serde_json::json;
+
+use super::profile::save;
+use crate::shared::connection::Connection;
+use crate::shared::environment::Environment;
+use crate::shared::failure::{Exit, Failure, local_failure};
+use crate::shared::output::{Output, print_error, printable};
+use crate::shared::profiles::{DEFAULT, Profile, file_of, secrets_of};
+
+/// The files in the directory beside the profile. It is a security directory, too.
+const CA: &str = "ca.pem";
+const CRL: &str = "crl.pem";
+const TOKEN: &str = "token";
+
+/// Connect this account to a site, with an invitation
+///
+/// An administrator makes the invitation with `minfs user invite`, or in the console. This command tries it, and saves it as a
+/// profile. Then all other commands use that site. With --server, it saves these addresses instead of those in the invitation.
+#[derive(Debug, Args)]
+pub(crate) struct Connect {
+    /// The name of the profile, for a second site
+    #[arg(long, default_value = DEFAULT)]
+    name: String,
+    /// The file with the invitation [default: stdin, where you can paste it]
+    #[arg(value_name = "FILE")]
+    invitation: Option<String>,
+}
+
+impl Connect {
+    pub(crate) async fn run(
+        &self,
+        out: &mut Output,
+        connection: &Connection,
+        environment: &Environment,
+    ) -> Result<Exit, Failure> {
+        if connection.profile.is_some() || connection.etcd.is_some() {
+            return Err(Failure::Usage(
+                "connect takes neither --profile nor --etcd: give the new profile its name with --name"
+                    .to_owned(),
+            ));
+        }
+        let file = std::path::absolute(file_of(&self.name, environment)?)
+            .map_err(|error| local_failure(&self.name, error))?;
+        let dir = secrets_of(&file);
+        let invitation =
+            invitation::parse(&self.read().await?).map_err(|error| Failure::Usage(error.to_string()))?;
+        let entrance = invitation.entrance.unwrap_or_default();
+        let token = invitation
+            .token
+            .parse::<Token>()
+            .map_err(|error| Failure::Usage(error.to_string()))?;
+        let server = connection.server.clone().unwrap_or(entrance.servers.join(","));
+        let earlier = Profile::read(&file)?;
+        let is_same_site = fs::read_to_string(dir.join(CA)).is_ok_and(|ca| ca == entrance.ca);
+        if earlier.is_some() && !is_same_site {
+            let name = &self.name;
+            return Err(Error::AlreadyExists(format!(
+                "the profile {name} is for another site: give --name NAME, or run `minfs profile delete {name}` first"
+            ))
+            .into());
+        }
+        let profile_in = |dir: &Path| Profile {
+            server: Some(server.clone()),
+            security_dir: Some(dir.to_owned()),
+            // MINFS_TLS may be set for another site.
+            tls: Some("required".to_owned()),
+            token_file: Some(dir.join(TOKEN)),
+            endpoint: Some(entrance.endpoint.clone()).filter(|url| !url.is_empty()),
+            ..Profile::default()
+        };
+
+        let profiles = file.parent().unwrap_or(&file);
+        let trial = durable::create_dir_all(profiles).and_then(|()| tempfile::tempdir_in(profiles));
+        let trial = trial.map_err(|error| local_failure(profiles, error))?;
+        store(trial.path(), &token, &entrance).map_err(|error| local_failure(profiles, error))?;
+        let tried = Profile {
+            timeout: connection.typed()?.timeout,
+            ..profile_in(trial.path())
+        };
+        tried.connect(environment).await?.1.users().await?;
+
+        store(&dir, &token, &entrance).map_err(|error| local_failure(&dir, error))?;
+        save(profile_in(&dir).or(earlier.unwrap_or_default()), &file)?;
+        let document = json!({
+            "name": self.name, "file": file.to_string_lossy(), "directory": dir.to_string_lossy(),
+            "user": token.user(), "key": token.key(), "server": server, "endpoint": entrance.endpoint,
+        });
+        out.done(
+            &document,
+            printable(&format!("Connected to {server} as {}.", token.user())),
+        );
+        self.advice(&file, &dir, &entrance)
+            .iter()
+            .for_each(|line| out.summary(printable(line)));
+        Ok(Exit::Ok)
+    }
+
+    async fn read(&self) -> Result<String, Failure> {
+        match self.invitation.as_deref() {
+            Some(text) if text.contains(invitation::BEGINNING) => Ok(text.to_owned()),
+            None | Some("-") => {
+                let read = tokio::task::spawn_blocking(read_pasted)
+                    .await
+                    .map_err(io::Error::other);
+                read.flatten()
+                    .map_err(|error| local_failure("the standard input", error))
+            }
+            Some(file) => text_file::read(&home::expand(file)).map_err(|error| local_failure(file, error)),
+        }
+    }
+
+    /// What a new user tries first.
+    fn advice(&self, file: &Path, dir: &Path, entrance: &Entrance) -> Vec<String> {
+        let quoted = |path: PathBuf| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
+        let minfs = match &*self.name {
+            DEFAULT => "minfs".to_owned(),
+            name => format!("minfs --profile {name}"),
+        };
+        let in_fstab = file.display().to_string().replace(' ', r"\040");
+        let mut lines = vec![
+            String::new(),
+            format!("  {minfs} ls /"),
+            format!("  mkdir -p ~/minfs && {minfs} mount --daemon -o map_root ~/minfs"),
+            String::new(),
+            "In /etc/fstab:".to_owned(),
+            format!("  minfs:/  /mnt/minfs  minfs  profile={in_fstab},allow_other,_netdev,nofail  0 0"),
+            String::new(),
+            format!(
+                "For S3 and the console, you need a key of your user. The site's CA is in {}.",
+                dir.join(CA).display()
+            ),
+        ];
+        if !entrance.endpoint.is_empty() {
+            let ca = entrance
+                .endpoint_has_ca
+                .then(|| format!(" AWS_CA_BUNDLE={}", quoted(dir.join(CA))));
+            let url = quoted(entrance.endpoint.clone().into());
+            lines.push(format!(
+                "  export AWS_ENDPOINT_URL={url}{}",
+                ca.unwrap_or_default()
+            ));
+        }
+        lines
+    }
+}
+
+/// Reads the standard input. On a terminal, the end of the invitation ends the input.
+fn read_pasted() -> io::Result<String> {
+    if !io::stdin().is_terminal() {
+        let mut bytes = Vec::new();
+        io::Read::read_to_end(&mut io::Read::take(io::stdin(), 1 << 20), &mut bytes)?;
+        return text_file::decode(&bytes).map_err(io::Error::other);
+    }
+    print_error("paste the invitation, and press Enter");
+    let mut text = String::new();
+    for line in io::stdin().lock().lines() {
+        let line = line?;
+        text.push_str(&line);
+        let rest = text.split_once(invitation::BEGINNING).map(|(_, rest)| rest);
+        if rest.is_some_and(|rest| rest.contains(invitation::END) || line.trim().is_empty()) {
+            break;
+        }
+    }
+    Ok(text)
+}
+
+/// Writes the files of an invitation into `dir`. Each is replaced in one step, because a running mount reloads them.
+fn store(dir: &Path, token: &Token, entrance: &Entrance) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let token = format!("{token}\n");
+    for (name, content) in [(CA, &entrance.ca), (CRL, &entrance.crl), (TOKEN, &token)] {
+        if !content.is_empty() {
+            durable::replace_private_file(&dir.join(name), content.as_bytes())?;
+        }
+    }
+    Ok(())
+}

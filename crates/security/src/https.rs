@@ -1,0 +1,118 @@
+//! The TLS handshake on the ports of S3 and the console.
+//!
+//! Such a port can have two certificates. One is of a public CA, and a client gets it if it asks for one of its hosts (SNI). All other
+//! clients get the certificate of the site's own CA, so internal names and IP addresses keep working with `ca.pem`.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use rustls::ServerConfig;
+use rustls::server::Acceptor;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::LazyConfigAcceptor;
+
+use crate::stream::Encrypted;
+use crate::tls::{MUST_ENCRYPT, Shared, begins_with_handshake, refused};
+use crate::{Mode, OwnCertificate, PublicCertificate, Stream};
+
+/// How long the rest of a refused request is read. A socket that is closed with unread bytes is reset, and the answer is lost.
+const LINGER: Duration = Duration::from_secs(2);
+
+const USE_HTTPS: &str = "This port speaks only HTTPS: begin its address with https://";
+
+/// The certificates that a program has for HTTPS, beside those in its `security.dir`.
+#[derive(Debug, Clone, Default)]
+pub struct Https {
+    /// That of `minfs server --network`.
+    pub own: Option<Arc<OwnCertificate>>,
+    /// That of `--https-cert`.
+    pub public: Option<Arc<PublicCertificate>>,
+}
+
+impl Https {
+    /// Whether there is any certificate. Then no request is served without TLS.
+    pub fn is_on(&self) -> bool {
+        self.own.is_some() || self.public.is_some()
+    }
+
+    /// Whether a client that asks for `host` gets the certificate of the public CA.
+    pub fn is_public(&self, host: &str) -> bool {
+        // No client names an IP address in its handshake.
+        let is_name = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_err();
+        is_name && self.public.iter().any(|it| it.config(Some(host)).is_some())
+    }
+
+    /// What an operator must mend.
+    pub fn problems(&self) -> Vec<String> {
+        Vec::from_iter(self.public.as_ref().and_then(|it| it.problem(SystemTime::now())))
+    }
+
+    /// `cluster` has the certificates in `security.dir`.
+    pub(crate) async fn accept(
+        &self,
+        socket: TcpStream,
+        cluster: Option<&Arc<Shared>>,
+    ) -> io::Result<Stream> {
+        if !self.is_on() && cluster.is_none() {
+            return Ok(Stream::Plain(socket));
+        }
+        let is_encrypted = begins_with_handshake(&socket).await?;
+        let cluster = cluster.map(|shared| (shared.clone(), shared.current()));
+        let of_cluster = cluster.as_ref().and_then(|(_, it)| it.server.clone());
+        if !is_encrypted || !self.is_on() && of_cluster.is_none() {
+            if self.is_on() || cluster.is_some_and(|(shared, _)| shared.mode == Mode::Required) {
+                return Err(refuse_plain_http(socket, USE_HTTPS).await);
+            }
+            return Ok(Stream::Plain(socket));
+        }
+        let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+        let public = |host: Option<&str>| self.public.as_ref()?.config(host);
+        let config = (begun.client_hello().server_name())
+            .and_then(|host| public(Some(host)))
+            .or_else(|| Some(self.own.as_ref()?.config(SystemTime::now())))
+            .or(of_cluster)
+            .or_else(|| public(None));
+        let config = config.ok_or_else(|| refused("there is no certificate"))?;
+        let stream = begun.into_stream(speaking(&config, b"http/1.1")).await?;
+        Ok(Stream::Tls(Box::new(Encrypted::new(stream, cluster))))
+    }
+}
+
+/// The same configuration for another application protocol (ALPN).
+pub(crate) fn speaking(config: &ServerConfig, protocol: &[u8]) -> Arc<ServerConfig> {
+    let mut config = config.clone();
+    config.alpn_protocols = vec![protocol.to_vec()];
+    Arc::new(config)
+}
+
+/// Answers a request without TLS with `advice`, and returns the error for the audit log.
+pub(crate) async fn refuse_plain_http(mut socket: TcpStream, advice: &str) -> io::Error {
+    let answer = async {
+        let mut head = [0; 2048];
+        let length = socket.read(&mut head).await?;
+        // S3 clients show only an error in XML.
+        let is_s3 = String::from_utf8_lossy(&head[..length])
+            .to_ascii_lowercase()
+            .contains("x-amz-");
+        let (kind, body) = match is_s3 {
+            true => (
+                "application/xml",
+                format!("<Error><Code>InvalidRequest</Code><Message>{advice}</Message></Error>\n"),
+            ),
+            false => ("text/plain", format!("{advice}\n")),
+        };
+        let length = body.len();
+        let answer = format!(
+            "HTTP/1.1 400 Bad Request\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
+        );
+        socket.write_all(answer.as_bytes()).await?;
+        socket.shutdown().await?;
+        tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
+    };
+    // The client is refused in any case.
+    let _ = timeout(LINGER, answer).await;
+    refused(MUST_ENCRYPT)
+}

@@ -1,0 +1,170 @@
+//! A certificate of a public CA for S3 and the console, in the files that certbot, cert-manager or `tailscale cert` write.
+//!
+//! A thread compares the contents of the files every second. So it notices each way to replace them, also that of a symbolic link
+//! to a directory, and no connection waits for a disk.
+//!
+//! Invariant: a certificate that works is replaced only by another one that works.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+
+use crate::certificates::{
+    TlsError, hosts, invalid, read, read_chain, read_private_key, server_without_clients, validity,
+};
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A certificate is overdue in the last sixth of its life, but not before its last 14 days. certbot renews it in the last third.
+const OVERDUE: (u32, Duration) = (6, Duration::from_secs(14 * 24 * 3600));
+
+/// A certificate with its key, which is read again when the files change.
+#[derive(Debug)]
+pub struct PublicCertificate {
+    chain: PathBuf,
+    key: PathBuf,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// `None`: the files have never been usable.
+    served: Option<Served>,
+    /// Why the present files are not served.
+    refusal: Option<String>,
+}
+
+#[derive(Debug)]
+struct Served {
+    config: Arc<ServerConfig>,
+    certificate: CertificateDer<'static>,
+    valid: (SystemTime, SystemTime),
+}
+
+impl Served {
+    fn load(chain_file: &Path, key_file: &Path) -> Result<Served, TlsError> {
+        let (chain, key) = (read_chain(chain_file)?, read_private_key(key_file)?);
+        let certificate = chain[0].clone();
+        let valid =
+            validity(&certificate).ok_or_else(|| invalid(chain_file, "the certificate is damaged"))?;
+        if hosts(&certificate).is_empty() {
+            let what = "its first certificate names no host: give the file that begins with the server's own, such as fullchain.pem";
+            return Err(invalid(chain_file, what));
+        }
+        let config = server_without_clients(chain, key).map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) => {
+                invalid(key_file, format!("is not the key of {}", chain_file.display()))
+            }
+            error => invalid(key_file, error),
+        })?;
+        Ok(Served {
+            config,
+            certificate,
+            valid,
+        })
+    }
+
+    fn is_valid(&self, now: SystemTime) -> bool {
+        (self.valid.0..=self.valid.1).contains(&now)
+    }
+}
+
+impl PublicCertificate {
+    /// Reads the files, and watches them until the result is dropped. `key` may be the same file as `chain`. If they cannot be
+    /// used, [`Self::check`] says why.
+    pub fn watch(chain: PathBuf, key: PathBuf) -> Arc<PublicCertificate> {
+        let state = Mutex::default();
+        let certificate = Arc::new(PublicCertificate { chain, key, state });
+        let mut loaded = certificate.contents();
+        certificate.load(SystemTime::now());
+        let watched = Arc::downgrade(&certificate);
+        std::thread::spawn(move || {
+            let mut before = loaded.clone();
+            loop {
+                std::thread::sleep(LOOK_INTERVAL);
+                let Some(certificate) = watched.upgrade() else {
+                    return;
+                };
+                let now = certificate.contents();
+                // The two files are replaced one after the other, so they must have stayed the same for a moment. A refused
+                // certificate is tried again, because its time may come.
+                if now == before && (now != loaded || certificate.state().refusal.is_some()) {
+                    certificate.load(SystemTime::now());
+                    loaded.clone_from(&now);
+                }
+                before = now;
+            }
+        });
+        certificate
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn contents(&self) -> [Option<Vec<u8>>; 2] {
+        [&self.chain, &self.key].map(|file| read(file).ok())
+    }
+
+    pub(crate) fn load(&self, now: SystemTime) {
+        let new = Served::load(&self.chain, &self.key);
+        let mut state = self.state();
+        let works = state.served.as_ref().is_some_and(|old| old.is_valid(now));
+        state.refusal = match new {
+            Err(error) => Some(error.to_string()),
+            Ok(new) if works && !new.is_valid(now) => {
+                Some(invalid(&self.chain, "the certificate has expired, or is not valid yet").to_string())
+            }
+            Ok(new) => {
+                if state.served.replace(new).is_some() {
+                    log::info!("new certificate from {}", self.chain.display());
+                }
+                None
+            }
+        };
+    }
+
+    /// Checks that there is a certificate to serve.
+    ///
+    /// # Errors
+    /// Why the files cannot be used.
+    pub fn check(&self) -> Result<(), String> {
+        let state = self.state();
+        let refusal = state.refusal.clone().filter(|_| state.served.is_none());
+        refusal.map_or(Ok(()), Err)
+    }
+
+    /// What an operator must mend at the time `now`.
+    pub(crate) fn problem(&self, now: SystemTime) -> Option<String> {
+        let (state, file) = (self.state(), self.chain.display());
+        let (from, until) = match (&state.served, &state.refusal) {
+            (Some(_), Some(why)) => return Some(format!("the certificate for HTTPS is not renewed: {why}")),
+            (None, why) => {
+                return Some(format!(
+                    "the certificate for HTTPS is not used: {}",
+                    why.as_ref()?
+                ));
+            }
+            (Some(served), None) => served.valid,
+        };
+        let overdue = (until.duration_since(from).unwrap_or_default() / OVERDUE.0).min(OVERDUE.1);
+        let what = match until.duration_since(now) {
+            _ if now < from => "is not valid yet: check the clock",
+            Ok(left) if left > overdue => return None,
+            Ok(_) => "expires soon: renew it",
+            Err(_) => "has expired: renew it",
+        };
+        Some(format!("the certificate for HTTPS in {file} {what}"))
+    }
+
+    /// The configuration that serves it. With a `host`, only if the certificate is for this host.
+    pub(crate) fn config(&self, host: Option<&str>) -> Option<Arc<ServerConfig>> {
+        let state = self.state();
+        let is_for =
+            |served: &&Served| host.is_none_or(|host| crate::hosts::allows(&served.certificate, host));
+        Some(state.served.as_ref().filter(is_for)?.config.clone())
+    }
+}

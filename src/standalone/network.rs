@@ -1,0 +1,152 @@
+//! `--network`: what opens this server to other machines.
+//!
+//! The MetaServers and DataServers stay on loopback. Three ports are on the network, all with TLS: S3, the console and the
+//! [relay](super::relay). Their certificates come from the server's [own CA](OwnAuthority).
+
+use std::net::{Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use minfs_cli::ServerArguments;
+use minfs_daemon::addresses::parse_listen;
+use minfs_daemon::{durable, listener};
+use minfs_proto::address::HostPort;
+use minfs_proto::admin::Entrance;
+use minfs_security::{Https, OwnAuthority, OwnCertificate, Role, Secrets};
+use tokio::net::TcpListener;
+
+use super::relay::{Relay, Targets};
+use super::{Result, say};
+use crate::config::NodeSettings;
+
+/// The relay listens so far above the port of S3: 9443 for 9000.
+const RELAY_OFFSET: u16 = 443;
+
+/// The names under which programs on the server's own machine reach S3.
+const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// The open server, before it serves.
+pub(super) struct Network {
+    /// The first of its names, for the URLs that it shows.
+    pub host: String,
+    /// For S3 and the console.
+    pub https: Https,
+    /// What invitations say about it.
+    pub entrance: Entrance,
+    /// The copy of its CA for programs on this machine. `None`: the disk does not take it.
+    pub ca_file: Option<std::path::PathBuf>,
+    certificate: OwnCertificate,
+    listener: TcpListener,
+}
+
+impl Network {
+    /// Makes the certificates, and takes the port of the relay. `https` has the certificate of a public CA, if there is one. `None`:
+    /// the option is not given.
+    pub async fn open(
+        arguments: &ServerArguments,
+        settings: &NodeSettings,
+        s3: SocketAddr,
+        https: &Https,
+    ) -> Result<Option<Network>> {
+        let hosts = arguments.network_hosts();
+        let Some(host) = hosts.first().cloned() else {
+            return Ok(None);
+        };
+        check_is_closed(settings)?;
+        let dir = settings.security().dir;
+        let missing = || format!("--network needs {}", dir.join(Secrets::FILE).display());
+        let authority = OwnAuthority::new(&Secrets::open(&dir)?.ok_or_else(missing)?)?;
+        let of_buckets = arguments
+            .domain
+            .iter()
+            .flat_map(|domain| [domain.clone(), format!("*.{domain}")]);
+        let names = hosts
+            .iter()
+            .cloned()
+            .chain(LOCAL_HOSTS.map(str::to_owned))
+            .chain(of_buckets);
+        let https = Https {
+            own: Some(Arc::new(authority.certificate(Role::Gateway, names.collect())?)),
+            ..https.clone()
+        };
+        let listener = listen(arguments.relay().as_deref(), s3).await?;
+        let port = listener.local_addr()?.port();
+        let endpoint = arguments
+            .endpoint()?
+            .unwrap_or_else(|| format!("https://{host}:{}", s3.port()));
+        let is_endpoint = |host: &&String| {
+            let rest = endpoint.strip_prefix(&format!("https://{host}"));
+            rest.is_some_and(|port| port.starts_with(':'))
+        };
+        let entrance = Entrance {
+            servers: hosts.iter().map(|host| format!("{host}:{port}")).collect(),
+            ca: authority.pem().to_owned(),
+            crl: String::new(),
+            endpoint_has_ca: hosts
+                .iter()
+                .find(is_endpoint)
+                .is_some_and(|host| !https.is_public(host)),
+            endpoint,
+        };
+        let file = dir.join("ca.pem");
+        let stored = match std::fs::read_to_string(&file).is_ok_and(|stored| stored == entrance.ca) {
+            true => Ok(()),
+            false => durable::replace_file(&file, entrance.ca.as_bytes()),
+        };
+        let stored = stored.inspect_err(|error| say(&format!("warning: {error}")));
+        Ok(Some(Network {
+            host,
+            https,
+            entrance,
+            ca_file: stored.is_ok().then_some(file),
+            // Only this server has certificates of this CA, so clients can accept it at any address, also behind a port forwarding.
+            certificate: authority.certificate(Role::MetaServer, Vec::new())?,
+            listener,
+        }))
+    }
+
+    /// Relays connections to the `targets` until `stop` completes.
+    pub fn serve(
+        self,
+        targets: Box<dyn Fn() -> Targets + Send + Sync>,
+        stop: BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, ()> {
+        let certificate = self.certificate;
+        Relay { certificate, targets }.serve(self.listener, stop)
+    }
+}
+
+/// Refuses settings with which the network would get something without a key, or without TLS.
+fn check_is_closed(settings: &NodeSettings) -> Result<()> {
+    if settings.config.security.open_to_all {
+        return Err(
+            "--network needs to know who connects: remove security.open_to_all from config.yaml".into(),
+        );
+    }
+    let mut addresses = settings
+        .config
+        .raft
+        .peers
+        .iter()
+        .flat_map(|peer| [&peer.grpc_addr, &peer.raft_addr]);
+    match addresses.find(|address| !HostPort::split(address).is_some_and(|it| it.is_loopback())) {
+        Some(address) => Err(format!(
+            "with --network, the MetaServer stays on this machine: in raft.peers of config.yaml, replace the host of {address} with localhost"
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
+
+/// Listens where `--relay` says.
+async fn listen(option: Option<&str>, s3: SocketAddr) -> Result<TcpListener> {
+    let port = s3.port().checked_add(RELAY_OFFSET).unwrap_or(0);
+    let address = match option {
+        Some(typed) => parse_listen(typed, port).map_err(|why| format!("{why} (--relay)"))?,
+        // S3 may be behind a proxy on this machine. The relay cannot be.
+        None if s3.ip().is_loopback() => SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)).to_string(),
+        None => SocketAddr::new(s3.ip(), port).to_string(),
+    };
+    let listener = listener::bind_named(&address).await;
+    Ok(listener.map_err(|error| format!("cannot listen on {address} (--relay): {error}"))?)
+}
