@@ -5,6 +5,7 @@ use std::process::Command;
 use crate::support::cluster::shared_turn;
 use crate::support::mount::MountPoints;
 use crate::support::process::program;
+use crate::support::s3::modules;
 use crate::support::skip::root_or_skip;
 
 /// Without `tests`, all of the suite.
@@ -35,7 +36,9 @@ fn bad_days() {
 
 #[test]
 fn an_office() {
-    run("office", &[]);
+    if modules().is_some() {
+        run("office", &[]);
+    }
 }
 
 #[test]

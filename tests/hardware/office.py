@@ -1,8 +1,6 @@
 """`minfs server --network`, used from a laptop in a second network namespace. hosts.py says how to run it."""
 
-import base64
 import filecmp
-import hashlib
 import json
 import os
 import re
@@ -90,6 +88,16 @@ def moves_a_large_file(there):
     assert filecmp.cmp("large", "got", shallow=False)
 
 
+WITH_SSE_C = """
+import boto3, os, sys
+key, secret = open("anna.key").read().split()
+s3 = boto3.client("s3", "us-east-1", endpoint_url="https://nas:9000", verify=sys.argv[1], aws_access_key_id=key, aws_secret_access_key=secret)
+named = {"Bucket": "work", "Key": "secret", "SSECustomerAlgorithm": "AES256", "SSECustomerKey": os.urandom(32)}
+s3.put_object(**named, Body=b"private")
+assert s3.get_object(**named)["Body"].read() == b"private"
+"""
+
+
 def a_person_connects_works_and_is_revoked():
     there, local = laptop(), serve("data")
     assert open_ports() == [] and "--network" in run("minfs user invite admin --to early.txt", 5) and not os.path.exists("early.txt")
@@ -117,12 +125,7 @@ def a_person_connects_works_and_is_revoked():
     finally:
         run("umount mnt")
 
-    secret = os.urandom(32)
-    headers = {"algorithm": "AES256", "key": base64.b64encode(secret).decode(), "key-MD5": base64.b64encode(hashlib.md5(secret).digest()).decode()}
-    with_key = " ".join([curl(there), *(f"-H x-amz-server-side-encryption-customer-{name}:{value}" for name, value in sorted(headers.items()))])
-    run(f"{with_key} -T large https://nas:9000/work/secret")
-    run(f"{with_key} -o got https://nas:9000/work/secret")
-    assert filecmp.cmp("large", "got", shallow=False)
+    run([*there.split(), f"PYTHONPATH={Path.home()}/.cache/minfs/s3", "python3", "-c", WITH_SSE_C, f"{PROFILE}/ca.pem"])
     link = run(f"{there} minfs -q share --key-file anna.key /work/large").split()[0]
     run(f"{there} curl -fsS --cacert {PROFILE}/ca.pem -o got {link}")
 
