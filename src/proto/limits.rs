@@ -91,6 +91,12 @@ pub fn check_key_id(id: &str) -> Result<(), String> {
     }
 }
 
+/// How the id of a hidden key begins whose secret is the record of a person of single sign-on.
+pub const MEMBERSHIP_KEY: &str = "SSR";
+
+/// The most bytes of such a record.
+pub const MAX_MEMBERSHIP_BYTES: usize = 128 << 10;
+
 /// Checks the secret of a key.
 ///
 /// # Errors

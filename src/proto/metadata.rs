@@ -7,6 +7,9 @@ pub const REQUEST_ID: &str = "minfs-request-id";
 /// forwards a request: the user for whom it acts.
 pub const USER: &str = "minfs-user";
 
+/// From a gateway: an [`admin::User`](crate::admin::User) that has only grants. The request has no right that these do not give, too.
+pub const WITHIN: &str = "minfs-within-bin";
+
 /// From a client: a token that proves who its user is.
 pub const TOKEN: &str = "minfs-token";
 

@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::{OptionFuture, join};
 use minfs_cli::{ServerArguments, Startup};
 use minfs_client::Client;
+use minfs_daemon::record::Recorder;
 use minfs_daemon::{addresses, monitoring};
 use minfs_proto::admin::Condition;
 use minfs_s3::ClusterKeys;
@@ -43,6 +44,8 @@ pub(super) struct Doors<'a> {
     credentials: Credentials,
     s3: HttpPort,
     network: Option<Network>,
+    /// It writes into the audit log of the MetaServer.
+    record: Recorder,
     monitoring_port: Option<u16>,
 }
 
@@ -60,6 +63,7 @@ impl<'a> Doors<'a> {
             startup,
             credentials,
             s3,
+            record: Recorder::beside(settings.config.logging.record.as_deref())?,
             // A configured port is the MetaServer's. Only "off" holds for the gateway, too.
             monitoring_port: settings.config.monitoring.port.filter(|port| *port == 0),
         })
@@ -79,6 +83,7 @@ impl<'a> Doors<'a> {
             credentials,
             s3,
             network,
+            record,
             monitoring_port,
         } = self;
         let client =
@@ -98,8 +103,16 @@ impl<'a> Doors<'a> {
             ..(backend.condition)()
         };
         let reporting = client.start_reporting(condition).await;
-        let keys = Arc::new(ClusterKeys::new(client, None).and(credentials.keys(ADMIN)));
-        let mut settings = minfs_s3::Settings::default();
+        let lifetimes = sign_on.iter().flat_map(|it| it.lifetimes()).collect();
+        let keys = Arc::new(
+            ClusterKeys::new(client, None)
+                .and(credentials.keys(ADMIN))
+                .with_lifetimes(lifetimes),
+        );
+        let mut settings = minfs_s3::Settings {
+            record: record.clone(),
+            ..minfs_s3::Settings::default()
+        };
         settings.domains.extend_from_slice(&arguments.domain);
         let (stop, stopped) = oneshot::channel::<()>();
         let stopped = stopped.map(drop).shared();
@@ -119,7 +132,7 @@ impl<'a> Doors<'a> {
         let console = ports::listen_for_console(console.as_deref(), s3_address).await?;
         let console_url = console.as_ref().map(|port| port.url(scheme, host)).transpose()?;
         let mut of_console = minfs_console::Settings::default();
-        of_console.sign_on = sign_on;
+        (of_console.sign_on, of_console.record) = (sign_on, record.clone());
         of_console.s3_port = s3_address.port();
         let s3_url = s3.url(scheme, host)?;
         of_console.s3_endpoint = public_url.or(match host {

@@ -71,9 +71,9 @@ impl Network {
         };
         let listener = listen(arguments.relay().as_deref(), s3).await?;
         let port = listener.local_addr()?.port();
-        let endpoint = arguments
-            .endpoint()?
-            .unwrap_or_else(|| format!("https://{host}:{}", s3.port()));
+        // If S3 listens only on this machine, an invitation names no address for it.
+        let own = (!s3.ip().is_loopback()).then(|| format!("https://{host}:{}", s3.port()));
+        let endpoint = arguments.endpoint()?.or(own).unwrap_or_default();
         let is_endpoint = |host: &&String| {
             let rest = endpoint.strip_prefix(&format!("https://{host}"));
             rest.is_some_and(|port| port.starts_with(':'))

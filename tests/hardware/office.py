@@ -109,19 +109,22 @@ def a_person_connects_works_and_is_revoked():
     run(f"{there} minfs ls /private", 11)
     assert Path(PROFILE, "token").stat().st_mode & 0o077 == 0
     moves_a_large_file(there)
+    assert json.loads(run(f"{there} minfs --json df"))["files"] == {"bytes": None, "count": None}
+    assert "does not answer" not in run(f"{there} minfs cluster", 11)
 
     # As mount(8) does it for the line in /etc/fstab, which has no home directory.
-    options = re.search(r"minfs  (profile=\S+)", run(f"{there} minfs connect", input=Path("anna.txt").read_bytes()))[1]
+    options = re.search(r"minfs  (profile=\S+)", run(f"{there} SUDO_UID=1234 minfs connect --server nas anna.txt"))[1]
     os.symlink(shutil.which("minfs"), "mount.minfs")
     os.mkdir("mnt")
     run(f"{there} env -u XDG_CONFIG_HOME -u HOME ./mount.minfs minfs:/work mnt -o {options}")
     try:
+        assert os.stat("mnt").st_uid == 1234
         run("git init -q source")
         shutil.copy("large", "source")
         run("git -C source add large")
         run("git -C source -c user.name=anna -c user.email=anna@example.com commit -qm first")
-        run("git clone -q --no-hardlinks source mnt/clone")
-        run("git -C mnt/clone fsck")
+        run("git -c safe.directory=* clone -q --no-hardlinks source mnt/clone")
+        run("git -c safe.directory=* -C mnt/clone fsck")
     finally:
         run("umount mnt")
 
@@ -129,7 +132,10 @@ def a_person_connects_works_and_is_revoked():
     link = run(f"{there} minfs -q share --key-file anna.key /work/large").split()[0]
     run(f"{there} curl -fsS --cacert {PROFILE}/ca.pem -o got {link}")
 
+    watch = start("watch", f"{there} minfs watch /work")
+    until("it watches", lambda: "watching" in Path("watch.log").read_text())
     run(f"minfs user key anna --delete {key}")
+    assert watch.wait(60) == 11 and "its key was deleted" in Path("watch.log").read_text()
     assert "its key was deleted" in run(f"{there} minfs ls /work", 11)
     assert "its key was deleted" in run(f"{there} minfs connect anna.txt", 11)
     until("the audit log names the laptop", lambda: FAR in Path("data/audit.log").read_text())
@@ -176,6 +182,7 @@ def nothing_opens_without_a_key():
     for on, address in [(there, "nas:9443"), ("", "localhost:9443")]:
         for command in ["ls /", "mkdir /x", "user list"]:
             assert "token" in run(f"{on} minfs --server {address} --security-dir only-ca {command}", 11)
+    assert "token" in run(f"{there} minfs --server nas:9443 --security-dir only-ca leader", 11)
     assert "minfs connect" in run(f"{there} minfs --server nas:9443 ls /", 11)
     for protocol, is_served in [("minfs-relay", True), ("minfs-relay localhost:8001", True), ("h2", False)] + [
         (f"minfs-relay {address}", False) for address in ["localhost:10090", "localhost:12090", "localhost:12000", f"{NEAR}:9000", ""]

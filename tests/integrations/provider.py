@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import http.server
+import itertools
 import json
 import secrets
 import threading
@@ -43,12 +44,14 @@ class Provider(http.server.ThreadingHTTPServer):
         self.issuer, self.keys = f"http://127.0.0.1:{self.server_port}/realm", [Key(), Key("ES256"), Key(use="enc")]
         # Who signs in at the browser: the claims of its ID token, and those that only `userinfo` has.
         self.person, self.more = {}, {}
+        self.seconds = itertools.count(int(time.time()) - 1000)
         self.codes, self.fetches, self.is_away = {}, 0, False
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def token(self, key=None, header=None, sign=None, **claims):
         key = key or self.keys[0]
-        claims = {"iss": self.issuer, "aud": CLIENT[0], "sub": "1", "exp": int(time.time()) + 300} | claims
+        # Each token is a second younger than the one before it, so their order is known.
+        claims = {"iss": self.issuer, "aud": CLIENT[0], "sub": "1", "iat": next(self.seconds), "exp": int(time.time()) + 300} | claims
         claims = {name: value for name, value in claims.items() if value is not None}
         message = f"{encoded({'alg': key.algorithm, 'kid': key.id} | (header or {}))}.{encoded(claims)}"
         return f"{message}.{encoded((sign or key.sign)(message.encode()))}"

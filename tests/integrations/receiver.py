@@ -14,6 +14,8 @@ class Receiver(http.server.ThreadingHTTPServer):
     def __init__(self, host="127.0.0.1"):
         super().__init__((host, 0), Handler)
         self.url, self.records, self.failures = f"http://{host}:{self.server_port}/hook", [], 0.0
+        # The keys whose events it never takes.
+        self.refused = set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def handle_error(self, *_):
@@ -38,10 +40,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self):
         (record,) = json.loads(self.rfile.read(int(self.headers["content-length"])))["Records"]
-        fails = random.random() < self.server.failures
+        is_refused = record["s3"]["object"]["key"] in self.server.refused
+        fails = is_refused or random.random() < self.server.failures
         if not fails:
             more = {"key": unquote_plus(record["s3"]["object"]["key"]), "at": time.monotonic(), "token": self.headers["authorization"]}
             self.server.records.append(record | more)
-        self.send_response(random.choice([307, 400, 503]) if fails else 204)
+        self.send_response(400 if is_refused else random.choice([307, 400, 503]) if fails else 204)
         self.send_header("Content-Length", "0")
         self.end_headers()

@@ -190,6 +190,26 @@ class Events(unittest.TestCase):
             servers.until("the next one comes", lambda edited=edited: "d" in self.receiver.listing(edited))
             self.assertEqual(self.receiver.listing(again), {})
 
+    def test_a_refused_event_holds_back_no_other_and_comes_later(self):
+        bucket, self.receiver.refused = self.bucket(rule()), {"bad"}
+        for key in ("bad", "good"):
+            self.s3.put_object(Bucket=bucket, Key=key)
+        self.expect((PUT, "good", 0))
+        servers.until("it is counted", lambda: metric(self.site.monitoring, 'minfs_s3_events_refused{target="hook"') == 1)
+        self.assertIn(f"{bucket}/bad", self.site.log())
+        self.receiver.refused = set()
+        self.expect((PUT, "bad", 0))
+
+    def test_a_rule_for_multipart_uploads_matches_no_other_put(self):
+        bucket = self.bucket(rule(events=["s3:ObjectCreated:CompleteMultipartUpload"]))
+        self.s3.put_object(Bucket=bucket, Key="plain")
+        upload = {"Bucket": bucket, "Key": "parts"}
+        upload["UploadId"] = self.s3.create_multipart_upload(**upload)["UploadId"]
+        part = {"PartNumber": 1, "ETag": self.s3.upload_part(**upload, PartNumber=1, Body=b"123")["ETag"]}
+        self.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+        self.expect(("ObjectCreated:CompleteMultipartUpload", "parts", 3))
+        self.assertEqual(code_of(lambda: notify(self.s3, bucket, rule(events=["s3:ObjectCreated:Copy"]))), "InvalidArgument")
+
     def test_only_the_operator_names_targets(self):
         bucket = self.bucket()
         self.s3.create_bucket(Bucket="other")
@@ -207,6 +227,7 @@ class Events(unittest.TestCase):
             self.site.put(f"/{name}/a", "a")
         self.expect((PUT, "a", 1))
         self.assertEqual(self.receiver.events("other") + self.receiver.events("b-copy"), [])
+        servers.until("the rule is a problem", lambda: b"bucket other go nowhere" in self.site.attempt("cluster").stdout)
 
     def test_watch_prints_each_change_at_once(self):
         self.site.minfs("mkdir", "/watched")

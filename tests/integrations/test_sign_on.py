@@ -17,6 +17,7 @@ RULES = [
     {"claims": {"realm_access.roles": "viewer"}, "grants": {"/shared": "read", "/archive": "read"}},
     {"claims": {"sub": "system:serviceaccount:default:app"}, "user": "app"},
     {"claims": {"sub": "system:serviceaccount:default:other"}, "user": "admin"},
+    {"claims": {"groups": ["owners", "edito*s"], "amr": "mfa"}, "grants": {"/archive": "write"}},
     {"claims": {"email": "boss@example.com"}, "grants": {"/": "administer"}},
 ]
 ANNA = {"sub": "1", "preferred_username": "anna", "groups": ["editors"]}
@@ -68,7 +69,7 @@ class OneServer(unittest.TestCase):
             ({"sub": "2", "preferred_username": "boss", "groups": [], "email": "boss@example.com"}, denied, "no rule"),
             ({"sub": "2"}, denied, "corp.anna is somebody else"),
             ({"sub": "3", "preferred_username": "carl"}, denied, "corp.carl is somebody else"),
-            ({"sub": "3", "preferred_username": "an\nna"}, denied, "cannot name a user"),
+            ({"sub": "3", "preferred_username": None}, denied, "cannot name a user"),
             ({"sub": "system:serviceaccount:default:app", "groups": []}, denied, "does not exist"),
         ]:
             token, logged = own.token(**ANNA | wrong), len(self.site.log())
@@ -102,7 +103,27 @@ class OneServer(unittest.TestCase):
         self.assertEqual(code_of(self.s3, **ANNA), "IDPCommunicationError")
         own.is_away = False
         servers.until("the provider is asked again", lambda: code_of(self.s3, **ANNA | {"groups": []}) == "AccessDenied")
-        self.assertEqual(code_of(anna.put_object, Bucket="shared", Key="c"), "AccessDenied")
+        servers.until("her key loses the rule", lambda: code_of(anna.put_object, Bucket="shared", Key="c") == "AccessDenied")
+
+    def test_a_session_has_only_the_rights_of_its_own_token(self):
+        old = self.provider.token(**ANNA, amr=["mfa"])
+        weak, strong = self.s3(**ANNA), self.s3(**ANNA, amr=["pwd", "mfa"])
+        self.s3(**ANNA)
+        self.assertEqual([code_of(it.put_object, Bucket="archive", Key="a") for it in (weak, strong)], ["AccessDenied", None])
+        self.assertEqual(code_of(weak.copy_object, Bucket="shared", Key="a", CopySource="archive/a"), "AccessDenied")
+        self.assertEqual([it["Name"] for it in weak.list_buckets()["Buckets"]], ["shared"])
+        # The provider leaves the claim out when her last group is removed.
+        self.assertEqual(code_of(self.s3, **ANNA | {"groups": None}), "AccessDenied")
+        servers.until("her keys lose the group", lambda: code_of(strong.list_objects_v2, Bucket="archive") == "AccessDenied")
+        self.assertEqual(code_of(assume, sts=self.sts, token=old), "AccessDenied")
+        self.assertEqual(self.grants()["corp.anna"], [])
+
+    def test_a_web_page_can_call_sts(self):
+        origin = {"Origin": "https://app.example"}
+        asked = requests.options(self.site.endpoint, headers=origin | {"Access-Control-Request-Method": "POST"})
+        form = {"Action": "AssumeRoleWithWebIdentity", "WebIdentityToken": self.provider.token(**ANNA)}
+        for answer in (asked, requests.post(self.site.endpoint, form, headers=origin)):
+            self.assertTrue(answer.ok and "access-control-allow-origin" in answer.headers, answer.text)
 
     def test_grants_follow_the_subject(self):
         self.site.add_user("app")
@@ -110,7 +131,7 @@ class OneServer(unittest.TestCase):
         self.s3(**ANNA | app)
         self.s3(**ANNA | app | {"preferred_username": "ann"})
         self.assertEqual(self.grants(), {"admin": ["administer /"], "app": [], "corp.anna": [], "corp.ann": ["write /shared"]})
-        for groups, grants in [(None, ["write /shared"]), (["others"], [])]:
+        for groups, grants in [(["editors"], ["write /shared"]), (["others"], [])]:
             self.s3(**ANNA | app | {"preferred_username": "ann", "groups": groups})
             self.assertEqual(self.grants()["corp.ann"], grants)
 
@@ -155,7 +176,7 @@ class OneServer(unittest.TestCase):
         self.site.put("/shared/a", "text")
         own.is_away, token = True, re.search(r'name="token" content="(.*?)"', page.text)[1]
         link = browser.post(f"{self.site.url}share?path=/shared/a", {"token": token, "for": "7d"}).text
-        self.assertEqual(len(re.search(r"key=(\w+)", link)[1]), 21, "a link must outlive the sign-in")
+        self.assertRegex(re.search(r"key=(\w+)", link)[1], r"^\w{21}K0{10}", "a link must outlive the sign-in")
 
 
 class Cluster(unittest.TestCase):

@@ -108,7 +108,7 @@ pub(crate) enum Command {
     /// Show the address of the leader
     Leader,
     Backup(backup::Backup),
-    Server(server::ServerArguments),
+    Server(Box<server::ServerArguments>),
     ReplaceDisk(server::ReplaceDisk),
     Mount(Box<mount::Mount>),
     Mounts(mounts::Mounts),

@@ -71,7 +71,7 @@ pub fn main_beside(server: fn(ServerArguments) -> ExitCode, beside: Beside) -> E
         Ok(Arguments {
             command: Command::Server(arguments),
             ..
-        }) => server(arguments),
+        }) => server(*arguments),
         arguments => execute(arguments, &words, Box::new(io::stdout()), beside).into(),
     }
 }

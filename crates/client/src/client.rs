@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use minfs_proto::admin::Grant;
+use minfs_proto::admin::{Grant, User};
 use minfs_proto::metadata;
 use minfs_proto::old_servers::OldServers;
 use minfs_security::{Https, Tls, Token};
@@ -17,6 +17,7 @@ use tonic::{Extensions, Request, Response, Status};
 
 use super::LocalDataServer;
 use super::endpoints::{self, Source};
+use super::grants::Grants;
 use super::moment::Moment;
 use super::retry::{self, OperationKind};
 use super::servers::{Server, Servers};
@@ -82,6 +83,8 @@ pub struct Client {
     by_policy: Vec<MetadataValue<Binary>>,
     /// See [`Client::judged_by_key`].
     by_key: Option<MetadataValue<Binary>>,
+    /// See [`Client::within`].
+    within: Option<MetadataValue<Binary>>,
     /// See [`Client::linearizable`].
     is_linearizable: bool,
     /// See [`Client::lagging`].
@@ -135,6 +138,7 @@ impl Client {
             snapshot_of: None,
             by_policy: Vec::new(),
             by_key: None,
+            within: None,
             is_linearizable: false,
             may_lag: false,
             fails_when_full: false,
@@ -250,6 +254,21 @@ impl Client {
         }
     }
 
+    /// The same client for a gateway whose user may do only what `scope` allows, too. `None`: the user has all its rights.
+    pub fn within(&self, scope: Option<&Grants>) -> Self {
+        let encoded = |scope: &Grants| {
+            User {
+                grants: scope.to_vec(),
+                ..User::default()
+            }
+            .encode_to_vec()
+        };
+        Self {
+            within: scope.map(|scope| MetadataValue::from_bytes(&encoded(scope))),
+            ..self.clone()
+        }
+    }
+
     /// The same client, whose files take a shortcut to this DataServer.
     pub fn with_local(&self, data_server: Arc<dyn LocalDataServer>) -> Self {
         Self {
@@ -332,6 +351,9 @@ impl Client {
             }
             for grant in &self.by_policy {
                 headers.append_bin(metadata::BY_POLICY, grant.clone());
+            }
+            if let Some(grants) = &self.within {
+                headers.insert_bin(metadata::WITHIN, grants.clone());
             }
             if let Some(root) = &self.by_key {
                 headers.insert_bin(metadata::BY_KEY, root.clone());

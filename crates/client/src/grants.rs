@@ -6,11 +6,11 @@ use minfs_proto::admin::user_change::Change;
 use minfs_proto::admin::{Grant, Right, User};
 use minfs_proto::limits::MAX_GRANTS;
 use minfs_proto::path::CleanPath;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// Rights by clean paths.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(try_from = "BTreeMap<String, String>")]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "BTreeMap<String, String>", into = "BTreeMap<String, String>")]
 pub struct Grants(BTreeMap<String, Right>);
 
 /// What people call a right.
@@ -47,6 +47,15 @@ impl TryFrom<BTreeMap<String, String>> for Grants {
     }
 }
 
+impl From<Grants> for BTreeMap<String, String> {
+    fn from(Grants(grants): Grants) -> Self {
+        grants
+            .into_iter()
+            .map(|(path, right)| (path, word(right).to_owned()))
+            .collect()
+    }
+}
+
 /// At each path the highest right counts.
 impl<'g> FromIterator<&'g Grants> for Grants {
     fn from_iter<T: IntoIterator<Item = &'g Grants>>(all: T) -> Self {
@@ -65,14 +74,23 @@ impl Grants {
         self.0.is_empty()
     }
 
+    /// The grants in the order of their paths.
+    pub fn to_vec(&self) -> Vec<Grant> {
+        let grant = |(path, right): (&String, &Right)| Grant {
+            path: path.clone(),
+            right: (*right).into(),
+        };
+        self.0.iter().map(grant).collect()
+    }
+
     /// The changes that give `user` these rights at these paths. Those that lower a right come last, so that a right which moves
     /// to another path is never missing.
     pub fn grants<'a>(&'a self, user: &'a User) -> impl Iterator<Item = Change> + 'a {
-        let all = self.0.iter().map(|(path, right)| Grant {
-            path: path.clone(),
-            right: (*right).into(),
-        });
-        let mut new = Vec::from_iter(all.filter(|grant| !user.grants.contains(grant)));
+        let mut new = Vec::from_iter(
+            self.to_vec()
+                .into_iter()
+                .filter(|grant| !user.grants.contains(grant)),
+        );
         new.sort_by_key(|new| {
             user.grants
                 .iter()

@@ -1,17 +1,23 @@
 //! Access keys, for the programs that act for users: the S3 gateway and the console.
 
+mod membership;
 mod temporary;
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use minfs_input::{home, text_file};
 use minfs_proto::admin::GetKeyResponse;
+use minfs_proto::metadata::GATEWAY_ITSELF;
 
-pub use self::temporary::{Holder, TemporaryId, TemporaryKey, is_origin};
+pub use self::membership::{Membership, PERSON_GROUPS, Verdict, is_person, now_seconds};
+pub use self::temporary::{
+    Holder, Rules, TAG_LENGTH, TemporaryId, TemporaryKey, is_membership, is_of_sign_on, is_origin,
+};
+use crate::grants::Grants;
 use crate::{Client, Error};
 
 /// An access key.
@@ -31,10 +37,40 @@ impl std::fmt::Debug for Key {
     }
 }
 
+/// An access key, and which of its user's rights it has.
+#[derive(Debug, Clone)]
+pub struct ScopedKey {
+    /// Its secret and its user.
+    pub key: Key,
+    /// For [`Client::within`]. `None`: it has all of them.
+    pub scope: Option<Arc<Grants>>,
+}
+
+impl From<Key> for ScopedKey {
+    fn from(key: Key) -> Self {
+        ScopedKey { key, scope: None }
+    }
+}
+
+impl std::ops::Deref for ScopedKey {
+    type Target = Key;
+
+    fn deref(&self) -> &Key {
+        &self.key
+    }
+}
+
 /// All access keys. Each request asks for its key, so an implementation remembers what is expensive to find.
 pub trait Keys: Send + Sync {
-    /// Finds a key. `None`: there is no such key.
+    /// Finds a key that has all rights of its user. `None`: there is no such key.
     fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, crate::Result<Option<Key>>>;
+
+    /// Finds any key, also one of single sign-on that has only some rights of its user.
+    fn find_scoped<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, crate::Result<Option<ScopedKey>>> {
+        self.find(access_key)
+            .map(|found| Ok(found?.map(ScopedKey::from)))
+            .boxed()
+    }
 }
 
 /// A single access key.
@@ -148,7 +184,17 @@ pub struct ClusterKeys {
     client: Client,
     own: Vec<OneKey>,
     known: Mutex<HashMap<String, (Instant, Key)>>,
+    /// By the names of users.
+    people: Mutex<HashMap<String, KnownPerson>>,
+    /// See [`Self::with_lifetimes`].
+    lifetimes: Vec<(String, Duration)>,
 }
+
+/// When the membership of a user was read, and what was found. `None`: the user is no person.
+type KnownPerson = (Instant, Option<Arc<Membership>>);
+
+/// How long the lasting keys and links of a person work after her last sign-in, unless the operator says otherwise.
+pub const KEYS_LAST: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// How long a deleted key may still be used. What its user may do is checked with each request.
 const KNOWN_FOR: Duration = Duration::from_secs(1);
@@ -164,6 +210,8 @@ impl ClusterKeys {
             client: client.acting_for("s3"),
             own: first.into_iter().collect(),
             known: Mutex::default(),
+            people: Mutex::default(),
+            lifetimes: Vec::new(),
         }
     }
 
@@ -173,19 +221,88 @@ impl ClusterKeys {
         self
     }
 
+    /// Sets how long keys work after the last sign-in, for the people whose names begin with each prefix. That also holds for their
+    /// keys of the release 0.5.0, which otherwise do not end.
+    #[must_use]
+    pub fn with_lifetimes(self, lifetimes: Vec<(String, Duration)>) -> Self {
+        Self { lifetimes, ..self }
+    }
+
     fn known(&self) -> MutexGuard<'_, HashMap<String, (Instant, Key)>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn ask(&self, access_key: &str) -> crate::Result<Option<Key>> {
-        match TemporaryKey::parse(access_key) {
-            None => self.stored(access_key).await,
-            Some(id) if id.has_expired => Ok(None),
-            Some(id) => Ok(self.stored(id.origin).await?.map(|Key { secret, user }| Key {
-                secret: TemporaryKey::secret(access_key, &secret),
-                user,
-            })),
+    async fn ask(&self, access_key: &str) -> crate::Result<Option<ScopedKey>> {
+        let id = TemporaryKey::parse(access_key);
+        if id.is_some_and(|id| id.has_expired) {
+            return Ok(None);
         }
+        let Some(mut key) = self.stored(id.map_or(access_key, |id| id.origin)).await? else {
+            return Ok(None);
+        };
+        if id.is_some() {
+            key.secret = TemporaryKey::secret(access_key, &key.secret);
+        }
+        let rules = id.and_then(|id| id.rules());
+        let set = self
+            .lifetimes
+            .iter()
+            .find(|(prefix, _)| key.user.starts_with(prefix));
+        let lifetime = match (id, set) {
+            (Some(id), _) if !id.is_lasting => None,
+            (_, Some((_, lifetime))) => Some(*lifetime),
+            (id, None) => id.map(|_| KEYS_LAST),
+        };
+        if rules.is_none() && lifetime.is_none() {
+            return Ok(Some(key.into()));
+        }
+        let Some(person) = self
+            .person(&key.user, rules.as_ref().map_or(0, |it| it.version))
+            .await?
+        else {
+            return Ok(rules.is_none().then(|| key.into()));
+        };
+        let scope = rules.map(|rules| Arc::new(person.grants_of(rules.tags.iter().map(String::as_str))));
+        // A bucket's policy may name the user, so a key without any grant could still do something.
+        let has_ended = lifetime.is_some_and(|lifetime| {
+            now_seconds() > person.signed_in.saturating_add(lifetime.as_secs())
+                || scope.as_ref().is_some_and(|it| it.is_empty())
+        });
+        Ok((!has_ended).then_some(ScopedKey { key, scope }))
+    }
+
+    /// The membership of a user, not older than `version`. `None`: it is no person.
+    async fn person(&self, name: &str, version: u32) -> crate::Result<Option<Arc<Membership>>> {
+        let people = || self.people.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = people()
+            .get(name)
+            .filter(|(since, _)| since.elapsed() < KNOWN_FOR)
+            .cloned();
+        if let Some((_, person)) = known.filter(|(_, it)| it.as_ref().map_or(0, |it| it.version) >= version) {
+            return Ok(person);
+        }
+        let client = self.client.acting_for(GATEWAY_ITSELF).linearizable();
+        let found = Membership::read(&client, name)
+            .await?
+            .filter(|(user, _)| is_person(user));
+        let person = found.map(|(user, mut membership)| {
+            // The release 0.5.0 has recorded no sign-ins. She was signed in when she made her newest key.
+            if membership.signed_in == 0 {
+                let made = user
+                    .keys
+                    .iter()
+                    .filter(|key| !is_membership(&key.id))
+                    .map(|key| key.since_ms);
+                membership.signed_in = made.max().unwrap_or(0).unsigned_abs() / 1000;
+            }
+            Arc::new(membership)
+        });
+        let mut people = people();
+        if people.len() >= MAX_KNOWN {
+            people.clear();
+        }
+        people.insert(name.to_owned(), (Instant::now(), person.clone()));
+        Ok(person)
     }
 
     async fn stored(&self, access_key: &str) -> crate::Result<Option<Key>> {
@@ -211,8 +328,16 @@ impl ClusterKeys {
 
 impl Keys for ClusterKeys {
     fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, crate::Result<Option<Key>>> {
+        // Whoever asks this way would give the key all rights of its user.
+        let whole = |found: ScopedKey| found.scope.is_none().then_some(found.key);
+        self.find_scoped(access_key)
+            .map(move |found| Ok(found?.and_then(whole)))
+            .boxed()
+    }
+
+    fn find_scoped<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, crate::Result<Option<ScopedKey>>> {
         match self.own.iter().find(|own| own.access_key == access_key) {
-            Some(own) => own.find(access_key),
+            Some(own) => own.find_scoped(access_key),
             None => self.ask(access_key).boxed(),
         }
     }

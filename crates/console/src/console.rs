@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
-use minfs_client::keys::{Holder, Key, Keys, TemporaryKey};
+use minfs_client::keys::{Holder, Keys, ScopedKey, TemporaryKey};
 use minfs_client::view::FileCheck;
 use minfs_daemon::record::Recorder;
 use minfs_security::{Guesses, Mode};
@@ -69,7 +69,7 @@ pub struct Console {
     files: Files,
     keys: Arc<dyn Keys>,
     /// The keys as they were found last. Without a leader no key is found, and then the page of the cluster is needed most.
-    remembered: Mutex<HashMap<String, Key>>,
+    remembered: Mutex<HashMap<String, ScopedKey>>,
     /// The secret of the link that signs in once, the id of its key, and when it was made.
     link: Mutex<Option<(String, String, Instant)>>,
 }
@@ -122,18 +122,22 @@ impl Console {
         tls.mode() != Mode::Off || tls.https().own.is_some()
     }
 
-    pub(crate) fn files_of(&self, user: &str) -> Files {
+    pub(crate) fn files_of(&self, key: &ScopedKey) -> Files {
         // A page shows what its user has just changed, whatever the servers' setting `reads` says.
-        let client = self.client().acting_for(user).linearizable();
+        let client = self
+            .client()
+            .acting_for(&key.user)
+            .within(key.scope.as_deref())
+            .linearizable();
         self.files.with_client(client).with_share(MEMORY.1)
     }
 
-    pub(crate) async fn key(&self, id: &str) -> minfs_client::Result<Option<Key>> {
+    pub(crate) async fn key(&self, id: &str) -> minfs_client::Result<Option<ScopedKey>> {
         // Here a pod could turn its temporary key into a lasting one.
         if TemporaryKey::parse(id).is_some_and(|id| id.holder == Holder::Program) {
             return Ok(None);
         }
-        let found = self.keys.find(id).await?;
+        let found = self.keys.find_scoped(id).await?;
         let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         if remembered.len() >= MAX_REMEMBERED {
             remembered.clear();
@@ -146,7 +150,7 @@ impl Console {
     }
 
     /// The same, or what was found last if the cluster does not answer soon.
-    pub(crate) async fn key_in_outage(&self, id: &str) -> minfs_client::Result<Option<Key>> {
+    pub(crate) async fn key_in_outage(&self, id: &str) -> minfs_client::Result<Option<ScopedKey>> {
         let remembered = self
             .remembered
             .lock()

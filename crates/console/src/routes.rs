@@ -73,7 +73,7 @@ async fn of_anybody(method: Method, mut request: Request, body: Incoming) -> Res
         .filter(|place| !place.path.is_root())
         .map(|place| place.parent());
     let visit = Visit {
-        files: request.console.files_of(&viewer.user),
+        files: request.console.files_of(&identity.rights),
         request,
         identity,
     };

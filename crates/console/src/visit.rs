@@ -8,7 +8,7 @@ use askama::DynTemplate;
 use http::{HeaderMap, header};
 use minfs_client::Client;
 use minfs_client::files::Files;
-use minfs_client::keys::Key;
+use minfs_client::keys::ScopedKey;
 use minfs_daemon::connections::Connection;
 use minfs_daemon::record::Author;
 
@@ -59,6 +59,12 @@ impl Request {
         self.peer.is_encrypted
             || self.header("x-forwarded-proto") == "https"
             || self.header("origin").starts_with("https:")
+            || self
+                .console
+                .settings
+                .sign_on
+                .as_ref()
+                .is_some_and(|it| it.is_https_at(self.host()))
     }
 
     /// Whether a page of another origin has sent it. Browsers say so directly only over TLS and to `localhost`.
@@ -88,7 +94,11 @@ impl Request {
     }
 
     /// Returns the key if it exists and `is_proven`. Otherwise the request counts as a guess.
-    pub(crate) fn judge(&self, key: Option<Key>, is_proven: impl FnOnce(&Key) -> bool) -> Option<Key> {
+    pub(crate) fn judge(
+        &self,
+        key: Option<ScopedKey>,
+        is_proven: impl FnOnce(&ScopedKey) -> bool,
+    ) -> Option<ScopedKey> {
         let user = key.as_ref().map(|key| key.user.clone());
         let (key, peer) = (key.filter(is_proven), &self.peer);
         if key.is_none() {
@@ -145,11 +155,12 @@ impl Request {
                     .iter()
                     .any(|token| signer.verify(Purpose::Form, cookie, token)),
                 viewer: Viewer {
-                    user: key.user,
+                    user: key.user.clone(),
                     is_administrator: session.is_administrator,
                     token: signer.sign(Purpose::Form, cookie),
                 },
                 key: session.key,
+                rights: key,
             }
         }))
     }
@@ -160,6 +171,8 @@ pub(crate) struct Identity {
     pub viewer: Viewer,
     /// The id of the key.
     pub key: String,
+    /// The user and the scope of that key.
+    pub rights: ScopedKey,
     /// Whether the request comes from a page of this sign-in.
     pub has_token: bool,
 }

@@ -109,6 +109,20 @@ impl Recorder {
         };
         let writer = Writer::open(path, keep)?;
         signal_hook::flag::register(SIGHUP, writer.reopen.clone()).map_err(LoggingError::Signal)?;
+        Recorder::start(writer)
+    }
+
+    /// Writes into a record that another recorder makes and rotates. It keeps no file open, so the disk can be unmounted.
+    ///
+    /// # Errors
+    /// The system refuses a thread.
+    pub fn beside(path: Option<&Path>) -> Result<Recorder, LoggingError> {
+        path.map_or(Ok(Recorder::default()), |path| {
+            Recorder::start(Writer::new(path, None, 0))
+        })
+    }
+
+    fn start(writer: Writer) -> Result<Recorder, LoggingError> {
         let (queue, messages) = sync_channel(QUEUE);
         let dropped = writer.dropped.clone();
         thread::Builder::new()
@@ -178,7 +192,8 @@ fn cut(text: &str) -> &str {
 /// The state of the thread.
 struct Writer {
     path: PathBuf,
-    file: LogFile,
+    /// `None`: it is opened for each write.
+    file: Option<LogFile>,
     keep: u64,
     reopen: Arc<AtomicBool>,
     dropped: Arc<AtomicU64>,
@@ -190,14 +205,18 @@ impl Writer {
         for number in 1..FILES {
             crate::private::close_file(&path.with_added_extension(number.to_string()));
         }
-        Ok(Writer {
+        Ok(Writer::new(path, Some(LogFile::open(path)?), keep))
+    }
+
+    fn new(path: &Path, file: Option<LogFile>, keep: u64) -> Writer {
+        Writer {
             path: path.to_owned(),
-            file: LogFile::open(path)?,
+            file,
             keep,
             reopen: Arc::default(),
             dropped: Arc::default(),
             failures: LogThrottle::default(),
-        })
+        }
     }
 
     fn run(mut self, messages: &Receiver<Message>) {
@@ -232,7 +251,14 @@ impl Writer {
             ));
             text.extend(format!("{{\"missing_lines\":{missing}}}\n").bytes());
         }
-        if let Err(error) = self.file.write_all(&text) {
+        let written = match &mut self.file {
+            Some(file) => file.write_all(&text),
+            None => fs::File::options()
+                .append(true)
+                .open(&self.path)
+                .and_then(|mut file| file.write_all(&text)),
+        };
+        if let Err(error) = written {
             self.dropped.fetch_add(missing + lines, Ordering::Relaxed);
             self.report(format_args!("cannot be written: {error}"));
         }
@@ -252,7 +278,7 @@ impl Writer {
             self.reopen.store(true, Ordering::Relaxed);
         }
         if self.reopen.swap(false, Ordering::Relaxed)
-            && let Err(error) = self.file.reopen()
+            && let Some(Err(error)) = self.file.as_ref().map(LogFile::reopen)
         {
             self.reopen.store(true, Ordering::Relaxed);
             return Err(io::Error::other(error));

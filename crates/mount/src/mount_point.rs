@@ -14,7 +14,7 @@ use fuser::{Config, Filesystem, MountOption, Session, SessionACL};
 pub use self::children::run_child_if_called;
 pub use self::existing::{Existing, Stored};
 use self::watchdog::Abort;
-use crate::owners::MAP_ROOT;
+use crate::owners::mapped_by;
 use crate::past::OWN_PAST;
 use crate::{Error, Options};
 
@@ -46,7 +46,8 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
             "async" => MountOption::Async,
             "noatime" => MountOption::NoAtime,
             // These need nothing of the kernel.
-            "dirsync" | "default_permissions" | "nodiratime" | "relatime" | MAP_ROOT | OWN_PAST => continue,
+            "dirsync" | "default_permissions" | "nodiratime" | "relatime" | OWN_PAST => continue,
+            _ if mapped_by(option).is_some() => continue,
             _ => return Err(Error::Option(option.clone())),
         };
         // fuser refuses opposites. As in mount(8), the later one counts.

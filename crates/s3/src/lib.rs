@@ -49,6 +49,7 @@ pub use minfs_client::keys::{self, ClusterKeys, Key, Keys, OneKey};
 pub use minfs_client::proto::object_keys::is_bucket_name;
 use tokio::net::TcpListener;
 
+pub use self::events::may_be_partial;
 pub use self::events::targets::Webhooks;
 use self::http::gateway::Gateway;
 use self::http::guard::Guard;

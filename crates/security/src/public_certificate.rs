@@ -3,7 +3,7 @@
 //! A thread compares the contents of the files every second. So it notices each way to replace them, also that of a symbolic link
 //! to a directory, and no connection waits for a disk.
 //!
-//! Invariant: a certificate that works is replaced only by another one that works.
+//! Invariant: a certificate that works for a host is replaced only by another one that works for this host.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,6 +33,8 @@ pub struct PublicCertificate {
 struct State {
     /// `None`: the files have never been usable.
     served: Option<Served>,
+    /// An earlier certificate with a host that `served` lacks. It serves that host until it expires, or until the next start.
+    former: Option<Served>,
     /// Why the present files are not served.
     refusal: Option<String>,
 }
@@ -69,6 +71,17 @@ impl Served {
 
     fn is_valid(&self, now: SystemTime) -> bool {
         (self.valid.0..=self.valid.1).contains(&now)
+    }
+
+    fn is_for(&self, host: &str) -> bool {
+        crate::hosts::allows(&self.certificate, host)
+    }
+
+    /// The first of its hosts for which the certificate `new` is not valid.
+    fn host_lost_in(&self, new: &Served) -> Option<String> {
+        let kept = hosts(&new.certificate);
+        let mut own = hosts(&self.certificate).into_iter();
+        own.find(|host| !kept.contains(host) && !new.is_for(host))
     }
 }
 
@@ -119,9 +132,14 @@ impl PublicCertificate {
                 Some(invalid(&self.chain, "the certificate has expired, or is not valid yet").to_string())
             }
             Ok(new) => {
-                if state.served.replace(new).is_some() {
+                if state.served.is_some() {
                     log::info!("new certificate from {}", self.chain.display());
                 }
+                // If there is a former one, the one in between was a mistake, and its hosts need not stay.
+                let former = state.former.take().filter(|old| old.is_valid(now));
+                let old = former.or(state.served.take());
+                state.former = old.filter(|old| old.host_lost_in(&new).is_some());
+                state.served = Some(new);
                 None
             }
         };
@@ -150,6 +168,13 @@ impl PublicCertificate {
             }
             (Some(served), None) => served.valid,
         };
+        let former = state.former.as_ref().filter(|former| former.is_valid(now));
+        if let Some(host) = former.and_then(|former| former.host_lost_in(state.served.as_ref()?)) {
+            return Some(format!(
+                "the certificate for HTTPS in {file} lacks the name {host}, so the old one still serves that name: renew it with the name, or \
+                 restart if the name is given up"
+            ));
+        }
         let overdue = (until.duration_since(from).unwrap_or_default() / OVERDUE.0).min(OVERDUE.1);
         let what = match until.duration_since(now) {
             _ if now < from => "is not valid yet: check the clock",
@@ -163,8 +188,9 @@ impl PublicCertificate {
     /// The configuration that serves it. With a `host`, only if the certificate is for this host.
     pub(crate) fn config(&self, host: Option<&str>) -> Option<Arc<ServerConfig>> {
         let state = self.state();
-        let is_for =
-            |served: &&Served| host.is_none_or(|host| crate::hosts::allows(&served.certificate, host));
-        Some(state.served.as_ref().filter(is_for)?.config.clone())
+        let former = state.former.iter().filter(|it| it.is_valid(SystemTime::now()));
+        let mut all = state.served.iter().chain(former);
+        let found = all.find(|served| host.is_none_or(|host| served.is_for(host)));
+        Some(found?.config.clone())
     }
 }

@@ -1,27 +1,22 @@
-//! Makes the user of a person, sets its grants, and finds the key from which temporary keys are derived.
+//! Makes the user of a person, records what the provider has said about her, and finds the key from which temporary keys are derived.
 //!
 //! A user has no field for its origin. So the groups of a person carry a hash of its identity: they are set in the same step as
 //! its name, and never change.
 //!
 //! Invariant: a sign-in never changes, and never becomes, a person with another identity or a user that an operator has added.
 
-use minfs_client::grants::Grants;
-use minfs_client::keys::{TemporaryKey, is_origin};
+use minfs_client::keys::{Membership, PERSON_GROUPS, Rules, TemporaryKey, is_origin, is_person, now_seconds};
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{NewUser, User};
 use minfs_client::{Client, Error, NewKey};
 use ring::digest::{SHA256, digest};
 
-use crate::rules::{Account, Person};
+use crate::contact::Contact;
+use crate::names::Identity;
 use crate::{Refusal, Result};
 
-/// The first groups of a person: `nogroup` for its files, and a mark. This is part of what is stored.
-const GROUPS: [u32; 2] = [65_534, u32::from_be_bytes(*b"oidc")];
-
-/// Whether a sign-in has made this user.
-pub fn is_person(user: &User) -> bool {
-    user.groups.starts_with(&GROUPS)
-}
+/// How often a sign-in tries to store its verdicts while others of the same person store theirs.
+const TRIES: usize = 32;
 
 fn groups_of(identity: &str) -> Vec<u32> {
     let hash = digest(&SHA256, identity.as_bytes());
@@ -33,7 +28,7 @@ fn groups_of(identity: &str) -> Vec<u32> {
         .take(4)
         .copied()
         .map(u32::from_be_bytes);
-    GROUPS.into_iter().chain(numbers).collect()
+    PERSON_GROUPS.into_iter().chain(numbers).collect()
 }
 
 async fn find(client: &Client, name: &str) -> Result<Option<User>> {
@@ -48,70 +43,104 @@ async fn change(client: &Client, user: &str, change: Change) -> Result<()> {
     }
 }
 
-async fn set_grants(client: &Client, user: &User, grants: &Grants) -> Result<()> {
-    for one in grants.revokes(user).chain(grants.grants(user)) {
-        change(client, &user.name, one).await?;
-    }
-    Ok(())
-}
-
-/// Sets the grants of the users of an identity. One that has an earlier name of it loses all.
-pub(crate) async fn update(client: &Client, identity: &str, person: Option<Person>) -> Result<()> {
-    let (groups, none) = (groups_of(identity), Grants::default());
-    for user in client.users().await?.iter().filter(|user| user.groups == groups) {
-        let grants = person
-            .as_ref()
-            .filter(|it| it.name == user.name)
-            .map(|it| &it.grants);
-        set_grants(client, user, grants.unwrap_or(&none)).await?;
-    }
-    Ok(())
-}
-
-async fn user_of(client: &Client, person: &Person) -> Result<User> {
-    let (name, groups) = (&person.name, groups_of(&person.identity));
-    let mut found = find(client, name).await?;
-    if found.is_none() {
-        let new = NewUser {
-            uid: None,
-            groups: groups.clone(),
+/// The names of the users that an identity has. There are several if the person was renamed. `name` is the one that her token gives.
+pub(crate) async fn users_of(
+    client: &Client,
+    identity: &Identity,
+    name: Option<&str>,
+) -> Result<Vec<String>> {
+    let groups = [&identity.stable, &identity.by_subject].map(|it| groups_of(it));
+    let mut found = Vec::new();
+    for user in client.users().await? {
+        // The release 0.5.0 knew her by the subject of another client. Her membership has both since she has used that client.
+        let is_linked = async || {
+            let stored = Membership::read(client, &user.name).await?;
+            Result::<_>::Ok(
+                stored.is_some_and(|(user, it)| is_person(&user) && it.identity == identity.stable),
+            )
         };
-        match client.change_user(name, Change::Add(new)).await {
-            Ok(()) | Err(Error::AlreadyExists(_)) => found = find(client, name).await?,
-            Err(error) => return Err(error.into()),
+        if groups.contains(&user.groups) || Some(&*user.name) == name && is_linked().await? {
+            found.push(user.name);
         }
+    }
+    Ok(found)
+}
+
+/// Adds the user of a person.
+pub(crate) async fn add(client: &Client, name: &str, identity: &Identity) -> Result<()> {
+    let groups = groups_of(&identity.stable);
+    match client
+        .change_user(
+            name,
+            Change::Add(NewUser {
+                uid: None,
+                groups: groups.clone(),
+            }),
+        )
+        .await
+    {
+        Ok(()) | Err(Error::AlreadyExists(_)) => {}
+        Err(error) => return Err(error.into()),
     }
     let taken = || {
         Refusal::Denied(format!(
             "the user {name} is somebody else: an administrator must delete it first"
         ))
     };
-    let user = found.filter(|user| user.groups == groups).ok_or_else(taken)?;
-    set_grants(client, &user, &person.grants).await?;
-    Ok(user)
+    find(client, name)
+        .await?
+        .filter(|user| user.groups == groups)
+        .map(drop)
+        .ok_or_else(taken)
 }
 
-/// The name of the account's user, and the origin of its temporary keys.
-pub(crate) async fn key_of(client: &Client, account: &Account) -> Result<(String, NewKey)> {
-    let user = match account {
-        Account::Person(person) => user_of(client, person).await?,
-        Account::Existing(name) => {
-            let missing = || Refusal::Denied(format!("the user {name} of the matching rule does not exist"));
-            find(client, name).await?.ok_or_else(missing)?
+/// Records a contact for the user `name`, and gives that user the grants of all rules that admit her. Returns the rules of the new
+/// session.
+pub(crate) async fn record(client: &Client, name: &str, contact: &Contact) -> Result<Rules> {
+    for _ in 0..TRIES {
+        let Some((user, stored)) = Membership::read(client, name).await? else {
+            return Ok(Rules::default());
+        };
+        let mut new = stored.clone();
+        let tags = contact.apply(&mut new, now_seconds());
+        // A user of the release 0.5.0 has no membership. A token that takes nothing away must not cost it the grants of `userinfo`.
+        if stored.version == 0 && tags.is_empty() && !contact.is_conclusive {
+            return Ok(Rules::default());
         }
-    };
+        let grants = new.all_grants();
+        let changes = Vec::from_iter(grants.revokes(&user).chain(grants.grants(&user)));
+        // The keys of the release 0.5.0 have all grants of the user. Revoking comes first, because it works on a full disk.
+        for one in &changes {
+            change(client, name, one.clone()).await?;
+        }
+        match new == stored {
+            // Nobody else has changed anything meanwhile.
+            true if changes.is_empty() => {
+                return Ok(Rules {
+                    version: stored.version,
+                    tags,
+                });
+            }
+            true => {}
+            false => new.write(client, &user).await?,
+        }
+    }
+    Err(Error::Unavailable(format!("too many sign-ins of {name} run at once")).into())
+}
+
+/// The origin of the temporary keys of a user.
+pub(crate) async fn origin_of(client: &Client, name: &str) -> Result<NewKey> {
+    let missing = || Refusal::Denied(format!("the user {name} of the matching rule does not exist"));
+    let user = find(client, name).await?.ok_or_else(missing)?;
     if let Some(id) = user.keys.into_iter().map(|key| key.id).find(|id| is_origin(id)) {
         match client.key(&id).await {
             // A site that was restored without its `secrets.key` has keys that nobody can read.
             Err(Error::NotFound(_)) => change(client, &user.name, Change::DeleteKey(id)).await?,
             found => {
-                return Ok((
-                    user.name,
-                    NewKey {
-                        id,
-                        secret: found?.secret,
-                    },
-                ));
+                return Ok(NewKey {
+                    id,
+                    secret: found?.secret,
+                });
             }
         }
     }
@@ -131,8 +160,8 @@ pub(crate) async fn key_of(client: &Client, account: &Account) -> Result<(String
         Some(id) => {
             change(client, &user.name, Change::DeleteKey(new.id)).await?;
             let secret = client.key(&id).await?.secret;
-            Ok((user.name, NewKey { id, secret }))
+            Ok(NewKey { id, secret })
         }
-        None => Ok(imported.map(|()| (user.name, new))?),
+        None => Ok(imported.map(|()| new)?),
     }
 }

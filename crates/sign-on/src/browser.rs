@@ -2,6 +2,7 @@
 //!
 //! All three are derived from one secret, which the browser keeps in a cookie. So any console can finish what another has begun.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -12,7 +13,8 @@ use minfs_daemon::yaml::Secret;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
-use crate::provider::Provider;
+use crate::contact::Proof;
+use crate::provider::{Provider, reason};
 use crate::{Claims, Door, Refusal, Result, SignOn, SignedIn, noted, text};
 
 /// The page of the console at which a sign-in begins and ends.
@@ -89,7 +91,7 @@ impl SignOn {
     }
 
     /// A provider, its client, and the redirect URI.
-    fn for_people(&self, name: &str) -> Result<(&Provider, &String, String)> {
+    fn for_people(&self, name: &str) -> Result<(&Arc<Provider>, &String, String)> {
         let found = self.providers.iter().find(|it| it.name == name);
         let found = found.and_then(|it| {
             Some((
@@ -116,7 +118,7 @@ impl SignOn {
                 ("response_type", "code"),
                 ("client_id", client_id),
                 ("redirect_uri", &redirect_uri),
-                ("scope", &provider.scope),
+                ("scope", &provider.scope(&known)),
                 ("state", &attempt.state()),
                 ("nonce", &attempt.derived("nonce")),
                 (
@@ -150,20 +152,21 @@ impl SignOn {
             }
             if !parameter("error").is_empty() {
                 return Err(Refusal::Denied(format!(
-                    "{} answers: {:.64}",
+                    "{} answers: {:.64}{}",
                     provider.label,
-                    parameter("error")
+                    parameter("error"),
+                    reason(&parameter("error_description"))
                 )));
             }
-            let claims = self.redeem(&attempt, &parameter("code")).await?;
-            self.admit(door, provider, &claims, None, (Holder::Console, lifetime))
+            let proof = self.redeem(&attempt, &parameter("code")).await?;
+            self.admit(door, provider, &proof, None, (Holder::Console, lifetime))
                 .await
         };
         Box::pin(async move { noted(door, VIEW, finished.await) })
     }
 
     /// The claims for a code. The provider gives them only once.
-    async fn redeem(&self, attempt: &Attempt, code: &str) -> Result<Claims> {
+    async fn redeem(&self, attempt: &Attempt, code: &str) -> Result<Proof> {
         let (provider, client_id, redirect_uri) = self.for_people(&attempt.provider)?;
         let known = provider.known(None).await?;
         let http = provider.http.client().map_err(|why| provider.failed(why))?;
@@ -198,7 +201,13 @@ impl SignOn {
         let Tokens {
             id_token,
             access_token,
-        } = provider.ask("token_endpoint", request).await?;
+        } = provider
+            .ask(
+                "token_endpoint",
+                request,
+                &[code, &attempt.secret, secret.as_deref().unwrap_or_default()],
+            )
+            .await?;
         let mut claims = provider
             .verify(&id_token, std::slice::from_ref(client_id))
             .await?;
@@ -207,6 +216,7 @@ impl SignOn {
         {
             return Err(Refusal::Invalid("it belongs to another sign-in".to_owned()));
         }
+        let token = claims.clone();
         // Some providers have the groups only there.
         if let (Some(token), url @ Some(_)) = (
             access_token.filter(|_| provider.asks_userinfo),
@@ -214,9 +224,13 @@ impl SignOn {
         ) {
             let request = http
                 .get(provider.endpoint("userinfo_endpoint", url)?)
-                .bearer_auth(token);
+                .bearer_auth(&token);
             let mut more: Claims = provider
-                .ask("userinfo_endpoint (`userinfo: false` skips it)", request)
+                .ask(
+                    "userinfo_endpoint (`userinfo: false` skips it)",
+                    request,
+                    &[&token],
+                )
                 .await?;
             if text(&more, "sub") != text(&claims, "sub") {
                 return Err(provider.failed("userinfo_endpoint names somebody else"));
@@ -231,6 +245,9 @@ impl SignOn {
             more.append(&mut claims);
             claims = more;
         }
-        Ok(claims)
+        Ok(Proof {
+            token,
+            with_userinfo: Some(claims),
+        })
     }
 }

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_client::proto::limits::check_user_name;
 use minfs_daemon::outbound;
+use minfs_daemon::values::parse_duration;
 use minfs_daemon::yaml::{self, Secret};
 use serde::Deserialize;
 
@@ -34,6 +36,7 @@ struct Entry {
     scopes: Option<Vec<String>>,
     audiences: Option<Vec<String>>,
     name_claim: Option<String>,
+    keys_last: Option<String>,
     userinfo: Option<bool>,
     ca_file: Option<PathBuf>,
     token_file: Option<PathBuf>,
@@ -58,7 +61,7 @@ pub(crate) fn read(path: &Path) -> Result<SignOn, String> {
             "console_url must be a URL such as https://files.example.com/",
         ))),
     });
-    let mut providers = Vec::<Provider>::new();
+    let mut providers = Vec::<Arc<Provider>>::new();
     for (name, entry) in entries {
         let field = format!("providers.{name}");
         let in_field = |field: &str, why: String| {
@@ -83,7 +86,7 @@ pub(crate) fn read(path: &Path) -> Result<SignOn, String> {
                 format!("{} and {name} have the same issuer", other.name),
             ));
         }
-        providers.push(new);
+        providers.push(Arc::new(new));
     }
     Ok(SignOn {
         console_url: console_url.transpose()?,
@@ -115,11 +118,11 @@ fn provider(path: &Path, name: &str, entry: Entry) -> Result<Provider, String> {
         entry.client_secret_env.as_deref(),
     );
     let ca_file = entry.ca_file.map(|file| yaml::beside(path, &file));
-    let mut scopes = entry
-        .scopes
-        .unwrap_or_else(|| vec!["profile".to_owned(), "email".to_owned()]);
-    scopes.retain(|scope| scope != "openid");
-    scopes.insert(0, "openid".to_owned());
+    let keys_last = entry.keys_last.as_deref().map(parse_duration).transpose();
+    let keys_last = keys_last.map_err(|why| format!("keys_last {why}"))?;
+    if keys_last.is_some_and(|time| time < Duration::from_secs(1)) {
+        return Err("keys_last must be at least a second".to_owned());
+    }
     Ok(Provider {
         name: name.to_owned(),
         label: entry.label.unwrap_or_else(|| name.to_owned()),
@@ -127,8 +130,9 @@ fn provider(path: &Path, name: &str, entry: Entry) -> Result<Provider, String> {
         audiences: audiences.ok_or("it needs client_id or audiences")?,
         client_id: entry.client_id,
         client_secret: Secret::of(path, "client_secret", secret_file, secret_variable)?,
-        scope: scopes.join(" "),
-        name_claim: entry.name_claim.unwrap_or_else(|| "sub".to_owned()),
+        scopes: entry.scopes,
+        keys_last,
+        name_claim: entry.name_claim,
         token: Secret::of(path, "token", entry.token_file.as_deref(), None)?,
         rules: entry.rules,
         asks_userinfo: entry.userinfo != Some(false),

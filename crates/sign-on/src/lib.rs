@@ -2,31 +2,38 @@
 //!
 //! - `file`: the providers and their rules, as the operator writes them
 //! - `provider`: what is asked of a provider. `verify`: checks a token
-//! - `rules`: whose user a token gets. `accounts`: makes that user, and its key
+//! - `rules`: which rules admit a token. `names`: who its person is. `contact`: what it changes in her membership
+//! - `accounts`: makes the user, and its key
 //! - `browser`: the authorization code flow of the console
 //!
 //! Invariants: nobody gets in without a rule. No message has the text of a token. A session needs no provider.
 
 mod accounts;
 mod browser;
+mod contact;
 mod file;
+mod names;
 mod provider;
 mod rules;
+#[cfg(test)]
+mod tests;
 mod verify;
 
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use minfs_client::Client;
-use minfs_client::keys::{Holder, TemporaryKey};
+pub use minfs_client::keys::is_person;
+use minfs_client::keys::{Holder, Rules, TemporaryKey, now_seconds};
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
 use minfs_daemon::record::{Author, Deed, Recorder};
 use serde_json::{Map, Value};
 
-pub use self::accounts::is_person;
 pub use self::browser::{Attempt, VIEW};
+use self::contact::Proof;
 use self::provider::Provider;
 
 type Claims = Map<String, Value>;
@@ -61,7 +68,7 @@ pub struct SignedIn {
     pub issuer: String,
     /// See `issuer`.
     pub subject: String,
-    /// It has the rights of the user.
+    /// It has the rights of the rules that have admitted it.
     pub key: TemporaryKey,
 }
 
@@ -80,7 +87,7 @@ pub struct Door<'a> {
 pub struct SignOn {
     /// With a slash at its end.
     console_url: Option<String>,
-    providers: Vec<Provider>,
+    providers: Vec<Arc<Provider>>,
 }
 
 impl std::fmt::Debug for SignOn {
@@ -106,7 +113,7 @@ impl SignOn {
 
     /// The secrets and the files of CAs that cannot be read now. Nobody can sign on with these providers meanwhile.
     pub fn problems(&self) -> Vec<String> {
-        let problem = |provider: &Provider| {
+        let problem = |provider: &Arc<Provider>| {
             let mut secrets = [&provider.client_secret, &provider.token].into_iter().flatten();
             let why = secrets
                 .find_map(|it| it.read().err())
@@ -127,11 +134,19 @@ impl SignOn {
         Box::pin(async move {
             let assumed = async {
                 let issuer = verify::claimed_issuer(token)?;
-                let provider = self.providers.iter().find(|it| it.issuer == issuer);
-                let provider = provider
-                    .ok_or_else(|| Refusal::Invalid("its issuer is none of the providers".to_owned()))?;
-                let claims = provider.verify(token, &provider.audiences).await?;
-                self.admit(door, provider, &claims, role, (Holder::Program, lifetime))
+                let provider = self.providers.iter().find(|it| it.issuers().contains(&&*issuer));
+                let provider = provider.ok_or_else(|| {
+                    Refusal::Invalid(format!(
+                        "its issuer {:?} is none of the providers",
+                        format!("{issuer:.200}")
+                    ))
+                })?;
+                let token = provider.verify(token, &provider.audiences).await?;
+                let proof = Proof {
+                    token,
+                    with_userinfo: None,
+                };
+                self.admit(door, provider, &proof, role, (Holder::Program, lifetime))
                     .await
             };
             noted(door, "AssumeRoleWithWebIdentity", assumed.await)
@@ -142,26 +157,94 @@ impl SignOn {
         &self,
         door: Door<'_>,
         provider: &Provider,
-        claims: &Claims,
+        proof: &Proof,
         role: Option<&str>,
         (holder, lifetime): (Holder, Duration),
     ) -> Result<SignedIn> {
         let client = door.client.acting_for(GATEWAY_ITSELF).linearizable();
         let is_role = |name: &&str| self.providers.iter().any(|it| it.has_role(name));
-        let account = provider.account(claims, role.filter(is_role));
-        // Whoever has left a group loses its grants, also in running sessions. But a token that says nothing of groups may only
-        // lack what `userinfo` has.
-        if holder == Holder::Console || provider.decides_grants(claims) {
-            accounts::update(&client, &provider.identity(claims), provider.person(claims).ok()).await?;
-        }
-        let (user, key) = accounts::key_of(&client, &account?).await?;
+        let claims = proof.claims();
+        let rule = provider.admitting(claims, role.filter(is_role));
+        // Whoever has left a group loses its rights, also if this sign-in is refused.
+        let person = meet(
+            &client,
+            provider,
+            proof,
+            rule.as_ref().is_ok_and(|rule| rule.user.is_none()),
+        )
+        .await?;
+        let (user, rules) = match (&rule?.user, person) {
+            (Some(user), _) => (user.clone(), None),
+            (None, Some((user, rules))) if !rules.tags.is_empty() => (user, Some(rules)),
+            (None, _) => {
+                let why =
+                    "a later token has shown that the rules do not admit its person any more: get a new one";
+                return Err(Refusal::Denied(why.to_owned()));
+            }
+        };
+        let origin = accounts::origin_of(&client, &user).await?;
         Ok(SignedIn {
             user,
             issuer: provider.issuer.clone(),
             subject: text(claims, "sub").to_owned(),
-            key: TemporaryKey::new(&key, holder, lifetime),
+            key: TemporaryKey::with_rules(&origin, holder, lifetime, rules.as_ref()),
         })
     }
+
+    /// For [`ClusterKeys::with_lifetimes`](minfs_client::keys::ClusterKeys::with_lifetimes).
+    pub fn lifetimes(&self) -> Vec<(String, Duration)> {
+        let set = |it: &Arc<Provider>| Some((format!("{}.", it.name), it.keys_last?));
+        self.providers.iter().filter_map(set).collect()
+    }
+
+    /// Whether people reach the console at this `host[:port]` with HTTPS, as the file says.
+    pub fn is_https_at(&self, host: &str) -> bool {
+        self.console_url
+            .as_ref()
+            .is_some_and(|url| url.starts_with(&format!("https://{host}/")))
+    }
+}
+
+/// Records what a token says about its person. With `is_admitted`, she gets a user if she has none. Returns her user and the rules of
+/// the new session.
+async fn meet(
+    client: &Client,
+    provider: &Provider,
+    proof: &Proof,
+    is_admitted: bool,
+) -> Result<Option<(String, Rules)>> {
+    if provider.rules.iter().all(|rule| rule.grants.is_none()) {
+        return Ok(None);
+    }
+    let (identity, asked) = (
+        provider.identity(proof.claims()),
+        provider.user_name(proof.claims()),
+    );
+    let known = accounts::users_of(client, &identity, asked.as_deref().ok()).await?;
+    let contact = provider.contact(proof, now_seconds());
+    let name = match (asked, &known[..]) {
+        // Only a `name_claim` renames a person. A token without it does not.
+        (asked, [only]) if asked.is_err() || provider.name_claim.is_none() => Some(only.clone()),
+        (Ok(asked), _) => Some(asked),
+        (Err(why), _) if is_admitted => return Err(why),
+        (Err(_), _) => None,
+    };
+    for former in known.iter().filter(|known| Some(*known) != name.as_ref()) {
+        let contact = if name.is_some() {
+            &contact.for_former_name()
+        } else {
+            &contact
+        };
+        accounts::record(client, former, contact).await?;
+    }
+    let Some(name) = name.filter(|name| is_admitted || known.contains(name)) else {
+        return Ok(None);
+    };
+    if !known.contains(&name) {
+        accounts::add(client, &name, &identity).await?;
+    }
+    let rules = accounts::record(client, &name, &contact).await?;
+    Ok(Some((name, rules)))
 }
 
 /// Writes the outcome of a sign-in to the log and to the audit log.

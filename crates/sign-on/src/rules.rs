@@ -1,67 +1,170 @@
-//! Whose user a verified token gets. It asks nobody.
+//! Which rules admit a token, and why the others do not. It asks nobody.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use minfs_client::grants::Grants;
 use minfs_client::proto::limits::check_user_name;
-use serde::Deserialize;
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::provider::Provider;
-use crate::{Claims, Refusal, Result, text};
+use crate::{Claims, Refusal, text};
+
+/// These claims describe one sign-in or one job, and not the person. A token that lacks their values says nothing about her other
+/// sessions. The last lines are those of GitHub Actions, GitLab and Kubernetes.
+const OF_ONE_SIGN_IN: [&str; 22] = [
+    "acr",
+    "acrs",
+    "amr",
+    "aud",
+    "auth_time",
+    "azp",
+    "client_id",
+    "ipaddr",
+    "scope",
+    "scp",
+    "actor",
+    "environment",
+    "event_name",
+    "job_workflow_ref",
+    "ref",
+    "ref_protected",
+    "ref_type",
+    "runner_environment",
+    "workflow",
+    "workflow_ref",
+    "pipeline_source",
+    "kubernetes.io.pod.name",
+];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Rule {
-    claims: BTreeMap<String, String>,
-    user: Option<String>,
-    grants: Option<Grants>,
+    pub(crate) claims: BTreeMap<String, Patterns>,
+    pub(crate) user: Option<String>,
+    pub(crate) grants: Option<Grants>,
 }
 
-/// A user that exists only through a provider.
-pub(crate) struct Person {
-    pub(crate) name: String,
-    /// The issuer and the subject. A name may pass to somebody else, and these do not.
-    pub(crate) identity: String,
-    pub(crate) grants: Grants,
-}
+/// The values that a rule accepts for a claim. `*` in one stands for any text, and `\*` for a star.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Patterns(pub(crate) Vec<String>);
 
-pub(crate) enum Account {
-    Existing(String),
-    Person(Person),
-}
-
-/// The claim with this name, or else that at this path of names with dots. Names can have dots, too.
-fn claim<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
-    let inner = |(dot, _)| claim(claims.get(&name[..dot])?.as_object()?, &name[dot + 1..]);
-    claims
-        .get(name)
-        .or_else(|| name.match_indices('.').find_map(inner))
-}
-
-fn has(value: &Value, wanted: &str) -> bool {
-    match value {
-        Value::String(text) => text == wanted,
-        Value::Array(all) => all.iter().any(|value| has(value, wanted)),
-        Value::Bool(_) | Value::Number(_) => {
-            serde_json::from_str::<Value>(wanted).is_ok_and(|wanted| wanted == *value)
-        }
-        Value::Null | Value::Object(_) => false,
+impl<'de> Deserialize<'de> for Patterns {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(OneOrList)
     }
 }
 
-/// At many providers people can type any address.
-fn is_trusted(claims: &Claims, name: &str) -> bool {
-    name != "email"
-        || claims
-            .get("email_verified")
-            .is_some_and(|value| has(value, "true"))
+struct OneOrList;
+
+impl<'de> Visitor<'de> for OneOrList {
+    type Value = Patterns;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value, or a list of values")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Patterns, E> {
+        Ok(Patterns(vec![text.to_owned()]))
+    }
+
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Patterns, E> {
+        self.visit_str(&value.to_string())
+    }
+
+    fn visit_i64<E: Error>(self, value: i64) -> Result<Patterns, E> {
+        self.visit_str(&value.to_string())
+    }
+
+    fn visit_u64<E: Error>(self, value: u64) -> Result<Patterns, E> {
+        self.visit_str(&value.to_string())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Patterns, A::Error> {
+        std::iter::from_fn(|| list.next_element().transpose())
+            .collect::<Result<_, _>>()
+            .map(Patterns)
+    }
+}
+
+/// What a rule says about a token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Finding {
+    Admits,
+    /// The person is not, or no longer, somebody whom it admits.
+    NotThisPerson,
+    /// It may admit her with another token, such as one with a second factor.
+    NotThisSignIn,
+}
+
+/// The claim with this name, or else that at this path of names with dots. Names can have dots, too.
+pub(crate) fn claim<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
+    let inner = |(dot, _)| claim(claims.get(&name[..dot])?.as_object()?, &name[dot + 1..]);
+    let found = claims
+        .get(name)
+        .or_else(|| name.match_indices('.').find_map(inner));
+    found.filter(|value| !value.is_null())
+}
+
+fn fits(pattern: &str, text: &str) -> bool {
+    let mut parts = vec![String::new()];
+    for piece in pattern.split_inclusive('*') {
+        let last = parts.len() - 1;
+        match (piece.strip_suffix("\\*"), piece.strip_suffix('*')) {
+            (Some(before), _) => parts[last].extend([before, "*"]),
+            (None, Some(before)) => {
+                parts[last].push_str(before);
+                parts.push(String::new());
+            }
+            (None, None) => parts[last].push_str(piece),
+        }
+    }
+    let [first, middle @ .., last] = &parts[..] else {
+        return parts[0] == text;
+    };
+    // The earliest place of each part leaves most room for the others.
+    let rest = text.strip_prefix(first).and_then(|rest| {
+        middle
+            .iter()
+            .try_fold(rest, |rest, part| Some(rest.split_once(part)?.1))
+    });
+    rest.is_some_and(|rest| rest.ends_with(last))
+}
+
+fn has(value: &Value, pattern: &str) -> bool {
+    match value {
+        Value::String(text) => fits(pattern, text),
+        Value::Array(all) => all.iter().any(|value| has(value, pattern)),
+        // Zitadel has a key for each role.
+        Value::Object(all) => all
+            .iter()
+            .any(|(key, it)| fits(pattern, key) && !matches!(it, Value::Null | Value::Bool(false))),
+        Value::Bool(_) | Value::Number(_) => {
+            pattern == "*" || serde_json::from_str::<Value>(pattern).is_ok_and(|wanted| wanted == *value)
+        }
+        Value::Null => false,
+    }
+}
+
+/// At many providers people can type any address. Entra ID has `xms_edov` in place of `email_verified`.
+pub(crate) fn is_trusted(claims: &Claims, name: &str) -> bool {
+    let is_true = |name| {
+        claims
+            .get(name)
+            .is_some_and(|value| value == true || value == "true")
+    };
+    name != "email" || is_true("email_verified") || is_true("xms_edov")
 }
 
 impl Rule {
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.claims.is_empty() {
             return Err("it has no claims. To admit everybody, name the claim `iss`".to_owned());
+        }
+        if let Some((name, _)) = self.claims.iter().find(|(_, patterns)| patterns.0.is_empty()) {
+            return Err(format!("the list of the claim {name} is empty"));
         }
         match (&self.user, &self.grants) {
             (Some(user), None) => check_user_name(user),
@@ -70,81 +173,83 @@ impl Rule {
         }
     }
 
-    fn matches(&self, claims: &Claims) -> bool {
-        let holds = |(name, wanted): (&String, &String)| {
-            is_trusted(claims, name) && claim(claims, name).is_some_and(|value| has(value, wanted))
+    /// The names of its claims that the token does not satisfy.
+    fn unmet<'r>(&'r self, claims: &'r Claims) -> impl Iterator<Item = &'r str> {
+        let is_met = |name: &str, Patterns(patterns): &Patterns| {
+            let fits = |value| patterns.iter().any(|pattern| has(value, pattern));
+            is_trusted(claims, name) && claim(claims, name).is_some_and(fits)
         };
-        self.claims.iter().all(holds)
+        let unmet = self
+            .claims
+            .iter()
+            .filter(move |(name, patterns)| !is_met(name, patterns));
+        unmet.map(|(name, _)| name.as_str())
+    }
+
+    pub(crate) fn judge(&self, claims: &Claims) -> Finding {
+        match Vec::from_iter(self.unmet(claims)) {
+            unmet if unmet.is_empty() => Finding::Admits,
+            unmet if unmet.iter().all(|name| OF_ONE_SIGN_IN.contains(name)) => Finding::NotThisSignIn,
+            _ => Finding::NotThisPerson,
+        }
     }
 }
 
 impl Provider {
     /// A role is the user of a rule. The role of people is the name of their provider.
+    fn role_of<'r>(&'r self, rule: &'r Rule) -> &'r str {
+        rule.user.as_ref().unwrap_or(&self.name)
+    }
+
     pub(crate) fn has_role(&self, role: &str) -> bool {
+        self.rules.iter().any(|rule| self.role_of(rule) == role)
+    }
+
+    fn rules_of<'r>(&'r self, role: Option<&'r str>) -> impl Iterator<Item = &'r Rule> {
         self.rules
             .iter()
-            .any(|rule| rule.user.as_ref().unwrap_or(&self.name) == role)
+            .filter(move |rule| role.is_none_or(|role| self.role_of(rule) == role))
     }
 
-    pub(crate) fn identity(&self, claims: &Claims) -> String {
-        format!("{} {}", self.issuer, text(claims, "sub"))
-    }
-
-    /// Whether there are all claims that some rule with grants asks about.
-    pub(crate) fn decides_grants(&self, claims: &Claims) -> bool {
-        let is_decided = |rule: &Rule| rule.claims.keys().all(|name| claim(claims, name).is_some());
-        self.rules
-            .iter()
-            .any(|rule| rule.grants.is_some() && is_decided(rule))
-    }
-
-    /// With the grants of all matching rules, which may be none.
-    pub(crate) fn person(&self, claims: &Claims) -> Result<Person> {
-        let denied =
-            |why: String| Refusal::Denied(format!("the claim {} cannot name a user: {why}", self.name_claim));
-        let own = claim(claims, &self.name_claim)
-            .and_then(Value::as_str)
-            .filter(|own| !own.is_empty());
-        let name = format!(
-            "{}.{}",
-            self.name,
-            own.ok_or_else(|| denied("it is missing".to_owned()))?
-        );
-        check_user_name(&name).map_err(denied)?;
-        if !is_trusted(claims, &self.name_claim) {
-            return Err(denied("the address is not verified".to_owned()));
-        }
-        let matching = self.rules.iter().filter(|rule| rule.matches(claims));
-        Ok(Person {
-            name,
-            identity: self.identity(claims),
-            grants: matching.filter_map(|rule| rule.grants.as_ref()).collect(),
+    /// The rule that decides whose user a token gets. Without a `role`, one with grants comes before those with a user.
+    pub(crate) fn admitting<'r>(
+        &'r self,
+        claims: &Claims,
+        role: Option<&'r str>,
+    ) -> Result<&'r Rule, Refusal> {
+        let matching = self
+            .rules_of(role)
+            .filter(|rule| rule.judge(claims) == Finding::Admits);
+        matching.min_by_key(|rule| rule.user.is_some()).ok_or_else(|| {
+            let unmet = BTreeSet::from_iter(self.rules_of(role).flat_map(|rule| rule.unmet(claims)));
+            let causes = Vec::from_iter(unmet.into_iter().map(|name| cause(claims, name)));
+            let name = self
+                .name_claim
+                .as_ref()
+                .and_then(|name| claim(claims, name)?.as_str());
+            Refusal::Denied(format!(
+                "no rule of {} admits {:?}{}: {}",
+                self.name,
+                name.unwrap_or(text(claims, "sub")),
+                role.map(|role| format!(" as {role}")).unwrap_or_default(),
+                causes.join("; ")
+            ))
         })
     }
+}
 
-    /// The account of `role`. Without one: the person if a rule has grants for it, or else the user of the first rule.
-    pub(crate) fn account(&self, claims: &Claims, role: Option<&str>) -> Result<Account> {
-        let is_asked =
-            |rule: &&Rule| role.is_none_or(|role| rule.user.as_ref().unwrap_or(&self.name) == role);
-        let matching = self
-            .rules
-            .iter()
-            .filter(is_asked)
-            .filter(|rule| rule.matches(claims));
-        match matching
-            .min_by_key(|rule| rule.user.is_some())
-            .map(|rule| rule.user.clone())
-        {
-            Some(Some(user)) => Ok(Account::Existing(user)),
-            Some(None) => self.person(claims).map(Account::Person),
-            None => Err(Refusal::Denied(format!(
-                "no rule of {} admits {:?}{}",
-                self.name,
-                claim(claims, &self.name_claim)
-                    .and_then(Value::as_str)
-                    .unwrap_or(text(claims, "sub")),
-                role.map(|role| format!(" as {role}")).unwrap_or_default()
-            ))),
-        }
+/// Why a claim satisfies no rule. It shows what the token has, and nothing of what the rules want.
+fn cause(claims: &Claims, name: &str) -> String {
+    let is_elsewhere = claims
+        .get("_claim_names")
+        .is_some_and(|names| names.get(name).is_some());
+    match claim(claims, name) {
+        None if is_elsewhere || name == "groups" && claims.contains_key("hasgroups") => format!(
+            "the provider has left the claim {name} out, because it is too long (group overage): let it send only the groups of this \
+             application, or use roles"
+        ),
+        None => format!("the token has no claim {name}"),
+        Some(_) if !is_trusted(claims, name) => "the address is not verified (email_verified)".to_owned(),
+        Some(value) => format!("the claim {name} is {:.200}", value.to_string()),
     }
 }

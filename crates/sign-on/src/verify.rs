@@ -1,10 +1,13 @@
 //! Checks a token. `jsonwebtoken` reads it and checks its claims; `ring` verifies its signature.
 
+use std::sync::Arc;
+
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, Validation};
 use ring::signature::{self as schemes, RsaPublicKeyComponents, UnparsedPublicKey};
 
+use crate::contact::AHEAD;
 use crate::provider::Provider;
 use crate::{Claims, Refusal, Result, text};
 
@@ -13,9 +16,6 @@ const ALGORITHMS: [Algorithm; 9] = {
     use Algorithm::*;
     [RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA]
 };
-
-/// The clock of a provider may be so many seconds ahead.
-const AHEAD: u64 = 60;
 
 static RING: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
@@ -71,7 +71,6 @@ fn refusal(error: Error) -> Refusal {
         ErrorKind::ExpiredSignature => return Refusal::Expired,
         ErrorKind::InvalidSignature => "its signature is wrong".to_owned(),
         ErrorKind::InvalidIssuer => "it has another issuer".to_owned(),
-        ErrorKind::InvalidAudience => "it is for another audience".to_owned(),
         ErrorKind::ImmatureSignature => "it is not valid yet: check the clocks".to_owned(),
         ErrorKind::MissingRequiredClaim(claim) => format!("it lacks the claim {claim}"),
         ErrorKind::InvalidAlgorithm | ErrorKind::UnsupportedAlgorithm => {
@@ -89,11 +88,15 @@ pub(crate) fn claimed_issuer(token: &str) -> Result<String> {
 
 impl Provider {
     /// The claims of a token of this provider for one of `audiences`.
-    pub(crate) async fn verify(&self, token: &str, audiences: &[String]) -> Result<Claims> {
+    pub(crate) async fn verify(self: &Arc<Self>, token: &str, audiences: &[String]) -> Result<Claims> {
         let _ = RING.install_default();
         let header = jsonwebtoken::decode_header(token).map_err(refusal)?;
         if !ALGORITHMS.contains(&header.alg) {
-            return Err(refusal(ErrorKind::InvalidAlgorithm.into()));
+            let why = format!(
+                "its algorithm {:?} is not accepted: let the provider sign with an RSA or EC key",
+                header.alg
+            );
+            return Err(Refusal::Invalid(why));
         }
         if header.crit.as_ref().is_some_and(|names| !names.is_empty()) {
             return Err(Refusal::Invalid(
@@ -102,7 +105,7 @@ impl Provider {
         }
         let mut validation = Validation::new(header.alg);
         validation.set_required_spec_claims(&["aud", "exp", "iss", "sub"]);
-        validation.set_issuer(&[&self.issuer]);
+        validation.set_issuer(&self.issuers());
         validation.set_audience(audiences);
         // Together, these leave no leeway for `exp`.
         (
@@ -130,6 +133,16 @@ impl Provider {
                     ) =>
                 {
                     outcome = Err(refusal(error));
+                }
+                // The signature is right, so the claim can be shown.
+                Err(error) if *error.kind() == ErrorKind::InvalidAudience => {
+                    let claims: Claims =
+                        jsonwebtoken::dangerous::insecure_decode_claims(token).map_err(refusal)?;
+                    let named = claims.get("aud").map(ToString::to_string).unwrap_or_default();
+                    return Err(Refusal::Invalid(format!(
+                        "it is for the audience {named:.200}, and not for {}",
+                        audiences.join(" or ")
+                    )));
                 }
                 Err(error) => return Err(refusal(error)),
                 Ok(decoded) if text(&decoded.claims, "sub").is_empty() => {

@@ -3,8 +3,9 @@
 //!
 //! Invariant: only a gateway adds rights, which can act for any user anyway. From everybody else they can only take rights away.
 
-use minfs_proto::admin::Grant;
-use minfs_proto::metadata::{ANONYMOUS, BY_KEY, BY_POLICY, MAX_BY_POLICY, USER};
+use minfs_proto::admin::{Grant, User};
+use minfs_proto::limits::MAX_GRANTS;
+use minfs_proto::metadata::{ANONYMOUS, BY_KEY, BY_POLICY, MAX_BY_POLICY, USER, WITHIN};
 use minfs_proto::path::CleanPath;
 use minfs_state::domain::command::{Credential, Limit, Subject};
 use minfs_state::domain::state::Right;
@@ -18,6 +19,8 @@ pub(super) struct ByPolicy {
     grants: Vec<(CleanPath, Right)>,
     /// See [`BY_KEY`].
     buckets: Option<CleanPath>,
+    /// See [`WITHIN`].
+    within: Option<Vec<(CleanPath, Right)>>,
     is_anonymous: bool,
     is_from_gateway: bool,
 }
@@ -34,13 +37,24 @@ impl ByPolicy {
                 .get(BY_KEY)
                 .map(|root| (HeaderName::from_static(BY_KEY), root.clone())),
         );
+        sent.extend(
+            headers
+                .get(WITHIN)
+                .map(|grants| (HeaderName::from_static(WITHIN), grants.clone())),
+        );
         let sent = MetadataMap::from_headers(sent);
         let buckets = sent.get_bin(BY_KEY).and_then(|root| root.to_bytes().ok());
         let grants = sent.get_all_bin(BY_POLICY).into_iter().filter_map(|value| {
             let grant = Grant::decode(value.to_bytes().ok()?).ok()?;
             grant_from_proto(&grant).ok()
         });
+        let within = sent.get_bin(WITHIN).map(|value| {
+            let user = value.to_bytes().ok().and_then(|bytes| User::decode(bytes).ok());
+            let grants = user.into_iter().flat_map(|user| user.grants).take(MAX_GRANTS);
+            grants.filter_map(|grant| grant_from_proto(&grant).ok()).collect()
+        });
         ByPolicy {
+            within,
             grants: grants.collect(),
             buckets: buckets.and_then(|root| CleanPath::parse(str::from_utf8(&root).ok()?).ok()),
             is_anonymous: headers.get(USER).is_some_and(|user| user == ANONYMOUS),
@@ -69,6 +83,7 @@ impl ByPolicy {
         }
         if let Subject::User(credential) = subject {
             credential.limits.extend(self.buckets.map(Limit::ByKey));
+            credential.limits.extend(self.within.map(Limit::Within));
         }
     }
 }

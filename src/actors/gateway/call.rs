@@ -282,6 +282,11 @@ impl Call {
         self.metadata.get(metadata::TOKEN)?.to_str().ok()
     }
 
+    /// The grants to which a gateway has limited this call.
+    pub fn limiting_grants(&self) -> Option<tonic::metadata::BinaryMetadataValue> {
+        self.metadata.get_bin(metadata::WITHIN).cloned()
+    }
+
     /// What the client said of its process.
     pub fn process(&self) -> Option<tonic::metadata::AsciiMetadataValue> {
         self.metadata.get(metadata::PROCESS).cloned()

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::Either;
-use minfs_daemon::connections::Tenant;
+use minfs_daemon::connections::{Connection, Tenant};
 use minfs_daemon::logging::LogThrottle;
 use minfs_daemon::record::Author;
 use minfs_proto::{Rpc, metadata};
@@ -129,6 +129,8 @@ enum Claim {
     Nothing,
     /// Nothing, and it comes from an account that does not own this server.
     OtherAccount,
+    /// Nothing, and it comes from another machine through the relay.
+    OtherMachine,
     /// The certificate of a user, or of a server that acts for this user.
     User(String),
     /// The same, of a gateway.
@@ -153,6 +155,7 @@ impl Claim {
             Claim::Old(_) | Claim::User(_) | Claim::UserOfGateway(_) | Claim::Token(..) => true,
             Claim::Nothing
             | Claim::OtherAccount
+            | Claim::OtherMachine
             | Claim::Gateway(_)
             | Claim::MetaServer
             | Claim::DataServer(_)
@@ -165,6 +168,8 @@ impl Claim {
 fn claim_of(request: &mut Request<Body>, required: bool) -> Claim {
     let is_old = request.extensions().get::<FromOldClient>().is_some();
     let is_other = request.extensions().get() == Some(&Account::Other);
+    let connection = request.extensions().get::<Arc<Connection>>();
+    let is_relayed = connection.is_some_and(|connection| connection.is_relayed());
     let identity = identity_of(request);
     let headers = request.headers_mut();
     let role = identity.as_ref().map(|identity| identity.role);
@@ -183,10 +188,10 @@ fn claim_of(request: &mut Request<Body>, required: bool) -> Claim {
         return acts_for.map_or(Claim::ThisProcess, Claim::UserOfGateway);
     }
     let Some(Identity { role, name }) = identity else {
-        return if is_other {
-            Claim::OtherAccount
-        } else {
-            Claim::Nothing
+        return match is_other {
+            true if is_relayed => Claim::OtherMachine,
+            true => Claim::OtherAccount,
+            false => Claim::Nothing,
         };
     };
     match role {
@@ -268,7 +273,7 @@ impl Backend {
         let mut asker = Asker::new(rule);
         match claim {
             Claim::Nothing | Claim::OtherAccount if rule == Rule::Anybody => {}
-            Claim::OtherAccount => return Err(Failure::Unauthenticated(NEEDS_TOKEN)),
+            Claim::OtherAccount | Claim::OtherMachine => return Err(Failure::Unauthenticated(NEEDS_TOKEN)),
             Claim::Nothing if self.settings.security.required => {
                 let why = "this cluster needs to know who asks: show a certificate or a token";
                 return Err(Failure::Unauthenticated(why));

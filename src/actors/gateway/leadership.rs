@@ -148,6 +148,9 @@ impl Leadership {
                     None => (metadata::USER, credential.user.as_str()),
                 };
                 headers.insert(key, MetadataValue::try_from(value).ok()?);
+                if let Some(grants) = call.limiting_grants() {
+                    headers.insert_bin(metadata::WITHIN, grants);
+                }
                 // Without certificates, only this makes the leader of the same `minfs server` heed the user.
                 if let Some(process) = call.process() {
                     headers.insert(metadata::PROCESS, process);

@@ -15,6 +15,7 @@ use minfs_input::{home, text_file};
 use serde_json::json;
 
 use super::profile::save;
+use super::users::servers_in_place_of;
 use crate::shared::connection::Connection;
 use crate::shared::environment::Environment;
 use crate::shared::failure::{Exit, Failure, local_failure};
@@ -63,9 +64,18 @@ impl Connect {
             .token
             .parse::<Token>()
             .map_err(|error| Failure::Usage(error.to_string()))?;
-        let server = connection.server.clone().unwrap_or(entrance.servers.join(","));
+        let server = match &connection.server {
+            Some(list) => servers_in_place_of(&entrance, list)?.join(","),
+            None => entrance.servers.join(","),
+        };
         let earlier = Profile::read(&file)?;
-        let is_same_site = fs::read_to_string(dir.join(CA)).is_ok_and(|ca| ca == entrance.ca);
+        let is_same_site = match fs::read_to_string(dir.join(CA)) {
+            // It belongs to root after `sudo minfs connect`.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                return Err(local_failure(&dir, error));
+            }
+            read => read.is_ok_and(|ca| ca == entrance.ca),
+        };
         if earlier.is_some() && !is_same_site {
             let name = &self.name;
             return Err(Error::AlreadyExists(format!(
@@ -131,13 +141,18 @@ impl Connect {
             name => format!("minfs --profile {name}"),
         };
         let in_fstab = file.display().to_string().replace(' ', r"\040");
+        // With sudo, the person is not root.
+        let uid = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
+        let uid = uid.unwrap_or(rustix::process::getuid().as_raw());
         let mut lines = vec![
             String::new(),
             format!("  {minfs} ls /"),
             format!("  mkdir -p ~/minfs && {minfs} mount --daemon -o map_root ~/minfs"),
             String::new(),
             "In /etc/fstab:".to_owned(),
-            format!("  minfs:/  /mnt/minfs  minfs  profile={in_fstab},allow_other,_netdev,nofail  0 0"),
+            format!(
+                "  minfs:/  /mnt/minfs  minfs  profile={in_fstab},map_root={uid},allow_other,_netdev,nofail  0 0"
+            ),
             String::new(),
             format!(
                 "For S3 and the console, you need a key of your user. The site's CA is in {}.",

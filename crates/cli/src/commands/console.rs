@@ -68,7 +68,7 @@ impl Console {
             .try_for_each(|it| it.check_console())
             .map_err(Failure::Usage)?;
         self.providers.check(client)?;
-        let keys = door::keys(client, "console")?;
+        let keys = door::keys(client, "console", settings.sign_on.as_deref())?;
         let (listener, address) = door::listen(&self.listen, addresses::S3 + PORT_OFFSET).await?;
         let record = door::record(self.record.as_deref())?;
         settings.record = record.clone();

@@ -128,12 +128,16 @@ impl Df {
         let stored = client.upkeep().await.ok().and_then(|upkeep| upkeep.stored_bytes);
         let only_past = stored.map(|stored| stored.saturating_sub(root.size));
         let coded = erasure::coded(client).await;
+        // The servers show totals of 0 to a user who may read only below the root.
+        let is_hidden =
+            root.files == 0 && matches!(client.locate("/").await, Err(Error::Denied(_)));
+        let totals = (!is_hidden).then_some(&root);
         if out.json() {
             let mut document = json!({
                 "capacity": capacity,
                 "used": used,
                 "free": free,
-                "files": {"bytes": root.size, "count": root.files},
+                "files": {"bytes": totals.map(|it| it.size), "count": totals.map(|it| it.files)},
                 "past": only_past,
                 "past_since": time(horizon),
                 "snapshots": past.snapshots.len(),
@@ -164,8 +168,10 @@ impl Df {
             ],
             [
                 "files",
-                &self.units.show(root.size),
-                &format!("in {} files, directories and links", root.files),
+                &totals.map_or("-".to_owned(), |it| self.units.show(it.size)),
+                &totals.map_or("you may not read all of them: use `minfs du`".to_owned(), |it| {
+                    format!("in {} files, directories and links", it.files)
+                }),
             ],
             [
                 "past",

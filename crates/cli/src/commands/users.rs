@@ -240,6 +240,12 @@ async fn token(client: &Client, out: &mut Output, to: &SecretFile, name: &str) -
     Ok(Exit::Ok)
 }
 
+/// Reads a typed `list` of addresses. One without a port gets that of the `entrance`.
+pub(super) fn servers_in_place_of(entrance: &Entrance, list: &str) -> Result<Vec<String>, Failure> {
+    let usual = entrance.servers.first().and_then(|it| HostPort::split(it));
+    parse_servers(list, usual.map_or(META_SERVER, |usual| usual.port)).map_err(Failure::Usage)
+}
+
 /// How the person of an invitation reaches the site: as the options say, and otherwise as the site says.
 async fn entrance(
     client: &Client,
@@ -248,9 +254,7 @@ async fn entrance(
 ) -> Result<Entrance, Failure> {
     let mut entrance = client.entrance().await?;
     if let Some(list) = address {
-        let usual = entrance.servers.first().and_then(|it| HostPort::split(it));
-        let port = usual.map_or(META_SERVER, |usual| usual.port);
-        entrance.servers = parse_servers(&list, port).map_err(Failure::Usage)?;
+        entrance.servers = servers_in_place_of(&entrance, &list)?;
     }
     // MINFS_ENDPOINT does not replace what the server knows.
     if (endpoint.is_some() || entrance.endpoint.is_empty())

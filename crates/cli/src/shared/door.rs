@@ -22,7 +22,11 @@ use super::failure::{Failure, local_failure, wait_for_signal};
 use super::output::Output;
 
 /// The keys of the cluster's users, and that in the environment. `door` names the server in messages.
-pub(crate) fn keys(client: &Client, door: &str) -> Result<Arc<ClusterKeys>, Failure> {
+pub(crate) fn keys(
+    client: &Client,
+    door: &str,
+    sign_on: Option<&SignOn>,
+) -> Result<Arc<ClusterKeys>, Failure> {
     let security = client.options().tls.mode();
     let of = |names| AccessKey::from_variables(names).map_err(Failure::Usage);
     let key = match (security, of(VARIABLES)) {
@@ -42,7 +46,8 @@ pub(crate) fn keys(client: &Client, door: &str) -> Result<Arc<ClusterKeys>, Fail
             "the {door} of an open cluster needs a key: set {access_key} and {secret} in the environment"
         )));
     }
-    Ok(Arc::new(ClusterKeys::new(client, key)))
+    let lifetimes = sign_on.map(SignOn::lifetimes).unwrap_or_default();
+    Ok(Arc::new(ClusterKeys::new(client, key).with_lifetimes(lifetimes)))
 }
 
 /// Listens where `--listen` says.

@@ -2,7 +2,7 @@
 
 use askama::Template;
 use http::{StatusCode, header};
-use minfs_client::keys::Key;
+use minfs_client::keys::ScopedKey;
 
 use super::users::is_administrator;
 use crate::failure::Result;
@@ -62,7 +62,7 @@ pub(crate) async fn by_key(request: &Request) -> Result<Response> {
     let (id, secret) = (request.params.get("key").trim(), request.params.get("secret"));
     request.take_turn().await?;
     // A secret that is pasted often has a space or a line break at its end.
-    let is_right = |key: &Key| {
+    let is_right = |key: &ScopedKey| {
         [secret, secret.trim()]
             .iter()
             .any(|typed| signature::is_same(&key.secret, typed))
@@ -96,8 +96,11 @@ pub(crate) async fn by_link(request: &Request) -> Result<Response> {
     }
 }
 
-pub(super) async fn sign_in(request: &Request, id: &str, key: &Key, next: &str) -> Result<Response> {
-    let users = request.console.files_of(&key.user).client().users().await?;
+pub(super) async fn sign_in(request: &Request, id: &str, key: &ScopedKey, next: &str) -> Result<Response> {
+    let mut users = request.console.files_of(key).client().users().await?;
+    if let (Some(scope), [own]) = (&key.scope, &mut users[..]) {
+        own.grants = scope.to_vec();
+    }
     let session = Session {
         key: id.to_owned(),
         until_ms: Time::now().0 + LIFETIME * 1000,

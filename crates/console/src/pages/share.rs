@@ -101,7 +101,9 @@ pub(crate) async fn link(visit: &Visit) -> Result<Response> {
     let until =
         Time::now().0 + lifetime.ok_or_else(|| Failure::invalid("a link works for 30 days at most"))?;
     // A link outlives the temporary key of a sign-on.
-    let id = TemporaryKey::parse(&visit.identity.key).map_or(visit.identity.key.as_str(), |id| id.origin);
+    let lasting =
+        TemporaryKey::parse(&visit.identity.key).map(|id| id.lasting().unwrap_or(id.origin.to_owned()));
+    let id = lasting.as_ref().unwrap_or(&visit.identity.key);
     let key = visit
         .request
         .console
@@ -130,11 +132,11 @@ pub(crate) async fn download(request: &Request) -> Result<Response> {
     let key = request.judge(key, |key| {
         Signer::new(&key.secret).verify(Purpose::Share, &url, params.get("signature"))
     });
-    let key = key.ok_or_else(|| ended("this link is not complete, or its key was deleted"))?;
+    let key = key.ok_or_else(|| ended("this link is not complete, or its key has ended"))?;
     if until < Time::now().0 {
         return Err(ended("this link has expired"));
     }
-    let files = request.console.files_of(&key.user);
+    let files = request.console.files_of(&key);
     content::attachment(request, &files, &without_links(files.client(), &place).await?).await
 }
 
@@ -168,6 +170,7 @@ pub(crate) fn commands(visit: &Visit) -> Result<Response> {
         let key = format!(
             "export AWS_ACCESS_KEY_ID={} AWS_SECRET_ACCESS_KEY=YOUR_SECRET",
             TemporaryKey::parse(&visit.identity.key)
+                .filter(|id| !id.is_lasting)
                 .map_or(quoted(&visit.identity.key), |_| "YOUR_KEY".to_owned())
         );
         let aws = format!(

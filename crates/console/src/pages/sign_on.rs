@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use minfs_client::keys::Key;
 use minfs_sign_on::{Attempt, Door, Refusal, SignOn};
 
 use super::login::{self, LIFETIME, set_cookie};
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::place::encode;
 use crate::response::{Response, redirect};
 use crate::text::shown;
@@ -69,21 +68,19 @@ async fn finish(request: &Request, sign_on: &SignOn) -> Result<Response> {
         .await
     {
         Ok(signed_in) => {
-            let (key, user) = (signed_in.key.key, signed_in.user);
+            let id = signed_in.key.key.id;
+            let key = console
+                .key(&id)
+                .await?
+                .ok_or_else(|| Failure::invalid("your user was deleted"))?;
             let next = percent_encoding::percent_decode_str(next).decode_utf8_lossy();
-            login::sign_in(
-                request,
-                &key.id,
-                &Key {
-                    secret: key.secret,
-                    user,
-                },
-                &next,
-            )
-            .await?
+            login::sign_in(request, &id, &key, &next).await?
         }
         Err(why) => {
-            console.guesses.add(request.address());
+            // An outage must not slow down others behind the same proxy.
+            if !matches!(why, Refusal::Provider(_) | Refusal::Cluster(_)) {
+                console.guesses.add(request.address());
+            }
             refused(request, why)?
         }
     };

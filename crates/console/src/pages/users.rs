@@ -1,8 +1,10 @@
 //! Users, their rights and their keys. The MetaServers decide who may change which.
 
 use askama::Template;
+use minfs_client::keys::{TemporaryKey, is_membership};
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Grant, NewUser, Right, User};
+use minfs_client::proto::metadata::GATEWAY_ITSELF;
 use minfs_client::{NewKey, invitation};
 
 use crate::failure::{Failure, Result};
@@ -47,6 +49,7 @@ impl Account {
             keys: user
                 .keys
                 .into_iter()
+                .filter(|key| !is_membership(&key.id))
                 .map(|key| (key.id, Time(key.since_ms)))
                 .collect(),
             name: user.name,
@@ -122,7 +125,7 @@ async fn user(visit: &Visit, name: &str) -> Result<Response> {
         token: visit.token(),
         account: Account::new(user, view),
         is_own: view == "keys",
-        key_in_use: &visit.identity.key,
+        key_in_use: TemporaryKey::parse(&visit.identity.key).map_or(&visit.identity.key, |id| id.origin),
         can_invite: visit.request.console.has_entrance(),
     };
     visit.page(view, if page.is_own { "Your keys" } else { name }, &page)
@@ -132,6 +135,10 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
     let (client, params, view) = (visit.client(), visit.params(), &visit.request.view);
     let account = params.typed("user", "the name of the user")?;
     let mut back = format!("{view}?user={}", encode(account));
+    // A session of single sign-on has only some rights of its user. So the MetaServers let it manage no keys, and the console does that.
+    let session = TemporaryKey::parse(&visit.identity.key)
+        .filter(|id| id.rules().is_some() && account == visit.identity.viewer.user);
+    let as_gateway = visit.request.console.client().acting_for(GATEWAY_ITSELF);
     let change = match params.get("change") {
         "add" => Change::Add(NewUser::default()),
         "delete" => {
@@ -148,9 +155,19 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
             })
         }
         "revoke" => Change::Revoke(params.path()?.as_str().to_owned()),
+        "delete-key" if session.is_some() && !is_membership(params.get("key")) => {
+            as_gateway
+                .change_user(account, Change::DeleteKey(params.get("key").to_owned()))
+                .await?;
+            return Ok(redirect(&back));
+        }
         "delete-key" => Change::DeleteKey(params.get("key").to_owned()),
         "add-key" => {
-            let (key, back) = (client.add_key(account).await?, &back);
+            let key = match session.and_then(TemporaryKey::new_lasting) {
+                Some((origin, key)) => as_gateway.import_key(account, &origin).await.map(|()| key)?,
+                None => client.add_key(account).await?,
+            };
+            let back = &back;
             return visit.page(view, "New key", &Secret { account, key, back });
         }
         "invite" => return invite(visit, account, &back).await,

@@ -58,6 +58,12 @@ impl Connection {
         self.peer.ip().to_canonical()
     }
 
+    /// Whether a relay has opened it for a client at another address.
+    pub fn is_relayed(&self) -> bool {
+        self.caller()
+            .is_some_and(|caller| caller.address.to_canonical() != self.peer.ip().to_canonical())
+    }
+
     /// Who opened it. `None`: it is no connection for gRPC.
     pub fn caller(&self) -> Option<&Caller> {
         self.caller.get()

@@ -20,11 +20,11 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'*')
     .remove(b' ');
 
-/// A message has one record: many receivers read only the first. `marker`: the id of the delete marker.
+/// A message has one record: many receivers read only the first. `removed`: the id of the delete marker, or of the version that was deleted.
 pub(crate) fn of(
     change: &Change,
     event: &str,
-    marker: Option<&str>,
+    removed: Option<&str>,
     rule: &str,
     region: &str,
 ) -> bytes::Bytes {
@@ -47,11 +47,11 @@ pub(crate) fn of(
         .as_ref()
         .filter(|node| node.has_version_id)
         .map(|node| version_id(stored_at(node)));
-    if let Some(id) = version.as_deref().or(marker) {
+    if let Some(id) = version.as_deref().or(removed) {
         object["versionId"] = id.into();
     }
     let time = UNIX_EPOCH + Duration::from_millis(Moment::of_change(*stamp).unix_ms().unsigned_abs());
-    // The history does not say who has made the present version. Some SDKs refuse a record without these fields.
+    // The history does not say who has made the present version. Some SDKs refuse a record without these fields, or without an address.
     let nobody = json!({"principalId": ""});
     let record = json!({
         "eventVersion": "2.1",
@@ -60,7 +60,7 @@ pub(crate) fn of(
         "eventTime": humantime::format_rfc3339_millis(time).to_string(),
         "eventName": event,
         "userIdentity": nobody,
-        "requestParameters": {"sourceIPAddress": ""},
+        "requestParameters": {"sourceIPAddress": "0.0.0.0"},
         "responseElements": {"x-amz-request-id": "", "x-amz-id-2": ""},
         "s3": {
             "s3SchemaVersion": "1.0",

@@ -7,6 +7,7 @@ use minfs_client::proto::object_keys::{MAX_KEY_BYTES, NOTIFICATION};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const CREATED: &str = "ObjectCreated:Put";
+pub(crate) const COMPLETED: &str = "ObjectCreated:CompleteMultipartUpload";
 pub(crate) const DELETED: &str = "ObjectRemoved:Delete";
 pub(crate) const MARKED: &str = "ObjectRemoved:DeleteMarkerCreated";
 
@@ -30,7 +31,8 @@ pub struct Rule {
 /// The events that a name in a rule stands for. The state does not tell a put from a copy.
 fn meant_by(name: &str) -> &'static [&'static str] {
     match name.strip_prefix("s3:").and_then(|name| name.split_once(':')) {
-        Some(("ObjectCreated", "*" | "Put" | "Post" | "Copy" | "CompleteMultipartUpload")) => &[CREATED],
+        Some(("ObjectCreated", "*" | "Put" | "Post" | "Copy")) => &[CREATED],
+        Some(("ObjectCreated", "CompleteMultipartUpload")) => &[COMPLETED],
         Some(("ObjectRemoved", "*")) => &[DELETED, MARKED],
         Some(("ObjectRemoved", "Delete")) => &[DELETED],
         Some(("ObjectRemoved", "DeleteMarkerCreated")) => &[MARKED],
@@ -79,6 +81,18 @@ pub(crate) fn completed(mut rules: Vec<Rule>, old: &[Rule], now: u64) -> Result<
             return Err(format!(
                 "MinFS does not send {name:.80}, but only s3:ObjectCreated:* and s3:ObjectRemoved:* (mc: --event put,delete)"
             ));
+        }
+        let has = |name: &str| {
+            rule.events
+                .iter()
+                .any(|it| it.strip_prefix("s3:ObjectCreated:") == Some(name))
+        };
+        // `apply` gives the stored rules again at each start.
+        let is_stored = old
+            .iter()
+            .any(|it| it.events == rule.events && it.target == rule.target);
+        if (has("Copy") || has("Post")) && !has("Put") && !has("*") && !is_stored {
+            return Err("MinFS cannot tell a copy or a form from a put, so this rule would match every new object: use s3:ObjectCreated:*".to_owned());
         }
         if rule.events.is_empty() || rule.target.is_empty() {
             return Err("a rule for events needs a target and an event".to_owned());

@@ -1,35 +1,35 @@
-//! Follows the changes of the cluster for one target, and sends their events. While the target is away, it reads nothing.
+//! Follows the changes of the cluster for one target, and puts their events into its outbox. While that is full, it reads nothing.
 //!
-//! Invariant: the last state of each key that has changed up to the stored cursor has arrived.
+//! Invariant: the last state of each key that has changed up to the stored cursor has arrived, or is stored beside the cursor.
 
+mod cursor;
 mod meanings;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use minfs_client::proto::v1::ListObjectsRequest;
-use minfs_client::{AttributeChange, ChangedPath, Client, Error, Kind, Moment, Node, Reason, Result, Watch};
+use minfs_client::proto::v1::{ListObjectsRequest, ObjectVersion};
+use minfs_client::{ChangedPath, Client, Error, Kind, Moment, Node, Reason, Result, Watch};
 use tokio::time::{sleep, timeout};
 
+use self::cursor::Cursor;
 use self::meanings::Found;
-use super::file_at;
 use crate::events::changes::{Change, Listing, is_same_object};
 use crate::events::message;
-use crate::events::rules::{self, CREATED, DELETED, MARKED, Rule};
+use crate::events::outbox::Subject;
+use crate::events::rules::{self, COMPLETED, CREATED, DELETED, MARKED, Rule};
 use crate::events::targets::Target;
 use crate::store::attributes::Attributes;
 use crate::store::delete::{ERASED, EVENTS};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 
-/// The extended attributes of the target's file, in decimal: its cursor, and [`Target::lost`].
-const CURSOR: &str = "s3.cursor";
-const LOST: &str = "s3.lost";
-
 /// The cursor is stored so often while events are sent, and so often while there are none.
 const STORE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+
+/// An event that the receiver has refused for so long is given up if its bucket has no rule for the target any more.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 
 /// The pause after some changes, in which the next ones gather.
 const GATHER: Duration = Duration::from_millis(50);
@@ -49,7 +49,7 @@ const MAX_PATHS: usize = 2000;
 const MAX_WAITING: usize = 100_000;
 const MAX_AHEAD: usize = 100_000;
 
-/// The requests that are under way at once, to the target or to the cluster.
+/// The requests that are under way at once, to the cluster.
 const AT_ONCE: usize = 16;
 
 /// A bucket and a key.
@@ -60,6 +60,18 @@ struct Bucket {
     node: Node,
     rules: Vec<Rule>,
     is_present: bool,
+    /// The stamp at which its last rule was removed. The changes before it are still sent.
+    until: Option<u64>,
+}
+
+/// What a removal has removed.
+enum Removed {
+    /// The key, or nothing.
+    Key,
+    /// The key, by the delete marker with this id.
+    ByMarker(String),
+    /// The version with this id.
+    Version(String),
 }
 
 /// A file that may be half written.
@@ -74,24 +86,27 @@ pub(crate) struct Sender<'a> {
     client: Client,
     pub(crate) target: &'a Target,
     region: &'a str,
-    /// The file with the cursor.
-    file: String,
+    cursor: Cursor,
     /// Each change up to this stamp is sent, or waits. `None`: the stored cursor is not read yet.
     done: Option<u64>,
-    stored: (u64, Instant),
-    has_sent: bool,
+    /// When the cursor is stored next, although no event is sent.
+    store_due: Instant,
     buckets: HashMap<String, Bucket>,
     waiting: HashMap<Name, Waiting>,
     /// The stamps of sent events that are later than `done`. The watch will name them, too.
     ahead: HashMap<Name, u64>,
 }
 
+fn removals_in(bucket: &str) -> String {
+    format!("removals in the bucket {bucket}")
+}
+
 fn name_of(change: &Change) -> Name {
     (change.bucket.clone(), change.key.clone())
 }
 
-/// All other doors store a file in one step, with its checksum.
-fn may_be_partial(node: &Node) -> bool {
+/// Whether a mount may still be writing this file. All other interfaces store a file in one step, with its checksum.
+pub fn may_be_partial(node: &Node) -> bool {
     node.kind() == Kind::File && node.md5.is_empty() && Attributes::of(node).content.is_none()
 }
 
@@ -102,10 +117,9 @@ impl<'a> Sender<'a> {
             client: session.client().linearizable(),
             target,
             region,
-            file: format!("{directory}/{}", target.name),
+            cursor: Cursor::at(format!("{directory}/{}", target.name)),
             done: None,
-            stored: (0, Instant::now()),
-            has_sent: false,
+            store_due: Instant::now() + STORE_EVERY.1,
             buckets: HashMap::new(),
             waiting: HashMap::new(),
             ahead: HashMap::new(),
@@ -114,11 +128,18 @@ impl<'a> Sender<'a> {
 
     /// It does not return, and can be cancelled at any moment.
     pub(crate) async fn run(&mut self) {
-        loop {
-            if let Err(error) = self.follow().await {
-                self.target.note_failure(&error.to_string());
+        let target = self.target;
+        let follow = async {
+            loop {
+                if let Err(error) = self.follow().await {
+                    target.note_failure(&error.to_string());
+                }
+                sleep(TICK).await;
             }
-            sleep(TICK).await;
+        };
+        tokio::select! {
+            () = follow => {}
+            never = target.outbox.deliver(target) => match never {},
         }
     }
 
@@ -126,6 +147,7 @@ impl<'a> Sender<'a> {
     pub(crate) async fn finish(&mut self) {
         self.target.note_progress();
         self.store_cursor().await;
+        self.target.outbox.clear();
     }
 
     fn root(&self) -> &'a str {
@@ -138,16 +160,7 @@ impl<'a> Sender<'a> {
 
     async fn follow(&mut self) -> Result<()> {
         if self.done.is_none() {
-            let stored = file_at(&self.client, &self.file).await?.extended;
-            let number = |name| {
-                stored
-                    .get(name)
-                    .and_then(|text| str::from_utf8(text).ok()?.parse().ok())
-                    .unwrap_or(0)
-            };
-            self.target.lost.fetch_max(number(LOST), Ordering::Relaxed);
-            self.stored.0 = number(CURSOR);
-            self.done = Some(self.stored.0);
+            self.done = Some(self.cursor.read(&self.client, self.target).await?);
         }
         let resumed = self
             .client
@@ -188,13 +201,7 @@ impl<'a> Sender<'a> {
             self.advance(&watch);
             self.release().await?;
             self.target.note_progress();
-            if self.stored.1.elapsed()
-                >= if self.has_sent {
-                    STORE_EVERY.0
-                } else {
-                    STORE_EVERY.1
-                }
-            {
+            if self.store_due <= Instant::now() {
                 self.store_cursor().await;
             }
             if !is_behind {
@@ -207,32 +214,35 @@ impl<'a> Sender<'a> {
         let done = watch.moment().number();
         self.done = Some(done);
         self.ahead.retain(|_, stamp| *stamp > done);
+        self.buckets
+            .retain(|_, bucket| bucket.until.is_none_or(|until| until > done));
     }
 
     async fn store_cursor(&mut self) {
-        let first_waiting = self.waiting.values().map(|it| it.change.stamp - 1).min();
-        let cursor = first_waiting.unwrap_or(u64::MAX).min(self.after());
-        let has_moved = cursor > std::mem::replace(&mut self.stored, (cursor, Instant::now())).0;
-        if has_moved {
-            let set_extended = [(CURSOR, cursor), (LOST, self.target.lost.load(Ordering::Relaxed))]
-                .map(|(name, number)| (name.to_owned(), number.to_string().into()))
-                .into();
-            let change = AttributeChange {
-                set_extended,
-                ..AttributeChange::default()
-            };
-            let stored = async {
-                file_at(&self.client, &self.file).await?;
-                self.client.set_attributes(&self.file, change).await
-            };
-            // The only harm is that events come twice. On a full disk the servers would let it wait.
-            let late = |_| Err(Error::Unavailable("the servers take too long".to_owned()));
-            if let Err(error) = timeout(STORE_EVERY.0, stored).await.unwrap_or_else(late) {
-                self.stored = (0, Instant::now() + 10 * STORE_EVERY.0);
-                log::warn!("the cursor of {} is not stored: {error}", self.target.name);
-            }
+        let (Some(done), outbox) = (self.done, &self.target.outbox) else {
+            return;
+        };
+        for Subject { bucket, key, .. } in
+            outbox.give_up(GIVE_UP_AFTER, |it| self.buckets.contains_key(&it.bucket))
+        {
+            self.target.note_loss(
+                &format!("an event for {bucket}/{key}"),
+                "it refuses that event, whose rule is gone",
+            );
         }
-        self.has_sent = false;
+        let (unsent, parked) = outbox.checkpoint();
+        let is_idle = outbox.is_empty();
+        let waiting = self.waiting.values().map(|it| it.change.stamp - 1);
+        let cursor = waiting.fold(unsent.min(done), u64::min);
+        self.store_due = Instant::now()
+            + match self.cursor.store(&self.client, self.target, cursor, parked).await {
+                Ok(()) if is_idle => STORE_EVERY.1,
+                Ok(()) => STORE_EVERY.0,
+                Err(error) => {
+                    log::warn!("the cursor of {} is not stored: {error}", self.target.name);
+                    10 * STORE_EVERY.0
+                }
+            };
     }
 
     /// Notes the rules of the directory that has the name of a bucket, or had it.
@@ -245,7 +255,8 @@ impl<'a> Sender<'a> {
         match self.buckets.get_mut(&node.name) {
             // The removals in the bucket that it has replaced are still to be sent.
             Some(old) if rules.is_empty() && old.node.inode != node.inode => old.is_present = false,
-            _ if rules.is_empty() => drop(self.buckets.remove(&node.name)),
+            Some(old) if rules.is_empty() => old.until = old.until.or(Some(node.version)),
+            None if rules.is_empty() => {}
             old => {
                 // `mc` changes a rule by removing it and adding another one.
                 let since = old.iter().flat_map(|it| &it.rules).map(|rule| rule.since).min();
@@ -258,6 +269,7 @@ impl<'a> Sender<'a> {
                         node,
                         rules,
                         is_present,
+                        until: None,
                     },
                 );
             }
@@ -297,12 +309,21 @@ impl<'a> Sender<'a> {
     /// No server remembers the names that have changed, so all keys are listed.
     async fn catch_up(&mut self, same: &HashSet<String>) -> Result<()> {
         let began = Instant::now();
-        self.send_or_hold(self.erased().await?).await?;
+        for (change, versions) in self.erased().await? {
+            self.send_erased(&change, versions).await?;
+        }
         let buckets = Vec::from_iter(self.buckets.keys().cloned());
         for bucket in &buckets {
             self.send_prefix(bucket, "", !same.contains(bucket)).await?;
         }
         self.check_history(&buckets).await?;
+        let last_erased = self.client.snapshots().await?.last_erased;
+        if buckets.iter().any(|it| self.after_in(it) < last_erased) {
+            self.target.note_loss(
+                "removals",
+                "something was deleted forever, and no MetaServer remembers its name",
+            );
+        }
         self.buckets.retain(|_, it| it.is_present);
         log::info!(
             "events for {} have caught up: {} buckets in {:.1?}",
@@ -353,7 +374,7 @@ impl<'a> Sender<'a> {
                 .filter(|it| self.after_in(it) < past.horizon.max(past.latest_horizon))
             {
                 self.target.note_loss(
-                    bucket,
+                    &removals_in(bucket),
                     "their history has expired (history.keep, or space was short)",
                 );
             }
@@ -390,7 +411,8 @@ impl<'a> Sender<'a> {
                 && !self.send_prefix(path, "", true).await?
                 && *had_content
             {
-                self.target.note_loss(path, "it was deleted forever");
+                self.target
+                    .note_loss(&removals_in(path), "it was deleted forever");
             }
         }
         let own = &*self;
@@ -398,18 +420,27 @@ impl<'a> Sender<'a> {
             .map(|changed| own.meaning_of(changed).boxed())
             .buffered(AT_ONCE);
         let (mut changes, mut prefixes) = (BTreeMap::new(), Vec::<(Name, bool)>::new());
-        changes.extend(erased.into_iter().map(|change| (name_of(&change), change)));
         for found in meanings.try_concat().await? {
             match found {
                 Found::Key(change) => drop(changes.insert(name_of(&change), *change)),
                 Found::Prefix(name, had_content) => prefixes.push((name, had_content)),
             }
         }
+        for (change, versions) in erased {
+            // The watch has named the key, too. Unless it is back, that is the same removal.
+            let name = name_of(&change);
+            if changes.get(&name).is_some_and(|it| it.node.is_none()) {
+                changes.remove(&name);
+            }
+            self.send_erased(&change, versions).await?;
+        }
         self.send_or_hold(changes.into_values().collect()).await?;
         for ((bucket, prefix), had_content) in prefixes {
             if !self.send_prefix(&bucket, &prefix, false).await? && had_content {
-                self.target
-                    .note_loss(&bucket, &format!("the folder {prefix} was deleted forever"));
+                self.target.note_loss(
+                    &removals_in(&bucket),
+                    &format!("the folder {prefix} was deleted forever"),
+                );
             }
         }
         self.check_history(&searched).await?;
@@ -430,6 +461,7 @@ impl<'a> Sender<'a> {
             let rules = self
                 .buckets
                 .get(&it.bucket)
+                .filter(|bucket| bucket.until.is_none_or(|until| it.stamp <= until))
                 .map_or(&[][..], |bucket| &bucket.rules);
             // A page of the watch may be older than a listing that was read before it.
             let is_outdated = self
@@ -522,54 +554,90 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Returns when all have arrived. No two are about one key.
+    /// Puts their events into the outbox. No two are about one key.
     async fn send(&mut self, changes: &[Change]) -> Result<()> {
-        let own = &*self;
-        let sent = Vec::from_iter(changes.iter().map(|change| own.send_one(change).boxed()));
-        stream::iter(sent)
-            .buffer_unordered(AT_ONCE)
-            .try_collect::<()>()
-            .await?;
-        self.has_sent |= !changes.is_empty();
+        let markers = Vec::from_iter(changes.iter().map(|change| self.marker_of(change).boxed()));
+        let markers: Vec<_> = stream::iter(markers).buffered(AT_ONCE).try_collect().await?;
+        for (change, marker) in changes.iter().zip(markers) {
+            let is_multipart = |node| {
+                Attributes::of(node)
+                    .content
+                    .is_some_and(|it| it.upload.is_some() || !it.parts.is_empty())
+            };
+            match (&change.node, marker) {
+                (Some(node), _) if is_multipart(node) => {
+                    self.enqueue(change, &[CREATED, COMPLETED], Removed::Key).await
+                }
+                (Some(_), _) => self.enqueue(change, &[CREATED], Removed::Key).await,
+                (None, None) => self.enqueue(change, &[DELETED], Removed::Key).await,
+                // The marker was announced already. A version below it has gone.
+                (None, Some(marker)) if marker.stored <= self.after() => {}
+                (None, Some(marker)) => {
+                    self.enqueue(change, &[MARKED], Removed::ByMarker(marker.id))
+                        .await
+                }
+            }
+        }
         let room = MAX_AHEAD.saturating_sub(self.ahead.len());
         self.ahead
             .extend(changes.iter().take(room).map(|it| (name_of(it), it.stamp)));
         Ok(())
     }
 
-    async fn send_one(&self, change: &Change) -> Result<()> {
-        let Some(bucket) = self.buckets.get(&change.bucket) else {
-            return Ok(());
-        };
-        let marker = match (&change.node, Versioning::of(&bucket.node)) {
-            (Some(_), _) | (None, Versioning::Never) => None,
-            (None, Versioning::Enabled | Versioning::Suspended) => self.marker_of(change).await?,
-        };
-        let event = match (&change.node, &marker) {
-            (Some(_), _) => CREATED,
-            (None, Some(_)) => MARKED,
-            (None, None) => DELETED,
-        };
-        if let Some(rule) = bucket
-            .rules
-            .iter()
-            .find(|rule| rule.sends(event, &change.key, change.stamp))
-        {
-            self.target
-                .deliver(message::of(
-                    change,
-                    event,
-                    marker.as_deref(),
-                    &rule.id,
-                    self.region,
-                ))
-                .await;
+    /// Sends the removal of `versions` of a key that has no object now.
+    async fn send_erased(&mut self, change: &Change, versions: Vec<String>) -> Result<()> {
+        self.waiting.remove(&name_of(change));
+        if versions.is_empty() || self.marker_of(change).await?.is_some() {
+            self.send(std::slice::from_ref(change)).await?;
+        }
+        for version in versions {
+            self.enqueue(change, &[DELETED], Removed::Version(version)).await;
         }
         Ok(())
     }
 
-    /// The id of the delete marker that a removal has made.
-    async fn marker_of(&self, change: &Change) -> Result<Option<String>> {
+    /// Puts the first of `events` that a rule wants into the outbox.
+    async fn enqueue(&mut self, change: &Change, events: &[&str], removed: Removed) {
+        let rules = self
+            .buckets
+            .get(&change.bucket)
+            .map_or(&[][..], |bucket| &bucket.rules);
+        let wanted = |event| {
+            Some((
+                event,
+                rules
+                    .iter()
+                    .find(|rule| rule.sends(event, &change.key, change.stamp))?,
+            ))
+        };
+        let (id, erased) = match removed {
+            Removed::Key => (None, None),
+            Removed::ByMarker(id) => (Some(id), None),
+            Removed::Version(id) => (Some(id.clone()), Some(id)),
+        };
+        let message = (events.iter().copied().find_map(wanted))
+            .map(|(event, rule)| message::of(change, event, id.as_deref(), &rule.id, self.region));
+        while message.is_some() && self.target.outbox.is_full() {
+            sleep(TICK).await;
+        }
+        self.store_due = self.store_due.min(Instant::now() + STORE_EVERY.0);
+        let (bucket, key) = name_of(change);
+        // The change may be older than its stamp, so the cursor stays where it is now.
+        let stamp = change.stamp.min(self.after() + 1);
+        self.target
+            .outbox
+            .replace(Subject { bucket, key, erased }, message, Some(stamp));
+    }
+
+    /// The delete marker that hides a removed key.
+    async fn marker_of(&self, change: &Change) -> Result<Option<ObjectVersion>> {
+        let versioning = self
+            .buckets
+            .get(&change.bucket)
+            .map(|it| Versioning::of(&it.node));
+        if change.node.is_some() || versioning.is_none_or(|it| it == Versioning::Never) {
+            return Ok(None);
+        }
         let request = ListObjectsRequest {
             target: Some(self.session.bucket_target(&change.bucket)),
             prefix: change.key.clone(),
@@ -580,8 +648,6 @@ impl<'a> Sender<'a> {
             Err(error) if error.is_user_mistake() => None,
             page => page?.versions.into_iter().next(),
         };
-        Ok(newest
-            .filter(|it| it.key == change.key && it.node.is_none())
-            .map(|it| it.id))
+        Ok(newest.filter(|it| it.key == change.key && it.node.is_none()))
     }
 }

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use minfs_client::proto::object_keys::is_bucket_name;
 use minfs_daemon::metrics::Labeled;
@@ -17,13 +17,15 @@ use minfs_daemon::outbound;
 use minfs_daemon::yaml::{self, Secret};
 use serde::Deserialize;
 
+use crate::events::outbox::{Outbox, Receiver};
+use crate::events::pace::Trouble;
 use crate::store::clock::now_ms;
 
-/// How long a receiver may take.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Each request gets its own limit, which is shorter.
+const LONGEST_REQUEST: Duration = Duration::from_secs(3600);
 
-/// The pause after a failure doubles from the first to the second.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The most targets without a place in the file that are reported.
+const MAX_ORPHANS: usize = 32;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -44,11 +46,17 @@ struct Entry {
 
 /// The webhooks to which buckets can send events. The default has none.
 #[derive(Default)]
-pub struct Webhooks(Vec<Target>);
+pub struct Webhooks {
+    targets: Vec<Target>,
+    /// The buckets whose rules name a target that does not take them, by the name of that target.
+    orphans: Mutex<BTreeMap<String, Vec<String>>>,
+}
 
 impl std::fmt::Debug for Webhooks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.0.iter().map(|it| &it.name)).finish()
+        f.debug_list()
+            .entries(self.targets.iter().map(|it| &it.name))
+            .finish()
     }
 }
 
@@ -63,8 +71,11 @@ pub(crate) struct Target {
     failed: AtomicU64,
     /// When events were last lost, in Unix seconds.
     pub(crate) lost: AtomicU64,
-    /// Since when no event has got through.
+    /// Since when the changes of the cluster cannot be read.
     stuck: Mutex<Option<Instant>>,
+    /// Whether the last request has found the receiver away. Only the first one in a row is logged.
+    is_away: AtomicBool,
+    pub(crate) outbox: Outbox,
 }
 
 impl Webhooks {
@@ -84,33 +95,63 @@ impl Webhooks {
             .into_iter()
             .map(target)
             .collect::<Result<_, _>>()
-            .map(Self)
+            .map(|targets| Self {
+                targets,
+                orphans: Mutex::default(),
+            })
     }
 
-    /// The tokens and the files of CAs that cannot be read now. The events of these targets wait.
+    /// The tokens and the files of CAs that cannot be read now. The events of these targets wait. Also the rules whose events go
+    /// nowhere.
     pub fn problems(&self) -> Vec<String> {
         let problem = |target: &Target| {
             let token = target.token.as_ref().and_then(|token| token.read().err());
             let why = token.or(target.http.client().err())?;
             Some(format!("the webhook {} gets no events: {why}", target.name))
         };
-        self.0.iter().filter_map(problem).collect()
+        let orphan = |(target, buckets): (&String, &Vec<String>)| {
+            let (first, others) = (
+                buckets.first().map_or("", String::as_str),
+                buckets.len().saturating_sub(1),
+            );
+            let others = if others > 0 {
+                format!(" and of {others} more")
+            } else {
+                String::new()
+            };
+            format!(
+                "the events of the bucket {first}{others} go nowhere: --webhooks has no target {target:.80} that takes them"
+            )
+        };
+        self.targets
+            .iter()
+            .filter_map(problem)
+            .chain(self.orphans().iter().map(orphan))
+            .collect()
+    }
+
+    fn orphans(&self) -> MutexGuard<'_, BTreeMap<String, Vec<String>>> {
+        self.orphans.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_orphans(&self, orphans: BTreeMap<String, Vec<String>>) {
+        *self.orphans() = orphans.into_iter().take(MAX_ORPHANS).collect();
     }
 
     pub(crate) fn all(&self) -> &[Target] {
-        &self.0
+        &self.targets
     }
 
     /// Whether `bucket` may send to the target with this name.
     pub(crate) fn allow(&self, name: &str, bucket: &str) -> bool {
-        self.0
+        self.targets
             .iter()
             .any(|target| target.name == name && target.takes(bucket))
     }
 
     pub(crate) fn register(&self, registry: &mut Registry) {
         let each = || {
-            self.0
+            self.targets
                 .iter()
                 .map(|target| (vec![("target", target.name.clone())], target))
         };
@@ -132,8 +173,17 @@ impl Webhooks {
             "Attempts to send an event that have failed",
             counters(|it| &it.failed),
         );
-        let stuck = gauges(|it| it.stuck().map_or(0.0, |since| since.elapsed().as_secs_f64()));
-        let help = "For how long the events for a webhook have not got through; 0 if they do";
+        let help = "Events that a webhook refuses, and that are tried again later";
+        registry.register(
+            "s3_events_refused",
+            help,
+            gauges(|it| it.outbox.failures().0 as f64),
+        );
+        let stuck = gauges(|it| {
+            let unread = it.stuck().map(|since| since.elapsed()).unwrap_or_default();
+            unread.max(it.outbox.failures().1).as_secs_f64()
+        });
+        let help = "For how long an event for a webhook has not got through; 0 if all do";
         registry.register_with_unit("s3_events_stuck", help, Unit::Seconds, stuck);
         let lost = gauges(|it| it.lost.load(Ordering::Relaxed) as f64);
         let help = "When events for a webhook were last lost, as a Unix time; 0 if none were";
@@ -143,8 +193,12 @@ impl Webhooks {
 
 impl Target {
     fn new(path: &Path, name: &str, entry: Entry) -> Result<Self, String> {
-        if !is_bucket_name(name) {
-            return Err("its name must have only letters, digits, -, _ and .".to_owned());
+        // MinIO calls a target without a name `_`.
+        if !is_bucket_name(&name.replace('_', "x")) {
+            return Err(
+                "its name must have only letters, digits, -, _ and ., and must not begin with - or ."
+                    .to_owned(),
+            );
         }
         let url = outbound::url(&entry.url).map_err(|why| format!("url {why}"))?;
         let is_valid = |it: &String| it == "*" || is_bucket_name(it.strip_suffix('*').unwrap_or(it));
@@ -160,13 +214,15 @@ impl Target {
                 entry.token_file.as_deref(),
                 entry.token_env.as_deref(),
             )?,
-            http: outbound::Http::new(&url, ca_file, TIMEOUT),
+            http: outbound::Http::new(&url, ca_file, LONGEST_REQUEST),
             url,
             buckets: entry.buckets,
             sent: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             lost: AtomicU64::new(0),
             stuck: Mutex::default(),
+            is_away: AtomicBool::new(false),
+            outbox: Outbox::default(),
         })
     }
 
@@ -202,48 +258,83 @@ impl Target {
         }
     }
 
-    pub(crate) fn note_loss(&self, bucket: &str, why: &str) {
+    /// `what` names the events that may be lost, such as "removals in the bucket photos".
+    pub(crate) fn note_loss(&self, what: &str, why: &str) {
         log::error!(
-            "{} may have missed removals in the bucket {bucket}: {}",
+            "{} may have missed {}: {}",
             self.name,
+            what.escape_debug(),
             why.escape_debug()
         );
         self.lost.store(now_ms().unsigned_abs() / 1000, Ordering::Relaxed);
     }
 
-    /// Returns when the receiver has taken it.
-    pub(crate) async fn deliver(&self, message: bytes::Bytes) {
-        let mut pause = PAUSES.0;
-        while let Err(why) = self.post(message.clone()).await {
-            self.failed.fetch_add(1, Ordering::Relaxed);
-            self.note_failure(&why);
-            tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(PAUSES.1);
-        }
-        self.sent.fetch_add(1, Ordering::Relaxed);
-    }
-
-    async fn post(&self, message: bytes::Bytes) -> Result<(), String> {
-        let mut request = self
-            .http
-            .client()?
-            .post(self.url.clone())
-            .header("content-type", "application/json");
-        if let Some(token) = self.token.as_ref().map(Secret::read).transpose()? {
+    async fn request(&self, message: bytes::Bytes, limit: Duration) -> Result<(), (Trouble, String)> {
+        let away = |why| (Trouble::Unavailable(None), why);
+        let request = self.http.client().map_err(away)?.post(self.url.clone());
+        let mut request = request.timeout(limit).header("content-type", "application/json");
+        if let Some(token) = self.token.as_ref().map(Secret::read).transpose().map_err(away)? {
             // As in MinIO, a token with a space brings its own scheme.
             request = match token.contains(' ') {
                 true => request.header("authorization", token),
                 false => request.bearer_auth(token),
             };
         }
-        let mut answer = request.body(message).send().await.map_err(outbound::cause)?;
+        let mut answer = request
+            .body(message)
+            .send()
+            .await
+            .map_err(|error| match error.is_timeout() {
+                true => (
+                    Trouble::TimedOut,
+                    format!("it has not answered within {} s", limit.as_secs()),
+                ),
+                false => away(outbound::cause(error)),
+            })?;
         // The connection can be used again if a short answer is read to its end.
         if answer.content_length().is_some_and(|length| length < 4096) {
             while let Ok(Some(_)) = answer.chunk().await {}
         }
-        match answer.status() {
-            status if status.is_success() => Ok(()),
-            status => Err(format!("it answers {status}")),
+        let trouble = match answer.status().as_u16() {
+            200..300 => return Ok(()),
+            408 | 429 | 502..=504 => {
+                Trouble::Unavailable(answer.headers().get("retry-after").and_then(retry_after))
+            }
+            _ => Trouble::Refused,
+        };
+        Err((trouble, format!("it answers {}", answer.status())))
+    }
+}
+
+/// The header has a number of seconds, or a date.
+fn retry_after(header: &http::HeaderValue) -> Option<Duration> {
+    let text = header.to_str().ok()?.trim();
+    let until_date = || {
+        httpdate::parse_http_date(text)
+            .ok()?
+            .duration_since(SystemTime::now())
+            .ok()
+    };
+    text.parse().map(Duration::from_secs).ok().or_else(until_date)
+}
+
+impl Receiver for Target {
+    async fn post(&self, message: bytes::Bytes, limit: Duration) -> Result<(), (Trouble, String)> {
+        let outcome = self.request(message, limit).await;
+        let count = if outcome.is_ok() { &self.sent } else { &self.failed };
+        count.fetch_add(1, Ordering::Relaxed);
+        match &outcome {
+            Ok(()) if self.is_away.swap(false, Ordering::Relaxed) => {
+                log::info!("{} takes events again", self.name)
+            }
+            Ok(()) | Err((Trouble::Refused, _)) => {}
+            Err(_) if self.is_away.swap(true, Ordering::Relaxed) => {}
+            Err((_, why)) => log::warn!("events for {} wait: {}", self.name, why.escape_debug()),
         }
+        outcome
+    }
+
+    fn name(&self) -> &str {
+        &self.name
     }
 }

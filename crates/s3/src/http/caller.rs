@@ -5,13 +5,14 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use minfs_client::keys::{Key, Keys, TemporaryKey};
+use minfs_client::keys::{Keys, ScopedKey, TemporaryKey};
 use minfs_client::proto::metadata::ANONYMOUS;
 use s3s::auth::{Credentials, S3Auth, SecretKey};
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::handlers::facts::Peer;
 use crate::store::error::StoreError;
+use crate::store::session::Scope;
 
 /// The sender of one request. Clones share what is known.
 #[derive(Clone)]
@@ -21,7 +22,7 @@ struct Known {
     keys: Arc<dyn Keys>,
     peer: Peer,
     /// The access key that the request names, and its id.
-    key: OnceLock<(String, Key)>,
+    key: OnceLock<(String, ScopedKey)>,
     is_proven: AtomicBool,
     body_failure: Mutex<Option<S3Error>>,
 }
@@ -58,6 +59,11 @@ impl Caller {
         self.0.key.get().map(|(_, key)| key.user.as_str())
     }
 
+    /// Which rights of that user the key has. `None`: all.
+    pub(crate) fn scope(&self) -> Scope {
+        self.0.key.get().and_then(|(_, key)| key.scope.clone())
+    }
+
     /// Whether the signature was that of [`Self::claimed`].
     pub(crate) fn is_proven(&self) -> bool {
         self.0.is_proven.load(Ordering::Relaxed)
@@ -83,7 +89,12 @@ impl Caller {
 impl S3Auth for Caller {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
         if self.0.key.get().is_none()
-            && let Some(key) = self.0.keys.find(access_key).await.map_err(StoreError::from)?
+            && let Some(key) = self
+                .0
+                .keys
+                .find_scoped(access_key)
+                .await
+                .map_err(StoreError::from)?
         {
             self.0.key.get_or_init(|| (access_key.to_owned(), key));
         }
@@ -93,6 +104,10 @@ impl S3Auth for Caller {
             None if TemporaryKey::parse(access_key).is_some_and(|id| id.has_expired) => {
                 Err(s3_error!(ExpiredToken, "the temporary key has expired"))
             }
+            None if TemporaryKey::parse(access_key).is_some_and(|id| id.is_lasting) => Err(s3_error!(
+                InvalidAccessKeyId,
+                "the access key was deleted, or its person must sign in to the console again"
+            )),
             None => Err(s3_error!(InvalidAccessKeyId, "the access key does not exist")),
         }
     }
@@ -102,6 +117,7 @@ impl S3Auth for Caller {
 mod tests {
     use futures::FutureExt;
     use futures::future::BoxFuture;
+    use minfs_client::keys::Key;
 
     use super::*;
 

@@ -16,11 +16,13 @@ use crate::http::host::is_virtual_host;
 use crate::http::operations::{FORM, Operation};
 use crate::memory::Reserved;
 use crate::policy::actions::Action;
+use crate::store::session::Scope;
 
 /// Comes with each request that has a verified signature or none, and which is understood.
 #[derive(Clone)]
 pub(crate) struct Admitted {
     pub(crate) user: String,
+    pub(crate) scope: Scope,
     pub(crate) operation: &'static Operation,
     /// With the parameters that s3s does not get.
     pub(crate) uri: Uri,
@@ -82,7 +84,7 @@ impl Handlers {
         }
         request.headers.extend(admitted.headers);
         let call = Call {
-            session: self.0.store.session(&admitted.user),
+            session: self.0.store.session(&admitted.user, admitted.scope),
             settings: self.0.settings.clone(),
             memory: admitted.memory,
             is_virtual_host: is_virtual_host(&request.headers, &self.0.settings),

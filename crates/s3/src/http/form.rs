@@ -186,6 +186,7 @@ pub(crate) async fn answer(
     form.check_expiration()?;
     let admitted = Admitted {
         user,
+        scope: caller.scope(),
         peer: caller.peer(),
         signature,
         operation: &FORM,

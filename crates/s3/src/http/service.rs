@@ -246,6 +246,7 @@ impl S3Route for Verified {
         *request.headers_mut() = headers;
         request.extensions_mut().insert(Admitted {
             user,
+            scope: self.caller.scope(),
             operation,
             uri,
             headers: own,

@@ -49,8 +49,16 @@ pub(crate) fn is_for_sts(request: &Request<Body>, gateway: &Gateway) -> bool {
             .query()
             .is_some_and(|query| query.split('&').any(|it| it.starts_with("Action=")))
     };
+    let is_preflight = request.method() == Method::OPTIONS
+        && gateway.sign_on.is_some()
+        && request
+            .headers()
+            .get(header::ACCESS_CONTROL_REQUEST_METHOD)
+            .is_some_and(|it| it == "POST");
     request.uri().path() == "/"
-        && (request.method() == Method::POST || request.method() == Method::GET && names_action())
+        && (is_preflight
+            || request.method() == Method::POST
+            || request.method() == Method::GET && names_action())
         && level_of(request.uri(), request.headers(), &gateway.settings) == Level::Root
 }
 
@@ -68,6 +76,24 @@ pub(crate) async fn answer(
     address: IpAddr,
     id: &str,
 ) -> HttpResponse {
+    // Every web page may ask: the token is in the request, and no cookie counts.
+    let any = HeaderValue::from_static("*");
+    if request.method() == Method::OPTIONS {
+        let asked = request
+            .headers()
+            .get(header::ACCESS_CONTROL_REQUEST_HEADERS)
+            .cloned();
+        let mut answer = HttpResponse::new(Body::empty());
+        answer.headers_mut().extend([
+            (header::ACCESS_CONTROL_ALLOW_HEADERS, asked.unwrap_or(any.clone())),
+            (
+                header::ACCESS_CONTROL_ALLOW_METHODS,
+                HeaderValue::from_static("POST"),
+            ),
+            (header::ACCESS_CONTROL_ALLOW_ORIGIN, any),
+        ]);
+        return answer;
+    }
     let id = element("RequestId", id);
     let (status, body) = match assume(request, gateway, address).await {
         Ok(result) => (
@@ -103,6 +129,9 @@ pub(crate) async fn answer(
     answer
         .headers_mut()
         .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    answer
+        .headers_mut()
+        .insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, any);
     answer
 }
 
@@ -171,7 +200,10 @@ async fn assume(request: Request<Body>, gateway: &Gateway, address: IpAddr) -> R
         subject,
         key,
     } = assumed.map_err(|why| {
-        gateway.guard.note_guess(address);
+        // Pods repeat their requests while the provider is away. That must not slow down others behind the same proxy.
+        if matches!(why, Refusal::Invalid(_)) {
+            gateway.guard.note_guess(address);
+        }
         let (status, code) = match why {
             Refusal::Invalid(_) => (StatusCode::BAD_REQUEST, "InvalidIdentityToken"),
             Refusal::Expired => (StatusCode::BAD_REQUEST, "ExpiredTokenException"),

@@ -240,7 +240,7 @@ async fn delete_version(session: &Session, bucket: &str, deletion: &Deletion, id
             bypass_governance: deletion.bypass_governance,
             ..version_deletion(session, bucket, (&key, found.stored))
         });
-        if !erase_with_trace(session, bucket, &key, &operation).await? {
+        if !erase_with_trace(session, bucket, (&key, &found.id), &operation).await? {
             match session.client().change(operation).await {
                 Ok(_) | Err(Error::NotFound(_)) => (),
                 Err(failure) => return Err(failure.into()),
@@ -259,9 +259,17 @@ pub(crate) const EVENTS: &str = ".minfs-events";
 /// A name in it whose history has the keys that have lost a version, each as `BUCKET/KEY` in the attribute of this name.
 pub(crate) const ERASED: &str = ".erased";
 
+/// The attribute beside that one with the id of the version. The release 0.5.0 has written none.
+pub(crate) const ERASED_ID: &str = ".erased.id";
+
 /// The history forgets a deleted version, and its event needs the key. So a file with the key is made and deleted in the same step.
 /// `false`: nothing has happened. No event is a reason to refuse a deletion.
-async fn erase_with_trace(session: &Session, bucket: &str, key: &str, erase: &Operation) -> Result<bool> {
+async fn erase_with_trace(
+    session: &Session,
+    bucket: &str,
+    (key, id): (&str, &str),
+    erase: &Operation,
+) -> Result<bool> {
     if !session.store.bucket(bucket).await?.sends_events {
         return Ok(false);
     }
@@ -270,7 +278,11 @@ async fn erase_with_trace(session: &Session, bucket: &str, key: &str, erase: &Op
         target: Some(path.as_str().into()),
         kind: Kind::File.into(),
         attributes: Some(AttributeChange {
-            set_extended: [(ERASED.to_owned(), format!("{bucket}/{key}").into())].into(),
+            set_extended: [
+                (ERASED.to_owned(), format!("{bucket}/{key}").into()),
+                (ERASED_ID.to_owned(), id.into()),
+            ]
+            .into(),
             ..AttributeChange::default()
         }),
         ..Create::default()

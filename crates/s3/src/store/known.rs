@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use minfs_client::Node;
+use minfs_client::grants::Grants;
 use minfs_client::proto::admin::User;
 
 use crate::store::settings::{BucketSettings, bucket_attributes};
@@ -29,8 +30,8 @@ pub(super) struct KnownBuckets {
 pub(super) struct KnownBucket {
     since: Instant,
     pub(super) settings: Arc<BucketSettings>,
-    /// The users who may know that it exists.
-    pub(super) seen_by: HashSet<String>,
+    /// The users who may know that it exists, each with the scope of its key.
+    pub(super) seen_by: HashSet<(String, Option<Arc<Grants>>)>,
 }
 
 /// When the MetaServers were asked for a bucket.

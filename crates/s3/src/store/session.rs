@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use minfs_client::files::Files;
+use minfs_client::grants::Grants;
 use minfs_client::proto::admin::{Grant, Right};
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
 use minfs_client::proto::object_keys;
@@ -32,10 +33,10 @@ pub(crate) struct Store {
     files: Files,
     /// The jobs of `files` that one user may take.
     share: usize,
-    /// By the names of the users.
+    /// By the names of the users. All sessions of a user share its limits.
     users: Mutex<HashMap<String, OfUser>>,
-    /// The files of users with further rights. Those with the same rights share requests.
-    granted: Mutex<HashMap<(String, ByPolicy), Arc<Files>>>,
+    /// The files of users with further or fewer rights. Those with the same rights share requests.
+    granted: Mutex<HashMap<(String, Scope, ByPolicy), Arc<Files>>>,
     buckets: Mutex<KnownBuckets>,
     known_users: Mutex<Option<Arc<Users>>>,
     /// Copies that move content, at once.
@@ -44,6 +45,9 @@ pub(crate) struct Store {
 
 /// The files of a user, and the user's copies that move content.
 type OfUser = (Arc<Files>, Arc<Semaphore>);
+
+/// Which rights of its user a key has. `None`: all.
+pub(crate) type Scope = Option<Arc<Grants>>;
 
 /// Rights that a policy or an ACL gives for one request, each at the directory of a bucket.
 pub(crate) type ByPolicy = Vec<(String, Right)>;
@@ -68,11 +72,11 @@ impl Store {
 
     /// What the gateway does by itself. It may read and change everything.
     pub(crate) fn own_session(self: &Arc<Self>) -> Session {
-        self.session(GATEWAY_ITSELF)
+        self.session(GATEWAY_ITSELF, None)
     }
 
     /// What a user does. The MetaServers check the user's rights.
-    pub(crate) fn session(self: &Arc<Self>, user: &str) -> Session {
+    pub(crate) fn session(self: &Arc<Self>, user: &str, scope: Scope) -> Session {
         let new = || {
             let client = self.files.client().acting_for(user);
             let files = self.files.with_client(match user {
@@ -88,14 +92,27 @@ impl Store {
             .entry(user.to_owned())
             .or_insert_with(new)
             .clone();
+        let limited = || files.with_client(files.client().within(scope.as_deref()));
         Session {
-            files,
+            files: match scope {
+                Some(_) => self.granted((user.to_owned(), scope.clone(), Vec::new()), limited),
+                None => files,
+            },
+            scope,
             copies,
             user: user.to_owned(),
             store: self.clone(),
             pinned: None,
             by_policy: Vec::new(),
         }
+    }
+
+    fn granted(&self, rights: (String, Scope, ByPolicy), new: impl FnOnce() -> Files) -> Arc<Files> {
+        let mut granted = lock(&self.granted);
+        if granted.len() >= MAX_GRANTED {
+            granted.clear();
+        }
+        granted.entry(rights).or_insert_with(|| Arc::new(new())).clone()
     }
 
     /// Forgets what a bucket was like.
@@ -140,6 +157,7 @@ pub(crate) struct Session {
     pub(crate) store: Arc<Store>,
     pub(crate) files: Arc<Files>,
     pub(crate) user: String,
+    pub(crate) scope: Scope,
     copies: Arc<Semaphore>,
     /// The inode of the one bucket that the session is about. It follows no link out of it then.
     pub(crate) pinned: Option<u64>,
@@ -171,17 +189,12 @@ impl Session {
                 right: (*right).into(),
             });
             let client = self.client().with_rights_by_policy(&Vec::from_iter(grants));
-            Arc::new(self.files.with_client(client))
+            self.files.with_client(client)
         };
-        let mut granted = lock(&self.store.granted);
-        if granted.len() >= MAX_GRANTED {
-            granted.clear();
-        }
-        let files = granted
-            .entry((self.user.clone(), by_policy.clone()))
-            .or_insert_with(new);
         Self {
-            files: files.clone(),
+            files: self
+                .store
+                .granted((self.user.clone(), self.scope.clone(), by_policy.clone()), new),
             by_policy,
             ..self.clone()
         }
@@ -252,7 +265,7 @@ impl Session {
             return self.store.bucket(bucket).await;
         }
         if let Some(known) = lock(&self.store.buckets).fresh(bucket)
-            && known.seen_by.contains(&self.user)
+            && known.seen_by.contains(&(self.user.clone(), self.scope.clone()))
         {
             return Ok(known.settings.clone());
         }
@@ -260,7 +273,7 @@ impl Session {
         self.bucket_node(bucket).await?;
         let settings = self.store.bucket(bucket).await?;
         if let Some(known) = lock(&self.store.buckets).fresh(bucket) {
-            known.seen_by.insert(self.user.clone());
+            known.seen_by.insert((self.user.clone(), self.scope.clone()));
         }
         Ok(settings)
     }

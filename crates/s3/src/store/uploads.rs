@@ -129,8 +129,13 @@ async fn granted(session: &Session, right: Right) -> Result<Option<Vec<String>>>
     if user.is_none() && session.user != ANONYMOUS {
         return Ok(None);
     }
-    let own = user.into_iter().flat_map(|user| user.grants);
+    let of_user = || user.map(|user| user.grants).unwrap_or_default();
+    let own = session
+        .scope
+        .as_ref()
+        .map_or_else(of_user, |scope| scope.to_vec());
     let all = own
+        .into_iter()
         .map(|grant| (grant.path.clone(), grant.right()))
         .chain(session.by_policy.clone());
     Ok(Some(

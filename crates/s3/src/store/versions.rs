@@ -137,7 +137,7 @@ pub(crate) async fn page_of_versions(
         return page(session, bucket, wanted, behind).await;
     }
     match page(
-        &session.store.session(&session.user),
+        &session.store.session(&session.user, session.scope.clone()),
         bucket,
         wanted.clone(),
         behind,

@@ -58,11 +58,14 @@ fn a_public_certificate_gives_way_only_to_one_that_works() {
     is_kept("cannot read");
     fs::remove_file(dir.join(CERTIFICATE)).unwrap();
 
+    // Each name keeps working if a renewal is for the wrong one.
+    issue("new.example.com", 90 * DAY);
+    is_kept("lacks the name old.example.com");
+    assert!(public.config(Some("new.example.com")).is_some());
+
     // One that lasts six days is not overdue from its first day on.
-    issue("new.example.com", 6 * DAY);
+    issue("old.example.com", 6 * DAY);
     public.load(SystemTime::now());
     assert_eq!(problem(4), "");
-    assert!(
-        public.config(Some("new.example.com")).is_some() && public.config(Some("old.example.com")).is_none()
-    );
+    assert!(public.config(Some("new.example.com")).is_none());
 }

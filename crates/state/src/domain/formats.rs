@@ -138,3 +138,7 @@ pub const WITH_CODED_WRITES: u32 = 16;
 pub const WITH_TURNS: u32 = 16;
 /// A quota recalls write leases softly first, so it ends a session only for room that nobody else has.
 pub const WITH_SOFT_RECALLS: u32 = 16;
+/// A gateway can limit a command to the grants of one session of single sign-on.
+pub const WITH_SESSION_LIMITS: u32 = 16;
+/// The state records when something was last deleted forever.
+pub const WITH_ERASURE_STAMP: u32 = 16;

@@ -19,6 +19,9 @@ use crate::domain::formats::*;
 pub fn format_of(command: &Command) -> u32 {
     let of_subject = match &command.caller.subject {
         Subject::Anyone => OLDEST_FORMAT,
+        Subject::User(own) if own.limits.iter().any(|it| matches!(it, Limit::Within(_))) => {
+            WITH_SESSION_LIMITS
+        }
         Subject::User(own) if own.limits.iter().any(is_by_key) => WITH_KEY_LIMITS,
         Subject::User(own) if own.user == ANONYMOUS || !own.by_policy.is_empty() => WITH_BUCKET_POLICIES,
         Subject::User(_) | Subject::DataServer => WITH_USERS,

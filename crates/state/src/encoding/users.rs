@@ -103,6 +103,12 @@ pub(super) fn subject_to_proto(subject: &Subject) -> Option<raft::Subject> {
             Limit::ReadOnly => limit::Limit::ReadOnly(true),
             Limit::Until(ms) => limit::Limit::UntilMs(*ms),
             Limit::ByKey(path) => limit::Limit::ByKey(path.to_string()),
+            Limit::Within(grants) => limit::Limit::Within(raft::Within {
+                grants: grants
+                    .iter()
+                    .map(|(path, right)| grant_to_proto(path.as_str(), *right))
+                    .collect(),
+            }),
         };
         raft::Limit { limit: Some(limit) }
     };
@@ -148,6 +154,12 @@ pub(super) fn subject_from_proto(subject: Option<raft::Subject>) -> Result<Subje
         Some(limit::Limit::ReadOnly(_)) => Ok(Limit::ReadOnly),
         Some(limit::Limit::UntilMs(ms)) => Ok(Limit::Until(ms)),
         Some(limit::Limit::ByKey(root)) => Ok(Limit::ByKey(path(&root)?)),
+        Some(limit::Limit::Within(within)) => within
+            .grants
+            .iter()
+            .map(grant_from_proto)
+            .collect::<Result<_, _>>()
+            .map(Limit::Within),
         None => Err(invalid("unknown limit of a token")),
     };
     Ok(Subject::User(Credential {

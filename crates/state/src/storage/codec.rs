@@ -187,6 +187,9 @@ struct CountersRecord {
     coded_below: u64,
     #[prost(bool, tag = "28")]
     encryption_required: bool,
+    /// Since format 16.
+    #[prost(fixed64, tag = "29")]
+    last_erased: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -453,6 +456,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         erasure,
         coded_below,
         encryption_required,
+        last_erased,
     } = counters;
     encode(&CountersRecord {
         next_inode,
@@ -477,6 +481,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         erasure: erasure.map(|_| encoding::erasure_to_proto(erasure)),
         coded_below,
         encryption_required,
+        last_erased: last_erased.0,
     })
 }
 
@@ -504,6 +509,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         erasure,
         coded_below,
         encryption_required,
+        last_erased,
     } = decode("counters", bytes)?;
     Ok(Counters {
         next_inode,
@@ -535,6 +541,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         })?,
         coded_below,
         encryption_required,
+        last_erased: Stamp(last_erased),
     })
 }
 

@@ -44,6 +44,7 @@ pub(super) async fn snapshots(backend: &Backend, call: &Call) -> Result<v1::List
         snapshots: snapshots.collect(),
         horizon: counters.horizon.0,
         latest_horizon: counters.latest_horizon.0,
+        last_erased: counters.last_erased.0,
         holding_space,
         keep_ms: backend.settings.history_keep.as_millis().try_into().ok(),
     })

@@ -62,17 +62,17 @@ pub(super) async fn stat(
             view.note_read(entry.inode, None)?;
         }
         let encryption_required = entry.is_directory() && view.counters()?.encryption_required;
-        let writer = entry
-            .origin
-            .writer
-            .filter(|_| entry.is_file() && at == Stamp::PRESENT);
-        let hold = writer
-            .map(|writer| view.hold(entry.inode, writer.session))
-            .transpose()?;
+        let has_writer = entry.origin.writer.is_some();
+        let is_being_written = match entry.origin.writer {
+            _ if !entry.is_file() || at != Stamp::PRESENT => false,
+            Some(writer) => view.hold(entry.inode, writer.session)?.is_some(),
+            // A rename forgets who has written the file.
+            None => view.is_held(entry.inode)?,
+        };
         let node = node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?;
         Ok(v1::Node {
             arrived,
-            is_being_written: hold.flatten().is_some(),
+            is_being_written: is_being_written && (has_writer || node.md5.is_empty()),
             encryption_required,
             ..node
         })

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use minfs_client::grants::Grants;
-use minfs_client::keys::{TemporaryKey, is_origin};
+use minfs_client::keys::{TemporaryKey, is_of_sign_on};
 use minfs_client::proto::limits::{MAX_GROUPS, MAX_KEYS, check_key_id, check_secret, check_user_name};
 use minfs_client::proto::path::CleanPath;
 use minfs_client::{NewKey, Quota};
@@ -213,7 +213,7 @@ fn user(
             secret_env,
         } = entry.unwrap_or_default();
         let in_key = |why: String| format!("keys: {id}: {why}");
-        if is_origin(&id) || TemporaryKey::parse(&id).is_some() {
+        if is_of_sign_on(&id) || TemporaryKey::parse(&id).is_some() {
             return Err(in_key("such ids are for single sign-on".to_owned()));
         }
         let place =

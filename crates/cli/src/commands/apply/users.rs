@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use minfs_client::keys::is_origin;
+use minfs_client::keys::is_of_sign_on;
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Grant, NewUser, Right, User};
 use minfs_client::proto::limits::{MAX_GRANTS, MAX_KEYS};
@@ -212,7 +212,7 @@ async fn of_user(
     let others = user
         .keys
         .iter()
-        .filter(|it| !is_origin(&it.id) && named.clone().all(|id| *id != it.id));
+        .filter(|it| !is_of_sign_on(&it.id) && named.clone().all(|id| *id != it.id));
     steps.extend(others.map(|key| step(name, Change::DeleteKey(key.id.clone()), true)));
     Ok(steps)
 }

@@ -97,6 +97,7 @@ impl Cluster {
         out.line("");
         match &view.data_servers {
             Some(servers) => data_servers::print(out, servers, view.relocations),
+            None if exit == Exit::Denied => out.line("DataServers: shown only to administrators"),
             None => out.line("DataServers: unknown, the cluster does not answer"),
         }
         tolerance

@@ -79,7 +79,7 @@ pub(crate) struct Mount {
     #[arg(long, value_name = "[HOST:]PORT")]
     monitoring_port: Option<String>,
     /// Options as in /etc/fstab, separated by commas: ro, noexec, suid, dev, sync, and the other options of this command, such
-    /// as allow_other or cache_size=1G. map_root shows what root owns as yours. own_past hides earlier directories of the same path in
+    /// as allow_other or cache_size=1G. map_root shows what root owns as yours, and map_root=UID as that user's. own_past hides earlier directories of the same path in
     /// .past. remount,ro and remount,rw change a
     /// mount that runs
     #[arg(short, long, value_name = "OPTIONS")]

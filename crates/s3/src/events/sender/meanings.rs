@@ -1,6 +1,6 @@
 //! What a path that the watch has named means for the keys of its bucket. It only reads.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use minfs_client::proto::object_keys::{MAX_KEY_BYTES, key_of};
@@ -9,7 +9,7 @@ use minfs_client::{ChangedPath, Error, Kind, Node, Result, Version};
 use super::{AT_ONCE, Name, Sender};
 use crate::events::changes::{Change, is_same_object};
 use crate::store::attributes::stored_at;
-use crate::store::delete::{ERASED, EVENTS};
+use crate::store::delete::{ERASED, ERASED_ID, EVENTS};
 
 /// What a changed path means.
 pub(super) enum Found {
@@ -120,8 +120,8 @@ impl Sender<'_> {
         })
     }
 
-    /// The keys that have lost a version since the cursor, and are gone.
-    pub(super) async fn erased(&self) -> Result<Vec<Change>> {
+    /// The keys that have lost a version since the cursor, and are gone. Each comes with the ids of these versions.
+    pub(super) async fn erased(&self) -> Result<Vec<(Change, Vec<String>)>> {
         let (path, after) = (
             format!("{}/{ERASED}", self.session.bucket_path(EVENTS)),
             self.after(),
@@ -135,15 +135,33 @@ impl Sender<'_> {
             Err(Error::NotFound(_)) => Vec::new(),
             traces => traces?,
         };
-        let names = traces.into_iter().filter(|it| it.until > after);
-        let names = BTreeSet::from_iter(
-            names.filter_map(|it| String::from_utf8(it.node?.extended.remove(ERASED)?).ok()),
+        let mut names = BTreeMap::<Name, Vec<String>>::new();
+        for mut node in traces
+            .into_iter()
+            .filter(|it| it.until > after)
+            .filter_map(|it| it.node)
+        {
+            let [name, id] = [ERASED, ERASED_ID].map(|it| String::from_utf8(node.extended.remove(it)?).ok());
+            if let Some((bucket, key)) = name.as_ref().and_then(|name| name.split_once('/'))
+                && self.buckets.contains_key(bucket)
+            {
+                names
+                    .entry((bucket.to_owned(), key.to_owned()))
+                    .or_default()
+                    .extend(id);
+            }
+        }
+        let states = Vec::from_iter(
+            names
+                .keys()
+                .map(|(bucket, key)| self.present_state(bucket, key).boxed()),
         );
-        let names = names.iter().filter_map(|name| name.split_once('/'));
-        let names = names.filter(|(bucket, _)| self.buckets.contains_key(*bucket));
-        let states = Vec::from_iter(names.map(|(bucket, key)| self.present_state(bucket, key).boxed()));
         let states: Vec<_> = stream::iter(states).buffered(AT_ONCE).try_collect().await?;
-        Ok(states.into_iter().filter(|state| state.node.is_none()).collect())
+        Ok(states
+            .into_iter()
+            .zip(names.into_values())
+            .filter(|(state, _)| state.node.is_none())
+            .collect())
     }
 
     async fn was_directory(&self, path: &str) -> Result<bool> {

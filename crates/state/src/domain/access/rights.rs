@@ -131,8 +131,9 @@ impl Access {
                 }
                 Limit::Until(_) => {}
                 Limit::ReadOnly => user.grants.values_mut().for_each(|right| *right = Right::Read),
-                Limit::Below(path) => confine(&mut user, path.as_str()),
+                Limit::Below(path) => intersect(&mut user, &[(path.clone(), Right::Administer)]),
                 Limit::ByKey(root) => buckets = Some(root),
+                Limit::Within(grants) => intersect(&mut user, grants),
             }
         }
         let in_person = key.is_none() && limits.is_empty();
@@ -453,17 +454,20 @@ pub(super) fn is_below(path: &str, above: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Takes all rights away that are not at `top` or below it.
-fn confine(user: &mut User, top: &str) {
-    let grants = std::mem::take(&mut user.grants);
-    for (path, right) in grants {
-        let path = match (is_below(&path, top), is_below(top, &path)) {
-            (true, _) => path,
-            (false, true) => top.to_owned(),
-            (false, false) => continue,
-        };
-        let left = user.grants.entry(path).or_insert(right);
-        *left = right.max(*left);
+/// Leaves the user only what `limits` allow, too.
+fn intersect(user: &mut User, limits: &[(CleanPath, Right)]) {
+    let own = std::mem::take(&mut user.grants);
+    for (limit, most) in limits {
+        for (path, right) in &own {
+            let lower = match (is_below(path, limit.as_str()), is_below(limit.as_str(), path)) {
+                (true, _) => path.as_str(),
+                (false, true) => limit.as_str(),
+                (false, false) => continue,
+            };
+            let right = *right.min(most);
+            let left = user.grants.entry(lower.to_owned()).or_insert(right);
+            *left = right.max(*left);
+        }
     }
 }
 

@@ -69,4 +69,6 @@ pub enum Limit {
     Until(i64),
     /// What a link leads to in a bucket that may deny it. An S3 gateway has judged the key, and its buckets are in this directory.
     ByKey(CleanPath),
+    /// What none of these grants allows. They are those of the rules that have admitted a session of single sign-on.
+    Within(Vec<(CleanPath, Right)>),
 }

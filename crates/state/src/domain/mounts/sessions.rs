@@ -53,6 +53,10 @@ fn owner(subject: &Subject, is_renewable: bool) -> (&str, u64) {
             Limit::Until(ms) => digest.update(&ms.to_be_bytes()),
             Limit::ReadOnly => digest.update(b"r"),
             Limit::Below(path) | Limit::ByKey(path) => digest.update(path.as_str().as_bytes()),
+            Limit::Within(grants) => grants.iter().for_each(|(path, right)| {
+                digest.update(path.as_str().as_bytes());
+                digest.update(&[0, *right as u8]);
+            }),
         }
     }
     (user, digest.digest())

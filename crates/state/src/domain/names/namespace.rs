@@ -12,7 +12,9 @@ use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::remove_references;
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, AttributeChange, NewKind, Outcome, Refusal, Target};
-use crate::domain::formats::{WITH_DELETES_IN_LOCKED_BUCKETS, WITH_GUARDED_BUCKETS, WITH_GUARDED_SETTINGS};
+use crate::domain::formats::{
+    WITH_DELETES_IN_LOCKED_BUCKETS, WITH_ERASURE_STAMP, WITH_GUARDED_BUCKETS, WITH_GUARDED_SETTINGS,
+};
 use crate::domain::history::change_versions::{deleted, note_versioning, store};
 use crate::domain::history::expiry::{Forgotten, forget_name};
 use crate::domain::history::inode_names::{forget_deleted, unlinked};
@@ -314,13 +316,17 @@ pub(crate) fn delete_forever<T: Tables>(
         allowed!(delete(tables, cause, target, recursive)?);
         forget_deleted(tables, cause.now_ms, entry)?;
     }
-    Ok(
-        match forget_name(tables, cause.now_ms, place.directory, &place.name)? {
-            Forgotten::Part => Ok(Outcome::Unfinished),
-            Forgotten::Nothing if !exists => Err(not_found(target)),
-            Forgotten::Nothing | Forgotten::All => Ok(Outcome::Deleted),
-        },
-    )
+    let outcome = match forget_name(tables, cause.now_ms, place.directory, &place.name)? {
+        Forgotten::Part => Outcome::Unfinished,
+        Forgotten::Nothing if !exists => return Ok(Err(not_found(target))),
+        Forgotten::Nothing | Forgotten::All => Outcome::Deleted,
+    };
+    if cause.format >= WITH_ERASURE_STAMP {
+        let mut counters = tables.counters()?;
+        counters.last_erased = cause.stamp;
+        tables.put_counters(counters)?;
+    }
+    Ok(Ok(outcome))
 }
 
 pub(super) fn is_empty<T: ReadTables>(tables: &T, directory: InodeId) -> Result<bool, T::Error> {

@@ -443,6 +443,8 @@ pub struct Counters {
     pub coded_below: u64,
     /// All servers must encrypt their data.
     pub encryption_required: bool,
+    /// When something was last deleted forever. The history has no trace of that.
+    pub last_erased: Stamp,
 }
 
 impl Default for Counters {
@@ -452,6 +454,7 @@ impl Default for Counters {
             erasure: None,
             coded_below: 0,
             encryption_required: false,
+            last_erased: Stamp::default(),
             next_inode: 2,
             next_block: 1,
             next_server: 1,

@@ -1,0 +1,312 @@
+//! The events for one target that have not arrived yet, and the loop that sends them at the receiver's [`Pace`].
+//!
+//! Each event is retried by itself, so one that the receiver refuses holds back no other key. A newer event for the same key
+//! replaces it.
+//!
+//! Invariant: an event leaves the outbox only when it has arrived, when it is replaced, or with a report of its loss. The stored cursor
+//! stays before each event here, unless that event is stored beside the cursor.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::convert::Infallible;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use crate::events::pace::{Pace, Trouble, with_jitter};
+
+/// The sender reads no more changes while so many events wait.
+const MAX_EVENTS: usize = 10_000;
+
+/// The pause before an event is sent again doubles from the first to the second. While the receiver takes no other event either, it
+/// stays below the third: the receiver may be back at any moment.
+const RETRIES: (Duration, Duration, Duration) = (
+    Duration::from_millis(200),
+    Duration::from_secs(300),
+    Duration::from_secs(10),
+);
+
+/// An event that has been refused for so long is stored beside the cursor, as far as so many bytes go. Otherwise each restart would
+/// repeat all events since that one.
+const PARKED: (Duration, usize) = (Duration::from_secs(60), 32 << 10);
+
+/// The most refusals of single events that are logged while they wait.
+const MAX_LOGGED: usize = 1000;
+
+/// What an event is about. The names of the fields are part of what is stored.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(crate) struct Subject {
+    pub(crate) bucket: String,
+    pub(crate) key: String,
+    /// The id of a version that was deleted.
+    pub(crate) erased: Option<String>,
+}
+
+struct Event {
+    message: Bytes,
+    /// `None`: it was stored beside the cursor, so it holds no cursor back.
+    stamp: Option<u64>,
+    /// Its place in [`Queue::due`], unless it is under way.
+    due: (Instant, u64),
+    failures: Option<Failures>,
+}
+
+struct Failures {
+    since: Instant,
+    pause: Duration,
+    /// How many events had arrived at the first one.
+    arrived: u64,
+    /// The fault is with this event: the receiver has refused it, or has taken others meanwhile.
+    is_refused: bool,
+}
+
+#[derive(Default)]
+struct Queue {
+    events: HashMap<Subject, Event>,
+    /// By their times and numbers.
+    due: BTreeMap<(Instant, u64), Subject>,
+    /// An event that replaces one of these waits for it, so the events of a key arrive in order.
+    under_way: BTreeSet<Subject>,
+    numbers: u64,
+    arrived: u64,
+    refused: usize,
+}
+
+/// What the outbox needs of a target.
+pub(crate) trait Receiver: Sync {
+    /// Sends one event, and waits at most `limit`. An error also has the cause in words.
+    fn post(
+        &self,
+        message: Bytes,
+        limit: Duration,
+    ) -> impl Future<Output = Result<(), (Trouble, String)>> + Send;
+
+    /// The name for the log.
+    fn name(&self) -> &str;
+}
+
+#[derive(Default)]
+pub(crate) struct Outbox {
+    queue: Mutex<Queue>,
+    added: Notify,
+}
+
+impl Queue {
+    fn remove(&mut self, subject: &Subject) -> Option<Event> {
+        let event = self.events.remove(subject)?;
+        self.due.remove(&event.due);
+        self.refused -= usize::from(event.is_refused());
+        Some(event)
+    }
+
+    fn insert(&mut self, subject: Subject, event: Event) {
+        if !self.under_way.contains(&subject) {
+            self.due.insert(event.due, subject.clone());
+        }
+        self.refused += usize::from(event.is_refused());
+        self.events.insert(subject, event);
+    }
+
+    /// The event that is due first, if it is due `now`.
+    fn begin(&mut self, now: Instant) -> Option<(Subject, u64, Bytes)> {
+        let ((_, number), subject) = self
+            .due
+            .first_entry()
+            .filter(|first| first.key().0 <= now)?
+            .remove_entry();
+        self.under_way.insert(subject.clone());
+        let message = self.events.get(&subject)?.message.clone();
+        Some((subject, number, message))
+    }
+
+    /// An attempt has ended. Returns whether the event is newly known to be refused.
+    fn end(&mut self, subject: &Subject, number: u64, outcome: Result<(), Trouble>, now: Instant) -> bool {
+        self.under_way.remove(subject);
+        self.arrived += u64::from(outcome.is_ok());
+        let Some(mut event) = self.remove(subject) else {
+            return false;
+        };
+        let was_refused = event.is_refused();
+        match outcome {
+            // A newer event has replaced it.
+            _ if event.due.1 != number => {}
+            Ok(()) => return false,
+            Err(trouble) => {
+                let first = Failures {
+                    since: now,
+                    pause: RETRIES.0,
+                    arrived: self.arrived,
+                    is_refused: false,
+                };
+                let failures = event.failures.get_or_insert(first);
+                let others_arrive = self.arrived > failures.arrived;
+                failures.is_refused |= others_arrive || trouble == Trouble::Refused;
+                event.due.0 = now + with_jitter(failures.pause);
+                failures.pause = (2 * failures.pause).min(if others_arrive { RETRIES.1 } else { RETRIES.2 });
+            }
+        }
+        let is_news = event.is_refused() && !was_refused && self.refused < MAX_LOGGED;
+        self.insert(subject.clone(), event);
+        is_news
+    }
+}
+
+impl Event {
+    fn is_refused(&self) -> bool {
+        self.failures.as_ref().is_some_and(|it| it.is_refused)
+    }
+
+    fn is_refused_for(&self, time: Duration) -> bool {
+        self.failures
+            .as_ref()
+            .is_some_and(|it| it.is_refused && it.since.elapsed() >= time)
+    }
+}
+
+impl Outbox {
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Replaces the event about `subject`, which may be none. The stored cursor stays before `stamp`.
+    pub(crate) fn replace(&self, subject: Subject, message: Option<Bytes>, stamp: Option<u64>) {
+        let mut queue = self.queue();
+        let old = queue.remove(&subject);
+        // The receiver is sent the earlier event if no rule wants the later one, unless it has refused that.
+        let (message, stamp) = match (message, old) {
+            (Some(message), _) => (message, stamp),
+            (None, Some(old)) if !old.is_refused() => return queue.insert(subject, old),
+            (None, _) => return,
+        };
+        queue.numbers += 1;
+        let due = (Instant::now(), queue.numbers);
+        queue.insert(
+            subject,
+            Event {
+                message,
+                stamp,
+                due,
+                failures: None,
+            },
+        );
+        self.added.notify_one();
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue().events.is_empty()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.queue().events.len() >= MAX_EVENTS
+    }
+
+    /// The number of events that the receiver refuses, and for how long the oldest event has not got through.
+    pub(crate) fn failures(&self) -> (usize, Duration) {
+        let queue = self.queue();
+        let ages = queue
+            .events
+            .values()
+            .filter_map(|it| Some(it.failures.as_ref()?.since.elapsed()));
+        (queue.refused, ages.max().unwrap_or_default())
+    }
+
+    /// Forgets all events. The gateway that sends next finds them by the stored cursor.
+    pub(crate) fn clear(&self) {
+        *self.queue() = Queue::default();
+    }
+
+    /// Gives up the events that have been refused for `time`, and for which `is_wanted` is false. Returns them.
+    pub(crate) fn give_up(&self, time: Duration, is_wanted: impl Fn(&Subject) -> bool) -> Vec<Subject> {
+        let mut queue = self.queue();
+        let old = queue
+            .events
+            .iter()
+            .filter(|(subject, event)| event.is_refused_for(time) && !is_wanted(subject));
+        let old = Vec::from_iter(old.map(|(subject, _)| subject.clone()));
+        old.iter().for_each(|subject| drop(queue.remove(subject)));
+        old
+    }
+
+    /// The latest cursor that loses no event, and the events that must be stored beside it, as JSON.
+    pub(crate) fn checkpoint(&self) -> (u64, Vec<u8>) {
+        let queue = self.queue();
+        let (mut cursor, mut parked, mut bytes) = (u64::MAX, Vec::new(), 0);
+        let mut events = Vec::from_iter(&queue.events);
+        events.sort_unstable_by_key(|(subject, event)| (event.stamp, *subject));
+        for (subject, event) in events {
+            bytes += event.message.len() + subject.key.len();
+            match event.stamp {
+                Some(stamp) if bytes > PARKED.1 || !event.is_refused_for(PARKED.0) => {
+                    cursor = stamp.saturating_sub(1);
+                    break;
+                }
+                Some(_) | None => parked.push((subject, String::from_utf8_lossy(&event.message))),
+            }
+        }
+        (cursor, serde_json::to_vec(&parked).unwrap_or_default())
+    }
+
+    /// Takes the events that [`Self::checkpoint`] has returned.
+    pub(crate) fn restore(&self, parked: &[u8]) {
+        for (subject, message) in serde_json::from_slice::<Vec<(Subject, String)>>(parked).unwrap_or_default()
+        {
+            self.replace(subject, Some(message.into()), None);
+        }
+    }
+
+    /// Sends the events. It can be cancelled at any moment; then [`Self::clear`] must follow.
+    pub(crate) async fn deliver(&self, receiver: &impl Receiver) -> Infallible {
+        let (mut pace, mut requests) = (Pace::new(Instant::now()), FuturesUnordered::new());
+        // When each request becomes overdue. From then on it has no place in the window, so one that hangs holds back no other.
+        let mut timely = BTreeSet::<(Instant, u64)>::new();
+        loop {
+            let now = Instant::now();
+            while timely.first().is_some_and(|(overdue, _)| *overdue <= now) {
+                timely.pop_first();
+                pace.note_overdue(now);
+            }
+            while timely.len() < pace.window
+                && pace.resumes <= now
+                && let Some((subject, number, message)) = self.queue().begin(now)
+            {
+                let (place, limit) = ((now + pace.patience, number), 2 * pace.patience);
+                timely.insert(place);
+                requests.push(async move { (subject, place, now, receiver.post(message, limit).await) });
+            }
+            let due = self
+                .queue()
+                .due
+                .keys()
+                .next()
+                .map(|(due, _)| pace.resumes.max(*due));
+            let wakes = [
+                due.filter(|_| timely.len() < pace.window),
+                timely.first().map(|it| it.0),
+            ]
+            .into_iter()
+            .flatten()
+            .min();
+            tokio::select! {
+                Some((subject, place, began, outcome)) = requests.next() => {
+                    let (now, trouble) = (Instant::now(), outcome.as_ref().map_err(|(trouble, _)| *trouble).copied());
+                    timely.remove(&place);
+                    pace.note(trouble, now - began, now);
+                    if let (true, Err((_, why))) = (self.queue().end(&subject, place.1, trouble, now), outcome) {
+                        let Subject { bucket, key, .. } = subject;
+                        log::warn!("{} does not take the event for {bucket}/{}, which is tried again later: {why}", receiver.name(), key.escape_debug());
+                    }
+                }
+                () = self.added.notified() => {}
+                () = sleep_until(wakes.unwrap_or(now)), if wakes.is_some() => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,169 @@
+//! What one sign-in says about a person's rules, and how that changes her [`Membership`]. It asks nobody.
+//!
+//! Tokens for different audiences can have different claims, and `userinfo` can have more than any token. So each of these *sources*
+//! has its own verdict about each rule, under its own tag. A temporary key lists the tags that have admitted it, and has the grants of
+//! those that still hold.
+//!
+//! For example, Anna signs in with a password, and gets a key for the rule `groups: staff`. Then she signs in with a second factor, and
+//! gets a key that also has the rule `amr: mfa`. Her first key stays as it is. When a later token lacks the group, both keys lose the
+//! first rule. When it only lacks the second factor, neither loses anything.
+//!
+//! Invariants: a token gives its session only rules that it satisfies itself. A verdict is replaced only by that of a later token.
+
+use std::collections::BTreeMap;
+
+use minfs_client::grants::Grants;
+use minfs_client::keys::{KEYS_LAST, Membership, TAG_LENGTH, Verdict};
+use ring::digest::{SHA256, digest};
+use serde_json::Value;
+
+use crate::Claims;
+use crate::provider::Provider;
+use crate::rules::{Finding, Rule};
+
+/// The source of what only `userinfo` has. No audience is empty.
+const USERINFO: &str = "";
+
+/// The clock of a provider may be so many seconds ahead.
+pub(crate) const AHEAD: u64 = 60;
+
+/// What a provider has said about somebody.
+pub(crate) struct Proof {
+    /// The claims of the token.
+    pub(crate) token: Claims,
+    /// In the console: these claims together with those of `userinfo`.
+    pub(crate) with_userinfo: Option<Claims>,
+}
+
+impl Proof {
+    pub(crate) fn claims(&self) -> &Claims {
+        self.with_userinfo.as_ref().unwrap_or(&self.token)
+    }
+}
+
+/// One sign-in.
+#[derive(Clone)]
+pub(crate) struct Contact {
+    identity: String,
+    /// When its token was issued, in Unix seconds.
+    at: u64,
+    /// The time of the last sign-in is stored again after so many seconds, so that a burst of them writes once.
+    precision: u64,
+    /// In the console, the provider has answered just now. A token for STS may have waited.
+    is_fresh: bool,
+    /// Whether it shows all that some rule asks about. Otherwise `userinfo` may have the rest.
+    pub(crate) is_conclusive: bool,
+    /// The tags about which it says something, and whether their rules admit the person.
+    findings: BTreeMap<String, bool>,
+    /// The grants of all tags that the operator's file has now.
+    grants: BTreeMap<String, Grants>,
+}
+
+/// It follows from the claims of the rule, so a rule keeps it when the file is sorted or its grants change.
+fn tag(source: &str, rule: &Rule) -> String {
+    const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+    let claims = Vec::from_iter(rule.claims.iter().map(|(name, patterns)| (name, &patterns.0)));
+    let hash = digest(
+        &SHA256,
+        serde_json::json!([source, claims]).to_string().as_bytes(),
+    );
+    let letter = |byte: &u8| char::from(LETTERS[usize::from(byte % 32)]);
+    hash.as_ref()[..TAG_LENGTH].iter().map(letter).collect()
+}
+
+impl Provider {
+    pub(crate) fn contact(&self, proof: &Proof, now: u64) -> Contact {
+        let (token, is_fresh) = (&proof.token, proof.with_userinfo.is_some());
+        let sources = || self.client_id.iter().chain(&self.audiences).map(String::as_str);
+        let is_for = |audience: &&str| match token.get("aud") {
+            Some(Value::Array(all)) => all.iter().any(|it| it == audience),
+            one => one.is_some_and(|it| it == audience),
+        };
+        let source = sources().find(is_for).unwrap_or_default();
+        let (mut findings, mut grants) = (BTreeMap::new(), BTreeMap::<String, Grants>::new());
+        let mut is_conclusive = is_fresh;
+        for (rule, own) in self
+            .rules
+            .iter()
+            .filter_map(|rule| Some((rule, rule.grants.as_ref()?)))
+        {
+            for source in sources().chain([USERINFO]) {
+                let sum = grants.entry(tag(source, rule)).or_default();
+                *sum = Grants::from_iter([&*sum, own]);
+            }
+            is_conclusive |= rule
+                .claims
+                .keys()
+                .all(|name| crate::rules::claim(token, name).is_some());
+            match rule.judge(proof.claims()) {
+                Finding::Admits if rule.judge(token) == Finding::Admits => {
+                    findings.extend([(tag(source, rule), true)])
+                }
+                Finding::Admits => findings.extend([(tag(USERINFO, rule), true)]),
+                Finding::NotThisPerson => {
+                    let asked = [source].into_iter().chain(is_fresh.then_some(USERINFO));
+                    findings.extend(asked.map(|source| (tag(source, rule), false)));
+                }
+                Finding::NotThisSignIn => {}
+            }
+        }
+        // Without any of these, the order of two tokens is that of their ends.
+        let time = |name: &str| {
+            token
+                .get(name)
+                .and_then(Value::as_f64)
+                .map(|seconds| seconds as u64)
+        };
+        // A provider whose clock was ahead must not decide for a year.
+        let issued = time("iat").or(time("nbf")).map(|at| at.min(now + AHEAD));
+        Contact {
+            identity: self.identity(proof.claims()).stable,
+            at: issued.or(time("exp")).unwrap_or(now),
+            is_conclusive: is_conclusive || !self.asks_userinfo || self.client_id.is_none(),
+            precision: (self.keys_last.unwrap_or(KEYS_LAST).as_secs() / 100).max(1),
+            is_fresh,
+            findings,
+            grants,
+        }
+    }
+}
+
+impl Contact {
+    /// The same for a user that has an earlier name of the person. It loses everything.
+    pub(crate) fn for_former_name(&self) -> Contact {
+        Contact {
+            findings: self.grants.keys().map(|tag| (tag.clone(), false)).collect(),
+            is_conclusive: true,
+            ..self.clone()
+        }
+    }
+
+    /// Brings `membership` up to date at the Unix time `now`. Returns the tags of the rules that the new session gets.
+    pub(crate) fn apply(&self, membership: &mut Membership, now: u64) -> Vec<String> {
+        // The operator may have changed the rules.
+        membership.rules.retain(|tag, _| self.grants.contains_key(tag));
+        for (tag, verdict) in &mut membership.rules {
+            verdict.grants = verdict.grants.as_ref().and(self.grants.get(tag).cloned());
+        }
+        let mut admitted = Vec::new();
+        for (tag, admits) in &self.findings {
+            let new = Verdict {
+                at: self.at,
+                grants: self.grants.get(tag).filter(|_| *admits).cloned(),
+            };
+            let stored = membership.rules.entry(tag.clone()).or_insert(new.clone());
+            // Of two tokens of the same second, the one that refuses counts.
+            if self.is_fresh || new.at > stored.at || new.at == stored.at && !admits {
+                *stored = new;
+            }
+            if *admits && stored.grants.is_some() {
+                admitted.push(tag.clone());
+            }
+        }
+        if !admitted.is_empty() && now.abs_diff(membership.signed_in) >= self.precision {
+            membership.signed_in = now;
+        }
+        membership.identity.clone_from(&self.identity);
+        admitted
+    }
+}
