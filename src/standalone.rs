@@ -183,32 +183,35 @@ async fn serve(
     }
     // A wrong file must not leave a half-made directory.
     let startup = arguments.startup()?;
-    Restore::check_encryption(arguments, &paths).await?;
+    let secret = Restore::prepare(arguments, &paths).await?;
     match &*paths {
         // The second one to start must not touch the settings.
         [path] if disks::is_single(path, encryption).await? => {
             serve_single(
                 (arguments, startup),
                 Directory::lock(path, encryption)?,
+                secret.as_deref(),
                 is_ready,
                 stop,
             )
             .await
         }
-        _ => disks::serve((arguments, startup), paths, is_ready, stop).await,
+        _ => disks::serve((arguments, startup), paths, secret.as_deref(), is_ready, stop).await,
     }
 }
 
-/// Makes nothing in a directory that lacks a part.
+/// Makes nothing in a directory that lacks a part. A new one gets the `secret` of a backup.
 async fn serve_single(
     (arguments, startup): (&ServerArguments, Startup),
     dir: Directory,
+    secret: Option<&[u8]>,
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
     let restore = Restore::begin(arguments, &dir).await?;
     let environment = Credentials::from_environment()?;
     dir.check_parts(environment.is_none())?;
+    dir.adopt_secret(secret)?;
     let settings = open(&dir, None)?;
     let credentials = Credentials::of(environment, &dir.path)?;
     let address = &settings.peer.grpc_addr;

@@ -333,11 +333,23 @@ impl Directory {
 
     /// Makes the secret that encrypts the keys of users, unless it exists.
     fn make_secret(&self) -> io::Result<()> {
+        self.store_secret(&rand::random::<[u8; 32]>())
+    }
+
+    /// Gives a new directory the secret of a backup. The server's CA follows from it, so connected machines still trust the server.
+    pub fn adopt_secret(&self, secret: Option<&[u8]>) -> io::Result<()> {
+        match secret {
+            Some(secret) if !self.has(IDENTITY)? => self.store_secret(secret),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn store_secret(&self, secret: &[u8]) -> io::Result<()> {
         if self.has(SECRET)? {
             return Ok(());
         }
         durable::create_dir_all(&self.path.join("security"))?;
-        durable::replace_private_file(&self.path.join(SECRET), &rand::random::<[u8; 32]>())
+        durable::replace_private_file(&self.path.join(SECRET), secret)
     }
 
     /// Refuses a setting or a link that leads into another data directory: this one is a copy of it.

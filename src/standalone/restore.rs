@@ -43,16 +43,19 @@ fn open(arguments: &ServerArguments, from: &str) -> Result<(Place, Option<String
 }
 
 impl Restore {
-    /// Refuses to restore an encrypted site as plaintext. It comes before the directories get anything: a used one takes no key.
-    pub async fn check_encryption(arguments: &ServerArguments, dirs: &[PathBuf]) -> Result<()> {
-        let is_plain =
-            !arguments.without_encryption && !dirs.iter().all(|dir| arguments.encryption.encrypts(dir));
-        let Some(from) = arguments.restore.as_ref().filter(|_| is_plain) else {
-            return Ok(());
+    /// Refuses to restore an encrypted site as plaintext, and returns the backup's `secrets.key`, if it has that. It comes before the
+    /// directories get anything: a used one takes no key for its encryption, and keeps its secret.
+    pub async fn prepare(arguments: &ServerArguments, dirs: &[PathBuf]) -> Result<Option<Vec<u8>>> {
+        let Some(from) = &arguments.restore else {
+            return Ok(None);
         };
         let (place, name) = open(arguments, from)?;
         let manifest = place.choose(name, true).await?.manifest;
-        Ok(check_encryption(&place, &manifest, PLAIN_DISK).await?)
+        if !arguments.without_encryption && !dirs.iter().all(|dir| arguments.encryption.encrypts(dir)) {
+            check_encryption(&place, &manifest, PLAIN_DISK).await?;
+        }
+        place.check_key(&manifest)?;
+        Ok(place.secret_of(&manifest)?)
     }
 
     /// Finds the backup, and checks that the directory is new, or has a part of it. `None`: nothing is to be restored.

@@ -110,7 +110,7 @@ def a_person_connects_works_and_is_revoked():
     assert Path(PROFILE, "token").stat().st_mode & 0o077 == 0
     moves_a_large_file(there)
     assert json.loads(run(f"{there} minfs --json df"))["files"] == {"bytes": None, "count": None}
-    assert "does not answer" not in run(f"{there} minfs cluster", 11)
+    assert "does not answer" not in run(f"{there} minfs cluster", None)
 
     # As mount(8) does it for the line in /etc/fstab, which has no home directory.
     options = re.search(r"minfs  (profile=\S+)", run(f"{there} SUDO_UID=1234 minfs connect --server nas anna.txt"))[1]
@@ -230,6 +230,24 @@ def disks_change_and_the_ports_stay():
     assert Path("got").read_bytes() == first == Path("mnt/first").read_bytes()
 
 
+def a_restored_server_keeps_its_ca():
+    there = laptop()
+    stop(serve("data"))
+    os.mkdir("backups")
+    Path("key").write_text(run("openssl rand -base64 32"))
+    with open("data/config.yaml", "a") as config:
+        config.write(f"backup: {{ to: {os.getcwd()}/backups, with_content: true, every: 2s, key_file: {os.getcwd()}/key }}\n")
+    first = serve("data --network nas")
+    connect_anna(there)
+    run(f"{there} minfs put - /work/last", input=b"kept")
+    until("a backup has the file", lambda: works("minfs backup extract --key-file key backups /work/last got"))
+    stop(first)
+    for directories in ["single", "a b c"]:
+        restored = serve(f"{directories} --network nas --restore backups --key-file key")
+        assert run(f"{there} minfs cat /work/last") == "kept"
+        stop(restored)
+
+
 def move(on, device, address):
     """The old address vanishes, so no connection is closed."""
     run(f"{on} ip address flush dev {device}")
@@ -255,7 +273,7 @@ def a_mount_survives_a_home_network():
     process.send_signal(signal.SIGCONT)
     until("the mount shows the change", lambda: works("grep -q meanwhile mnt/kept"))
     was_stored = works("minfs stat /work/queued")
-    assert was_stored or not works("sync mnt") and "queued" in Path("mount.log").read_text()
+    assert was_stored or not works("sync mnt") and "queued changes of ./queued" in Path("mount.log").read_text()
     write_durably("mnt/after-the-sleep", content)
     assert Path("mnt/after-the-move").read_bytes() == content and process.poll() is None
 
@@ -352,7 +370,8 @@ def its_own_certificates_are_renewed_under_load():
 
 if __name__ == "__main__":
     tests = [
-        a_public_certificate_is_renewed_under_load, disks_change_and_the_ports_stay, a_mount_survives_a_home_network,
+        a_public_certificate_is_renewed_under_load, disks_change_and_the_ports_stay, a_restored_server_keeps_its_ca,
+        a_mount_survives_a_home_network,
         a_person_connects_works_and_is_revoked, nothing_opens_without_a_key, its_own_certificates_are_renewed_under_load,
     ]
     main({test.__name__: test for test in tests}, at_once=3)

@@ -138,7 +138,8 @@ def values(user):
         "encryption.existingSecret=disks,encryption.encryptedVolumes=true,s3.allowSseC=true,"
         "metaservers.env[0].name=AWS_REGION,metaservers.env[0].value=here"
     )
-    for mode in ("mode=standalone", "standalone.disks=3", "mode=cluster", "mode=cluster,tls=required"):
+    opened = "standalone.network={minfs.default.svc},s3.certificateSecret=public"
+    for mode in ("mode=standalone", "standalone.disks=3", opened, "mode=cluster", "mode=cluster,tls=required,s3.certificateSecret=public", "mode=cluster,tls=required"):
         for settings in (mode, f"{mode},{others}"):
             user.shell(f"helm lint --strict {CHART} --set '{settings}'")
             check = "kubectl apply --dry-run=server --warnings-as-errors -f -"

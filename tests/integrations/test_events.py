@@ -200,6 +200,15 @@ class Events(unittest.TestCase):
         self.receiver.refused = set()
         self.expect((PUT, "bad", 0))
 
+    def test_the_folders_of_a_deleted_key_are_no_keys(self):
+        bucket = self.bucket(rule())
+        self.s3.put_object(Bucket=bucket, Key="2026/12/31/f")
+        self.expect((PUT, "2026/12/31/f", 0))
+        self.s3.delete_object(Bucket=bucket, Key="2026/12/31/f")
+        self.expect((DELETE, "2026/12/31/f", None))
+        self.s3.put_object(Bucket=bucket, Key="last")
+        self.expect((PUT, "last", 0))
+
     def test_a_rule_for_multipart_uploads_matches_no_other_put(self):
         bucket = self.bucket(rule(events=["s3:ObjectCreated:CompleteMultipartUpload"]))
         self.s3.put_object(Bucket=bucket, Key="plain")
@@ -227,6 +236,10 @@ class Events(unittest.TestCase):
             self.site.put(f"/{name}/a", "a")
         self.expect((PUT, "a", 1))
         self.assertEqual(self.receiver.events("other") + self.receiver.events("b-copy"), [])
+        # Rules are compared with the targets at the start, and then once a minute.
+        self.site.process.terminate()
+        self.site.process.wait()
+        self.site.start()
         servers.until("the rule is a problem", lambda: b"bucket other go nowhere" in self.site.attempt("cluster").stdout)
 
     def test_watch_prints_each_change_at_once(self):

@@ -118,6 +118,14 @@ class OneServer(unittest.TestCase):
         self.assertEqual(code_of(assume, sts=self.sts, token=old), "AccessDenied")
         self.assertEqual(self.grants()["corp.anna"], [])
 
+    def test_a_person_with_all_the_keys_she_can_have_signs_in_and_loses_a_group(self):
+        anna = self.s3(**ANNA)
+        for _ in range(14):
+            self.site.minfs("user", "key", "corp.anna")
+        self.s3(**ANNA)
+        self.assertEqual(code_of(self.s3, **ANNA | {"groups": []}), "AccessDenied")
+        servers.until("her key loses the rule", lambda: code_of(anna.put_object, Bucket="shared", Key="c") == "AccessDenied")
+
     def test_a_web_page_can_call_sts(self):
         origin = {"Origin": "https://app.example"}
         asked = requests.options(self.site.endpoint, headers=origin | {"Access-Control-Request-Method": "POST"})

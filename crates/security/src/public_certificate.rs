@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::certificates::{
     TlsError, hosts, invalid, read, read_chain, read_private_key, server_without_clients, validity,
@@ -55,6 +56,18 @@ impl Served {
         if hosts(&certificate).is_empty() {
             let what = "its first certificate names no host: give the file that begins with the server's own, such as fullchain.pem";
             return Err(invalid(chain_file, what));
+        }
+        let is_for_servers = X509Certificate::from_der(&certificate)
+            .ok()
+            .and_then(|(_, parsed)| {
+                let usage = parsed.extended_key_usage().ok()??.value;
+                Some(usage.server_auth || usage.any)
+            });
+        if is_for_servers == Some(false) {
+            return Err(invalid(
+                chain_file,
+                "the certificate is not for servers (extendedKeyUsage)",
+            ));
         }
         let config = server_without_clients(chain, key).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => {
@@ -188,9 +201,10 @@ impl PublicCertificate {
     /// The configuration that serves it. With a `host`, only if the certificate is for this host.
     pub(crate) fn config(&self, host: Option<&str>) -> Option<Arc<ServerConfig>> {
         let state = self.state();
-        let former = state.former.iter().filter(|it| it.is_valid(SystemTime::now()));
-        let mut all = state.served.iter().chain(former);
-        let found = all.find(|served| host.is_none_or(|host| served.is_for(host)));
+        // A client that also trusts the site's own CA is better off with that certificate than with an expired one.
+        let works_for = |served: &Served, host| served.is_for(host) && SystemTime::now() <= served.valid.1;
+        let mut all = state.served.iter().chain(&state.former);
+        let found = all.find(|served| host.is_none_or(|host| works_for(served, host)));
         Some(found?.config.clone())
     }
 }

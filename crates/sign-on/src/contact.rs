@@ -55,6 +55,8 @@ pub(crate) struct Contact {
     pub(crate) is_conclusive: bool,
     /// The tags about which it says something, and whether their rules admit the person.
     findings: BTreeMap<String, bool>,
+    /// For each rule, its tags for all sources.
+    siblings: Vec<Vec<String>>,
     /// The grants of all tags that the operator's file has now.
     grants: BTreeMap<String, Grants>,
 }
@@ -81,16 +83,18 @@ impl Provider {
         };
         let source = sources().find(is_for).unwrap_or_default();
         let (mut findings, mut grants) = (BTreeMap::new(), BTreeMap::<String, Grants>::new());
-        let mut is_conclusive = is_fresh;
+        let (mut is_conclusive, mut siblings) = (is_fresh, Vec::new());
         for (rule, own) in self
             .rules
             .iter()
             .filter_map(|rule| Some((rule, rule.grants.as_ref()?)))
         {
-            for source in sources().chain([USERINFO]) {
-                let sum = grants.entry(tag(source, rule)).or_default();
+            let tags = Vec::from_iter(sources().chain([USERINFO]).map(|source| tag(source, rule)));
+            for tag in &tags {
+                let sum = grants.entry(tag.clone()).or_default();
                 *sum = Grants::from_iter([&*sum, own]);
             }
+            siblings.push(tags);
             is_conclusive |= rule
                 .claims
                 .keys()
@@ -123,6 +127,7 @@ impl Provider {
             precision: (self.keys_last.unwrap_or(KEYS_LAST).as_secs() / 100).max(1),
             is_fresh,
             findings,
+            siblings,
             grants,
         }
     }
@@ -147,8 +152,18 @@ impl Contact {
         }
         let mut admitted = Vec::new();
         for (tag, admits) in &self.findings {
+            // She has lost the rule since this token was issued, as one for another audience has shown.
+            let of_rule = self.siblings.iter().filter(|tags| tags.contains(tag)).flatten();
+            let mut verdicts = of_rule.filter_map(|tag| membership.rules.get(tag));
+            if *admits && !self.is_fresh && verdicts.any(|it| it.grants.is_none() && it.lost > self.at) {
+                continue;
+            }
             let new = Verdict {
                 at: self.at,
+                lost: match membership.rules.get(tag) {
+                    Some(old) if old.grants.is_some() && !admits => self.at,
+                    old => old.map_or(0, |old| old.lost),
+                },
                 grants: self.grants.get(tag).filter(|_| *admits).cloned(),
             };
             let stored = membership.rules.entry(tag.clone()).or_insert(new.clone());

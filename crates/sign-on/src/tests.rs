@@ -290,6 +290,9 @@ fn a_token_takes_away_only_what_such_tokens_gave() {
         [&console, &script, &program].map(|it| anna.paths(it)),
         ["/photos", "/photos", ""]
     );
+    let for_scripts = json!({"aud": "scripts", "groups": ["staff"]});
+    assert!(anna.signs_in(4, for_scripts.clone(), None).is_empty());
+    assert!(!anna.signs_in(6, for_scripts, None).is_empty());
     anna.signs_in(6, json!({}), Some(json!({})));
     assert_eq!(anna.paths(&console), "");
 }

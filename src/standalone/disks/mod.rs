@@ -258,10 +258,11 @@ fn with_advice(path: &Path, why: &str) -> String {
     format!("{why}. If that cannot be mended, mount an empty disk there, and run `minfs replace-disk {path}`")
 }
 
-/// Runs the server with these directories, until `stop`.
+/// Runs the server with these directories, until `stop`. New ones get the `secret` of a backup.
 pub(super) async fn serve(
     (arguments, startup): (&ServerArguments, Startup),
     paths: Vec<PathBuf>,
+    secret: Option<&[u8]>,
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
@@ -270,7 +271,7 @@ pub(super) async fn serve(
         mut home,
         mut settings,
         credentials,
-    } = start::open(&paths, arguments, startup.problems.clone()).await?;
+    } = start::open(&paths, arguments, secret, startup.problems.clone()).await?;
     // `say` has told the operator already. Each disk has the log of its own servers.
     let level = "warn,minfs::standalone=off".to_owned();
     logging::init(&Logging {

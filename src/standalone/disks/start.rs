@@ -110,6 +110,7 @@ impl Seen {
 pub(super) async fn open(
     paths: &[PathBuf],
     arguments: &ServerArguments,
+    secret: Option<&[u8]>,
     problems: Problems,
 ) -> Result<Opened> {
     let encryption = &arguments.encryption;
@@ -120,7 +121,7 @@ pub(super) async fn open(
     let newest = labels.max_by_key(|(label, _)| (label.set.recoveries.len(), label.set.generation));
     let (home, mut label) = match newest {
         Some((label, path)) => open_known(&seen, (label, path), environment.is_none(), encryption)?,
-        None => open_first(&seen, environment.is_none(), encryption)?,
+        None => open_first(&seen, environment.is_none(), encryption, secret)?,
     };
     let read_settings = home.settings(label.set.disk(label.own).map(Disk::peer));
     let (mut settings, warnings) =
@@ -235,6 +236,7 @@ fn open_first(
     seen: &[Seen],
     needs_credentials: bool,
     encryption: &at_rest::Arguments,
+    secret: Option<&[u8]>,
 ) -> Result<(Directory, Label)> {
     if let Some((path, Err(error))) = seen
         .iter()
@@ -252,6 +254,7 @@ fn open_first(
         );
     }
     home.check_parts(needs_credentials)?;
+    home.adopt_secret(secret)?;
     let (settings, _) = home.settings(None)?;
     home.check_owner(&settings)?;
     if settings.config.raft.peers.len() > 1 {

@@ -55,13 +55,12 @@ Options:
 
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
-  0  done                                 7  outcome unknown: check first
-  1  a check has found a problem          8  a local file or the output fails
-  2  the command line is wrong            9  any other error of the server
-  3  not found                            10 damaged: a checksum does not match
-  4  already exists                       11 not allowed
-  5  another wrong request                130, 143  interrupted, terminated
-  6  unavailable: nothing has changed";
+  0  done                                 6  unavailable: nothing has changed     130  interrupted
+  1  a check has found a problem          7  outcome unknown: check first         143  terminated
+  2  the command line is wrong            8  a local file or the output fails
+  3  not found                            9  any other error of the server
+  4  already exists                       10 damaged: a checksum does not match
+  5  another wrong request                11 not allowed";
 
 /// Print the script that completes commands and options in a shell
 ///

@@ -129,8 +129,7 @@ impl Df {
         let only_past = stored.map(|stored| stored.saturating_sub(root.size));
         let coded = erasure::coded(client).await;
         // The servers show totals of 0 to a user who may read only below the root.
-        let is_hidden =
-            root.files == 0 && matches!(client.locate("/").await, Err(Error::Denied(_)));
+        let is_hidden = root.files == 0 && matches!(client.locate("/").await, Err(Error::Denied(_)));
         let totals = (!is_hidden).then_some(&root);
         if out.json() {
             let mut document = json!({

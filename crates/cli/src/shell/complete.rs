@@ -261,6 +261,7 @@ mod tests {
                     "chown ",
                     "cluster ",
                     "completions ",
+                    "connect ",
                     "console ",
                     "cp ",
                     "csi "

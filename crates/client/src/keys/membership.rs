@@ -51,6 +51,9 @@ pub struct Membership {
 pub struct Verdict {
     /// When that token was issued, in Unix seconds.
     pub at: u64,
+    /// When a token has last taken the rule away from her, in Unix seconds. 0: never.
+    #[serde(default)]
+    pub lost: u64,
     /// The grants of the rule. `None`: it does not admit her.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grants: Option<Grants>,

@@ -1,7 +1,7 @@
 //! Users, their rights and their keys. The MetaServers decide who may change which.
 
 use askama::Template;
-use minfs_client::keys::{TemporaryKey, is_membership};
+use minfs_client::keys::{TemporaryKey, is_membership, is_person};
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Grant, NewUser, Right, User};
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
@@ -73,6 +73,8 @@ struct OneUser<'a> {
     /// The page of one's own keys.
     is_own: bool,
     key_in_use: &'a str,
+    /// The session has only the rights of some rules of single sign-on.
+    is_limited: bool,
     /// Other machines can connect to this site.
     can_invite: bool,
 }
@@ -126,6 +128,7 @@ async fn user(visit: &Visit, name: &str) -> Result<Response> {
         account: Account::new(user, view),
         is_own: view == "keys",
         key_in_use: TemporaryKey::parse(&visit.identity.key).map_or(&visit.identity.key, |id| id.origin),
+        is_limited: TemporaryKey::parse(&visit.identity.key).is_some_and(|id| id.rules().is_some()),
         can_invite: visit.request.console.has_entrance(),
     };
     visit.page(view, if page.is_own { "Your keys" } else { name }, &page)
@@ -139,6 +142,16 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
     let session = TemporaryKey::parse(&visit.identity.key)
         .filter(|id| id.rules().is_some() && account == visit.identity.viewer.user);
     let as_gateway = visit.request.console.client().acting_for(GATEWAY_ITSELF);
+    // A key from a session of the release 0.5.0 would get the rights of all her later sign-ins.
+    if matches!(params.get("change"), "add-key" | "invite")
+        && account == visit.identity.viewer.user
+        && TemporaryKey::parse(&visit.identity.key).is_some_and(|id| id.rules().is_none())
+        && (client.users().await?.iter()).any(|user| user.name == account && is_person(user))
+    {
+        return Err(Failure::invalid(
+            "this session is from before an upgrade: sign in again to make a key",
+        ));
+    }
     let change = match params.get("change") {
         "add" => Change::Add(NewUser::default()),
         "delete" => {

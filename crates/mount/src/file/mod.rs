@@ -50,6 +50,9 @@ use crate::inodes::{Address, What};
 use crate::losses::ANY;
 use crate::processes::process_of;
 
+/// The most files and directories that the log names when a session ends.
+const MAX_NAMED_LOSSES: usize = 1000;
+
 /// Whether the flags of `open` have one of `wanted`.
 pub(crate) fn has(flags: i32, wanted: OFlags) -> bool {
     flags as u32 & wanted.bits() != 0
@@ -442,6 +445,11 @@ impl Fs {
         };
         if !lost.is_empty() {
             log::error!("queued changes of {} files and directories are lost", lost.len());
+            for inode in lost.iter().take(MAX_NAMED_LOSSES) {
+                let places = self.places_up_from(self.number_of(*inode));
+                let path = Vec::from_iter(places.iter().rev().map(|place| &*place.name)).join("/");
+                log::error!("queued changes of ./{} are lost", path.escape_debug());
+            }
             self.metrics.lost_writes.inc();
         }
         for open in self

@@ -70,8 +70,9 @@ struct Queue {
     events: HashMap<Subject, Event>,
     /// By their times and numbers.
     due: BTreeMap<(Instant, u64), Subject>,
-    /// An event that replaces one of these waits for it, so the events of a key arrive in order.
-    under_way: BTreeSet<Subject>,
+    /// An event that replaces one of these waits for it, so the events of a key arrive in order. Each has the value of `arrived`
+    /// at which its request began.
+    under_way: BTreeMap<Subject, u64>,
     numbers: u64,
     arrived: u64,
     refused: usize,
@@ -105,7 +106,7 @@ impl Queue {
     }
 
     fn insert(&mut self, subject: Subject, event: Event) {
-        if !self.under_way.contains(&subject) {
+        if !self.under_way.contains_key(&subject) {
             self.due.insert(event.due, subject.clone());
         }
         self.refused += usize::from(event.is_refused());
@@ -119,14 +120,14 @@ impl Queue {
             .first_entry()
             .filter(|first| first.key().0 <= now)?
             .remove_entry();
-        self.under_way.insert(subject.clone());
+        self.under_way.insert(subject.clone(), self.arrived);
         let message = self.events.get(&subject)?.message.clone();
         Some((subject, number, message))
     }
 
     /// An attempt has ended. Returns whether the event is newly known to be refused.
     fn end(&mut self, subject: &Subject, number: u64, outcome: Result<(), Trouble>, now: Instant) -> bool {
-        self.under_way.remove(subject);
+        let arrived_before = self.under_way.remove(subject);
         self.arrived += u64::from(outcome.is_ok());
         let Some(mut event) = self.remove(subject) else {
             return false;
@@ -140,7 +141,10 @@ impl Queue {
                 let first = Failures {
                     since: now,
                     pause: RETRIES.0,
-                    arrived: self.arrived,
+                    // While a request hangs, all other events may arrive.
+                    arrived: arrived_before
+                        .filter(|_| trouble == Trouble::TimedOut)
+                        .unwrap_or(self.arrived),
                     is_refused: false,
                 };
                 let failures = event.failures.get_or_insert(first);

@@ -160,7 +160,11 @@ impl<'a> Sender<'a> {
 
     async fn follow(&mut self) -> Result<()> {
         if self.done.is_none() {
-            self.done = Some(self.cursor.read(&self.client, self.target).await?);
+            self.done = Some(
+                self.cursor
+                    .read(&self.client, self.session.store.client(), self.target)
+                    .await?,
+            );
         }
         let resumed = self
             .client

@@ -70,6 +70,11 @@ impl Store {
         }
     }
 
+    /// The client that acts for no user.
+    pub(crate) fn client(&self) -> &Client {
+        self.files.client()
+    }
+
     /// What the gateway does by itself. It may read and change everything.
     pub(crate) fn own_session(self: &Arc<Self>) -> Session {
         self.session(GATEWAY_ITSELF, None)

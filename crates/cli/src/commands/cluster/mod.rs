@@ -97,7 +97,9 @@ impl Cluster {
         out.line("");
         match &view.data_servers {
             Some(servers) => data_servers::print(out, servers, view.relocations),
-            None if exit == Exit::Denied => out.line("DataServers: shown only to administrators"),
+            None if error.is_none() || exit == Exit::Denied => {
+                out.line("DataServers: unknown; the leader lists them only for administrators")
+            }
             None => out.line("DataServers: unknown, the cluster does not answer"),
         }
         tolerance

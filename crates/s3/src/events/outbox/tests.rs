@@ -85,10 +85,9 @@ fn left(outbox: &Outbox) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn a_slow_receiver_gets_each_event_once_and_is_never_idle() {
     type Behaviour = fn(&str, Duration) -> Answer;
-    let receivers: [(usize, u32, Behaviour); 5] = [
+    let receivers: [(usize, u32, Behaviour); 4] = [
         (1, 301, |_, _| (3 * SECOND, Ok(()))),
         (1, 2501, |_, _| (25 * SECOND, Ok(()))),
-        (1, 4501, |_, _| (45 * SECOND, Ok(()))),
         (16, 40, |_, _| (3 * SECOND, Ok(()))),
         (1, 160, |key, _| {
             (
@@ -114,9 +113,13 @@ async fn a_slow_receiver_gets_each_event_once_and_is_never_idle() {
 
 #[tokio::test(start_paused = true)]
 async fn a_receiver_that_needs_minutes_gets_everything() {
-    let outbox = outbox(20);
-    deliver(&outbox, 1, 20_000, |_, _| (150 * SECOND, Ok(()))).await;
-    assert_eq!(left(&outbox), [""; 0]);
+    let slow: [fn(&str, Duration) -> Answer; 2] =
+        [|_, _| (45 * SECOND, Ok(())), |_, _| (150 * SECOND, Ok(()))];
+    for answer in slow {
+        let outbox = outbox(20);
+        deliver(&outbox, 1, 20_000, answer).await;
+        assert_eq!(left(&outbox), [""; 0]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

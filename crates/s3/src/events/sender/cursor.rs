@@ -45,10 +45,11 @@ impl Cursor {
         text.and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
-    /// Reads the file, and gives `target` what belongs to it. Returns the cursor.
-    pub(super) async fn read(&mut self, client: &Client, target: &Target) -> Result<u64> {
+    /// Reads the file, and gives `target` what belongs to it. Returns the cursor. The MetaServers tell their cluster only to a `gateway`
+    /// that acts for nobody.
+    pub(super) async fn read(&mut self, client: &Client, gateway: &Client, target: &Target) -> Result<u64> {
         self.stored = file_at(client, &self.file).await?.extended.into_iter().collect();
-        let statuses = Statuses::of_members(client, None).await;
+        let statuses = Statuses::of_members(gateway, None).await;
         let newest = statuses
             .answered()
             .filter(|it| it.leader.is_some())

@@ -98,7 +98,8 @@ impl Sender<'_> {
             Some(last) if last.stamp > after => found.push(Found::Key(last.into())),
             // Only its attributes have changed.
             _ if node.as_ref().is_some_and(|node| node.version > after) => (),
-            None if had_content || self.was_directory(&path).await? => (),
+            // The history of a directory cannot be asked for once the one above it is gone, too.
+            None if has_keys || self.was_directory(&path).await? => (),
             // The change has left no trace: a file was deleted forever.
             _ => found.push(Found::Key(self.present_state(bucket, &key).await?.into())),
         }

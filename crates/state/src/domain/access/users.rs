@@ -2,15 +2,18 @@
 //!
 //! Invariant: somebody may always administer the root. In a new cluster this is the user [`ADMIN`](super::rights::ADMIN).
 
-use minfs_proto::limits::{MAX_GRANTS, MAX_GROUPS, MAX_KEYS, check_user_name};
+use minfs_proto::limits::{MAX_GRANTS, MAX_GROUPS, MAX_KEYS, MEMBERSHIP_KEY, check_user_name};
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
 
 use super::rights::{Access, first_user, is_below, user};
 use crate::domain::command::{Applied, Outcome, Refusal, UserChange, UserOp};
-use crate::domain::formats::{WITH_FLUSH_BEFORE_RIGHTS, WITH_UNIQUE_KEY_IDS};
+use crate::domain::formats::{WITH_FLUSH_BEFORE_RIGHTS, WITH_SESSION_LIMITS, WITH_UNIQUE_KEY_IDS};
 use crate::domain::state::{Key, Right, User};
 use crate::domain::tables::{ReadTables, Tables};
+
+/// The versions of a membership that can exist at once: a new one is stored before the old one is deleted, and sign-ins may overlap.
+const MEMBERSHIP_VERSIONS: usize = 4;
 
 /// The first number of a user that is given none.
 const FIRST_UID: u32 = 1000;
@@ -53,7 +56,13 @@ pub(crate) fn change<T: Tables>(
     {
         return Ok(Err(Refusal::already_exists(format!("key already exists: {id}"))));
     }
-    if let Err(refusal) = edit(&mut user, now_ms, change) {
+    // A person must be able to sign in, and to lose a group, also if she has all the keys that she can have.
+    let is_of_sign_on = matches!(change, UserChange::AddKey { id, .. } if id.starts_with(MEMBERSHIP_KEY));
+    let max_keys = match is_of_sign_on && tables.counters()?.format >= WITH_SESSION_LIMITS {
+        true => MAX_KEYS + MEMBERSHIP_VERSIONS,
+        false => MAX_KEYS,
+    };
+    if let Err(refusal) = edit(&mut user, now_ms, change, max_keys) {
         return Ok(Err(refusal));
     }
     let at_stake = match change {
@@ -155,7 +164,7 @@ fn add<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-fn edit(user: &mut User, now_ms: i64, change: &UserChange) -> Result<(), Refusal> {
+fn edit(user: &mut User, now_ms: i64, change: &UserChange, max_keys: usize) -> Result<(), Refusal> {
     let name = &user.name;
     let too_many = |most: usize, what: &str| Err(refusals::too_many_of_user(most, what, name).into());
     match change {
@@ -178,7 +187,7 @@ fn edit(user: &mut User, now_ms: i64, change: &UserChange) -> Result<(), Refusal
             if user.keys.iter().any(|key| key.id == *id) {
                 return Err(Refusal::already_exists(format!("key already exists: {id}")));
             }
-            if user.keys.len() >= MAX_KEYS {
+            if user.keys.len() >= max_keys {
                 return too_many(MAX_KEYS, "keys");
             }
             user.keys.push(Key {
