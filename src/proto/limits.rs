@@ -94,6 +94,12 @@ pub fn check_key_id(id: &str) -> Result<(), String> {
 /// How the id of a hidden key begins whose secret is the record of a person of single sign-on.
 pub const MEMBERSHIP_KEY: &str = "SSR";
 
+/// Whether this is the id of such a key. It goes on with a hash of the user's name in 20 digits, and a version in 8.
+pub fn is_membership_key(id: &str) -> bool {
+    id.strip_prefix(MEMBERSHIP_KEY)
+        .is_some_and(|rest| rest.len() == 28 && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
 /// The most bytes of such a record.
 pub const MAX_MEMBERSHIP_BYTES: usize = 128 << 10;
 

@@ -90,7 +90,7 @@ class Events(unittest.TestCase):
         site.minfs("restore", f"/{bucket}/b")
         self.expect((PUT, "b" + key[1:], 2))
         self.assertGreater(metric(site.monitoring, 'minfs_s3_events_stuck_seconds{target="dead"'), 0)
-        self.assertEqual(metric(site.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'), 0)
+        self.assertEqual(metric(site.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'), 0, site.log())
         site.minfs("rm", "-r", "--forever", f"/{bucket}/b")
         servers.until("the loss is told", lambda: metric(site.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'))
         self.assertNotIn("secret", site.log())
@@ -241,6 +241,18 @@ class Events(unittest.TestCase):
         self.site.process.wait()
         self.site.start()
         servers.until("the rule is a problem", lambda: b"bucket other go nowhere" in self.site.attempt("cluster").stdout)
+
+    def test_a_restore_from_a_backup_is_told_as_a_loss(self):
+        bucket, site, place = self.bucket(rule()), self.site, servers.local_tree({})
+        self.s3.put_object(Bucket=bucket, Key="a")
+        self.expect((PUT, "a", 0))
+        site.minfs("backup", "create", "--with-content", place)
+        site.kill()
+        self.addCleanup(site.start)
+        restored = sites.Server("--webhooks", webhooks(Receiver()), "--restore", place)
+        self.addCleanup(restored.kill)
+        servers.until("the loss is told", lambda: "the site was restored" in restored.log())
+        self.assertGreater(metric(restored.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'), 0)
 
     def test_watch_prints_each_change_at_once(self):
         self.site.minfs("mkdir", "/watched")

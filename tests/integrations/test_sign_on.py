@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import hmac
+import html
 import re
 import subprocess
 import time
@@ -18,14 +19,15 @@ RULES = [
     {"claims": {"sub": "system:serviceaccount:default:app"}, "user": "app"},
     {"claims": {"sub": "system:serviceaccount:default:other"}, "user": "admin"},
     {"claims": {"groups": ["owners", "edito*s"], "amr": "mfa"}, "grants": {"/archive": "write"}},
+    {"claims": {"groups": "operators"}, "user": "ops"},
     {"claims": {"email": "boss@example.com"}, "grants": {"/": "administer"}},
 ]
 ANNA = {"sub": "1", "preferred_username": "anna", "groups": ["editors"]}
 
 
-def settings(provider, console_url):
+def settings(provider, console_url, **more):
     entry = {"issuer": provider.issuer, "client_id": CLIENT[0], "client_secret_file": "secret", "name_claim": "preferred_username"}
-    return saved({"console_url": console_url, "providers": {"corp": entry | {"rules": RULES}}}, secret=CLIENT[1])
+    return saved({"console_url": console_url, "providers": {"corp": entry | more | {"rules": RULES}}}, secret=CLIENT[1])
 
 
 def assume(sts, token, role="any", **more):
@@ -125,6 +127,33 @@ class OneServer(unittest.TestCase):
         self.s3(**ANNA)
         self.assertEqual(code_of(self.s3, **ANNA | {"groups": []}), "AccessDenied")
         servers.until("her key loses the rule", lambda: code_of(anna.put_object, Bucket="shared", Key="c") == "AccessDenied")
+
+    def test_who_loses_the_group_of_a_shared_user_loses_that_user_and_the_others_keep_it(self):
+        self.site.add_user("ops", "read /archive")
+        anna, bert = ({"sub": name, "preferred_username": name, "groups": ["operators"]} for name in ("anna", "bert"))
+        old = self.provider.token(**anna)
+        sessions = [self.s3(**anna), self.s3(**bert)]
+
+        def codes():
+            return [code_of(it.list_objects_v2, Bucket="archive") for it in sessions]
+
+        self.assertEqual((codes(), code_of(sessions[0].list_objects_v2, Bucket="shared")), ([None, None], "AccessDenied"))
+        self.assertEqual(code_of(self.s3, **anna | {"groups": None}), "AccessDenied")
+        servers.until("her key ends", lambda: codes() == ["InvalidAccessKeyId", None])
+        self.assertEqual(code_of(assume, sts=self.sts, token=old), "AccessDenied")
+        self.assertEqual(self.grants(), {"admin": ["administer /"], "ops": ["read /archive"]})
+
+    def test_a_link_ends_when_its_person_stays_away_and_works_again_after_a_sign_in(self):
+        self.site.kill()
+        self.site.more = ("--sign-on", settings(self.provider, self.site.url, keys_last="5s"))
+        self.site.start()
+        self.site.put("/shared/a", "text")
+        self.provider.person, browser = ANNA, requests.Session()
+        token = re.search(r'name="token" content="(.*?)"', browser.get(f"{self.site.url}sign-on?provider=corp").text)[1]
+        page = browser.post(f"{self.site.url}share?path=/shared/a", {"token": token, "for": "7d"}).text
+        link = self.site.url + html.unescape(re.search(r'href="(.*?)" id="link"', page)[1])
+        servers.until("the link ends", lambda: not requests.get(link).ok)
+        servers.until("it works again", lambda: requests.get(f"{self.site.url}sign-on?provider=corp").ok and requests.get(link).text == "text")
 
     def test_a_web_page_can_call_sts(self):
         origin = {"Origin": "https://app.example"}

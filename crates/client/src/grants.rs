@@ -69,6 +69,11 @@ impl<'g> FromIterator<&'g Grants> for Grants {
 }
 
 impl Grants {
+    /// All rights everywhere. As a limit, it leaves a user all that it has.
+    pub fn everything() -> Grants {
+        Grants([("/".to_owned(), Right::Administer)].into())
+    }
+
     /// Whether it gives nothing.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -11,12 +11,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use minfs_input::{home, text_file};
 use minfs_proto::admin::GetKeyResponse;
+use minfs_proto::limits::is_membership_key;
 use minfs_proto::metadata::GATEWAY_ITSELF;
 
 pub use self::membership::{Membership, PERSON_GROUPS, Verdict, is_person, now_seconds};
-pub use self::temporary::{
-    Holder, Rules, TAG_LENGTH, TemporaryId, TemporaryKey, is_membership, is_of_sign_on, is_origin,
-};
+pub use self::temporary::{Holder, Rules, TAG_LENGTH, TemporaryId, TemporaryKey, is_of_sign_on, is_origin};
 use crate::grants::Grants;
 use crate::{Client, Error};
 
@@ -244,34 +243,36 @@ impl ClusterKeys {
             key.secret = TemporaryKey::secret(access_key, &key.secret);
         }
         let rules = id.and_then(|id| id.rules());
-        let set = self
-            .lifetimes
-            .iter()
-            .find(|(prefix, _)| key.user.starts_with(prefix));
-        let lifetime = match (id, set) {
-            (Some(id), _) if !id.is_lasting => None,
-            (_, Some((_, lifetime))) => Some(*lifetime),
-            (id, None) => id.map(|_| KEYS_LAST),
+        let is_lasting = id.is_none_or(|id| id.is_lasting);
+        let set_for = |name: &str| {
+            let mut all = self.lifetimes.iter();
+            Some(all.find(|(prefix, _)| name.starts_with(prefix))?.1)
         };
-        if rules.is_none() && lifetime.is_none() {
-            return Ok(Some(key.into()));
-        }
-        let Some(person) = self
-            .person(&key.user, rules.as_ref().map_or(0, |it| it.version))
-            .await?
-        else {
-            return Ok(rules.is_none().then(|| key.into()));
+        let is_over = |person: &Membership, lifetime: Duration| {
+            is_lasting && now_seconds() > person.signed_in.saturating_add(lifetime.as_secs())
         };
-        let scope = rules.map(|rules| Arc::new(person.grants_of(rules.tags.iter().map(String::as_str))));
+        let Some(rules) = rules else {
+            // This key has all rights of its user. That of a person ends only if the operator has set a time.
+            let has_ended = match set_for(&key.user).filter(|_| is_lasting) {
+                Some(lifetime) => (self.person(&key.user, 0).await?).is_some_and(|it| is_over(&it, lifetime)),
+                None => false,
+            };
+            return Ok((!has_ended).then(|| key.into()));
+        };
+        let Some(record) = self.person(&key.user, rules.version).await? else {
+            return Ok(None);
+        };
+        let shared = rules.tags.first().and_then(|tag| record.people.get(tag));
+        let (person, name) = shared.map_or((&*record, &key.user), |it| (it, &it.identity));
+        let scope = person.grants_of(rules.tags.iter().map(String::as_str));
         // A bucket's policy may name the user, so a key without any grant could still do something.
-        let has_ended = lifetime.is_some_and(|lifetime| {
-            now_seconds() > person.signed_in.saturating_add(lifetime.as_secs())
-                || scope.as_ref().is_some_and(|it| it.is_empty())
-        });
+        let has_ended = scope.is_empty() && (is_lasting || !record.people.is_empty())
+            || is_over(person, set_for(name).unwrap_or(KEYS_LAST));
+        let scope = Some(Arc::new(scope));
         Ok((!has_ended).then_some(ScopedKey { key, scope }))
     }
 
-    /// The membership of a user, not older than `version`. `None`: it is no person.
+    /// The membership of a user, not older than `version`. `None`: it is no person, and no people share it.
     async fn person(&self, name: &str, version: u32) -> crate::Result<Option<Arc<Membership>>> {
         let people = || self.people.lock().unwrap_or_else(PoisonError::into_inner);
         let known = people()
@@ -284,14 +285,17 @@ impl ClusterKeys {
         let client = self.client.acting_for(GATEWAY_ITSELF).linearizable();
         let found = Membership::read(&client, name)
             .await?
-            .filter(|(user, _)| is_person(user));
+            .filter(|(user, stored)| is_person(user) || !stored.people.is_empty());
         let person = found.map(|(user, mut membership)| {
-            // The release 0.5.0 has recorded no sign-ins. She was signed in when she made her newest key.
-            if membership.signed_in == 0 {
+            if !is_person(&user) {
+                // The own keys of a shared user do not end.
+                membership.signed_in = u64::MAX;
+            } else if membership.signed_in == 0 {
+                // The release 0.5.0 has recorded no sign-ins. She was signed in when she made her newest key.
                 let made = user
                     .keys
                     .iter()
-                    .filter(|key| !is_membership(&key.id))
+                    .filter(|key| !is_membership_key(&key.id))
                     .map(|key| key.since_ms);
                 membership.signed_in = made.max().unwrap_or(0).unsigned_abs() / 1000;
             }

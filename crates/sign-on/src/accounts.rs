@@ -35,6 +35,12 @@ async fn find(client: &Client, name: &str) -> Result<Option<User>> {
     Ok(client.users().await?.into_iter().find(|user| user.name == name))
 }
 
+/// The user that a rule names.
+pub(crate) async fn existing(client: &Client, name: &str) -> Result<User> {
+    let missing = || Refusal::Denied(format!("the user {name} of the matching rule does not exist"));
+    find(client, name).await?.ok_or_else(missing)
+}
+
 /// What is to go may be gone already: another sign-in was faster.
 async fn change(client: &Client, user: &str, change: Change) -> Result<()> {
     match client.change_user(user, change).await {
@@ -128,10 +134,41 @@ pub(crate) async fn record(client: &Client, name: &str, contact: &Contact) -> Re
     Err(Error::Unavailable(format!("too many sign-ins of {name} run at once")).into())
 }
 
+/// Records a contact of the person with the tag `person` for the shared user `name`. Returns the rules of the new session. Nothing is
+/// stored about somebody who has never been admitted.
+pub(crate) async fn record_shared(
+    client: &Client,
+    name: &str,
+    person: &str,
+    contact: &Contact,
+    is_admitted: bool,
+) -> Result<Rules> {
+    for _ in 0..TRIES {
+        let Some((user, mut record)) = Membership::read(client, name).await? else {
+            return Ok(Rules::default());
+        };
+        let stored = record.people.remove(person);
+        if stored.is_none() && !is_admitted {
+            return Ok(Rules::default());
+        }
+        let mut new = stored.clone().unwrap_or_default();
+        let mut tags = contact.apply(&mut new, now_seconds());
+        if stored.as_ref() == Some(&new) {
+            if !tags.is_empty() {
+                tags.insert(0, person.to_owned());
+            }
+            let version = record.version;
+            return Ok(Rules { version, tags });
+        }
+        record.people.insert(person.to_owned(), new);
+        record.write(client, &user).await?;
+    }
+    Err(Error::Unavailable(format!("too many sign-ins as {name} run at once")).into())
+}
+
 /// The origin of the temporary keys of a user.
 pub(crate) async fn origin_of(client: &Client, name: &str) -> Result<NewKey> {
-    let missing = || Refusal::Denied(format!("the user {name} of the matching rule does not exist"));
-    let user = find(client, name).await?.ok_or_else(missing)?;
+    let user = existing(client, name).await?;
     if let Some(id) = user.keys.into_iter().map(|key| key.id).find(|id| is_origin(id)) {
         match client.key(&id).await {
             // A site that was restored without its `secrets.key` has keys that nobody can read.

@@ -63,18 +63,21 @@ pub(crate) struct Contact {
 
 /// It follows from the claims of the rule, so a rule keeps it when the file is sorted or its grants change.
 fn tag(source: &str, rule: &Rule) -> String {
-    const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
     let claims = Vec::from_iter(rule.claims.iter().map(|(name, patterns)| (name, &patterns.0)));
-    let hash = digest(
-        &SHA256,
-        serde_json::json!([source, claims]).to_string().as_bytes(),
-    );
+    tag_of(&serde_json::json!([source, claims]).to_string())
+}
+
+/// A short hash of `text`, for the id of a key.
+pub(crate) fn tag_of(text: &str) -> String {
+    const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+    let hash = digest(&SHA256, text.as_bytes());
     let letter = |byte: &u8| char::from(LETTERS[usize::from(byte % 32)]);
     hash.as_ref()[..TAG_LENGTH].iter().map(letter).collect()
 }
 
 impl Provider {
-    pub(crate) fn contact(&self, proof: &Proof, now: u64) -> Contact {
+    /// What `proof` says about the rules that name the user `shared`, or else about those with grants.
+    pub(crate) fn contact(&self, proof: &Proof, shared: Option<&str>, now: u64) -> Contact {
         let (token, is_fresh) = (&proof.token, proof.with_userinfo.is_some());
         let sources = || self.client_id.iter().chain(&self.audiences).map(String::as_str);
         let is_for = |audience: &&str| match token.get("aud") {
@@ -84,11 +87,9 @@ impl Provider {
         let source = sources().find(is_for).unwrap_or_default();
         let (mut findings, mut grants) = (BTreeMap::new(), BTreeMap::<String, Grants>::new());
         let (mut is_conclusive, mut siblings) = (is_fresh, Vec::new());
-        for (rule, own) in self
-            .rules
-            .iter()
-            .filter_map(|rule| Some((rule, rule.grants.as_ref()?)))
-        {
+        let everything = Grants::everything();
+        for rule in self.rules.iter().filter(|rule| rule.user.as_deref() == shared) {
+            let own = rule.grants.as_ref().unwrap_or(&everything);
             let tags = Vec::from_iter(sources().chain([USERINFO]).map(|source| tag(source, rule)));
             for tag in &tags {
                 let sum = grants.entry(tag.clone()).or_default();
@@ -121,7 +122,10 @@ impl Provider {
         // A provider whose clock was ahead must not decide for a year.
         let issued = time("iat").or(time("nbf")).map(|at| at.min(now + AHEAD));
         Contact {
-            identity: self.identity(proof.claims()).stable,
+            identity: match shared {
+                Some(_) => self.prefix(),
+                None => self.identity(proof.claims()).stable,
+            },
             at: issued.or(time("exp")).unwrap_or(now),
             is_conclusive: is_conclusive || !self.asks_userinfo || self.client_id.is_none(),
             precision: (self.keys_last.unwrap_or(KEYS_LAST).as_secs() / 100).max(1),

@@ -19,6 +19,7 @@ mod rules;
 mod tests;
 mod verify;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -33,8 +34,9 @@ use minfs_daemon::record::{Author, Deed, Recorder};
 use serde_json::{Map, Value};
 
 pub use self::browser::{Attempt, VIEW};
-use self::contact::Proof;
+use self::contact::{Proof, tag_of};
 use self::provider::Provider;
+use self::rules::Rule;
 
 type Claims = Map<String, Value>;
 type Result<T, E = Refusal> = std::result::Result<T, E>;
@@ -173,15 +175,18 @@ impl SignOn {
             rule.as_ref().is_ok_and(|rule| rule.user.is_none()),
         )
         .await?;
+        let chosen = rule.as_ref().ok().and_then(|rule| rule.user.as_deref());
+        let as_shared = meet_shared(&client, provider, proof, chosen).await?;
         let (user, rules) = match (&rule?.user, person) {
-            (Some(user), _) => (user.clone(), None),
-            (None, Some((user, rules))) if !rules.tags.is_empty() => (user, Some(rules)),
-            (None, _) => {
-                let why =
-                    "a later token has shown that the rules do not admit its person any more: get a new one";
-                return Err(Refusal::Denied(why.to_owned()));
-            }
+            (Some(user), _) => (user.clone(), as_shared),
+            (None, Some((user, rules))) => (user, Some(rules)),
+            (None, None) => return Err(outdated()),
         };
+        if rules.as_ref().is_some_and(|rules| rules.tags.is_empty()) {
+            // A user that does not exist has no rules either.
+            accounts::existing(&client, &user).await?;
+            return Err(outdated());
+        }
         let origin = accounts::origin_of(&client, &user).await?;
         Ok(SignedIn {
             user,
@@ -193,7 +198,7 @@ impl SignOn {
 
     /// For [`ClusterKeys::with_lifetimes`](minfs_client::keys::ClusterKeys::with_lifetimes).
     pub fn lifetimes(&self) -> Vec<(String, Duration)> {
-        let set = |it: &Arc<Provider>| Some((format!("{}.", it.name), it.keys_last?));
+        let set = |it: &Arc<Provider>| Some((it.prefix(), it.keys_last?));
         self.providers.iter().filter_map(set).collect()
     }
 
@@ -221,7 +226,7 @@ async fn meet(
         provider.user_name(proof.claims()),
     );
     let known = accounts::users_of(client, &identity, asked.as_deref().ok()).await?;
-    let contact = provider.contact(proof, now_seconds());
+    let contact = provider.contact(proof, None, now_seconds());
     let name = match (asked, &known[..]) {
         // Only a `name_claim` renames a person. A token without it does not.
         (asked, [only]) if asked.is_err() || provider.name_claim.is_none() => Some(only.clone()),
@@ -245,6 +250,39 @@ async fn meet(
     }
     let rules = accounts::record(client, &name, &contact).await?;
     Ok(Some((name, rules)))
+}
+
+fn outdated() -> Refusal {
+    let why = "a later token has shown that the rules do not admit its person any more: get a new one";
+    Refusal::Denied(why.to_owned())
+}
+
+/// Records what a token says about the rules that let its person act as an existing user. Returns the rules of her new session as the
+/// user `chosen`. `None`: that session is a workload's, and has all rights of the user until it expires.
+async fn meet_shared(
+    client: &Client,
+    provider: &Provider,
+    proof: &Proof,
+    chosen: Option<&str>,
+) -> Result<Option<Rules>> {
+    // People need a client. And nobody loses a subject, so a rule about that alone matters only for keys that the console makes.
+    let is_for_people = |rule: &&Rule| {
+        let can_be_lost = rule.claims.keys().any(|name| name != "sub" && name != "iss");
+        let is_chosen_in_console = proof.with_userinfo.is_some() && rule.user.as_deref() == chosen;
+        provider.client_id.is_some() && (can_be_lost || is_chosen_in_console)
+    };
+    let rules = provider.rules.iter().filter(is_for_people);
+    let person = tag_of(&provider.identity(proof.claims()).stable);
+    let mut of_chosen = None;
+    for user in BTreeSet::from_iter(rules.filter_map(|rule| rule.user.as_deref())) {
+        let (contact, is_chosen) = (
+            provider.contact(proof, Some(user), now_seconds()),
+            Some(user) == chosen,
+        );
+        let rules = accounts::record_shared(client, user, &person, &contact, is_chosen).await?;
+        of_chosen = of_chosen.or(is_chosen.then_some(rules));
+    }
+    Ok(of_chosen)
 }
 
 /// Writes the outcome of a sign-in to the log and to the audit log.

@@ -31,6 +31,11 @@ impl Provider {
         Identity { stable, by_subject }
     }
 
+    /// How the names of its people begin.
+    pub(crate) fn prefix(&self) -> String {
+        format!("{}.", self.name)
+    }
+
     /// The name of the user that this token asks for.
     pub(crate) fn user_name(&self, claims: &Claims) -> Result<String> {
         let Some(name) = &self.name_claim else {

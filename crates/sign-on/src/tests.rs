@@ -225,7 +225,7 @@ impl Anna {
             .collect();
         let with_userinfo = userinfo.map(|more| claims(more).into_iter().chain(token.clone()).collect());
         self.provider
-            .contact(&Proof { token, with_userinfo }, NOW)
+            .contact(&Proof { token, with_userinfo }, None, NOW)
             .apply(&mut self.membership, NOW)
     }
 

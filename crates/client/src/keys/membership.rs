@@ -3,6 +3,8 @@
 //! Each gateway must know that, and it must go when the user is deleted. So it is stored as the secret of a hidden key of the user.
 //! A key cannot be changed. A new version is therefore a new key with the next number in its id, and of two sign-ins that write at
 //! the same time, only one can add that key.
+//!
+//! A rule can also let people act as an existing user. The record of such a *shared* user has a membership for each of them.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -11,7 +13,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use minfs_proto::admin::User;
 use minfs_proto::admin::user_change::Change;
-use minfs_proto::limits::MEMBERSHIP_KEY;
+use minfs_proto::limits::{MAX_MEMBERSHIP_BYTES, MEMBERSHIP_KEY};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -36,13 +38,17 @@ pub struct Membership {
     /// 0: none is stored, as for a person of the release 0.5.0.
     #[serde(skip)]
     pub version: u32,
-    /// Who the person is at the provider.
+    /// Who the person is at the provider. Inside the record of a shared user, it is the beginning that her own user's name would have.
     pub identity: String,
     /// When a rule has admitted her last, in Unix seconds.
     pub signed_in: u64,
     /// By their tags. A tag stands for a rule together with the kind of token that was tested against it.
     pub rules: BTreeMap<String, Verdict>,
+    /// The people who act as this user, by a tag of their identity. It is the first tag of their sessions.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub people: BTreeMap<String, Membership>,
     /// Random. Otherwise somebody could guess the secret of the hidden key.
+    #[serde(skip_serializing_if = "String::is_empty")]
     nonce: String,
 }
 
@@ -121,7 +127,16 @@ impl Membership {
     /// The cluster does not answer, or the user has too many keys.
     pub async fn write(mut self, client: &Client, user: &User) -> Result<()> {
         self.nonce = NewKey::draw().secret;
-        let json = serde_json::to_vec(&self).map_err(|error| Error::InvalidArgument(error.to_string()))?;
+        let json = loop {
+            let json =
+                serde_json::to_vec(&self).map_err(|error| Error::InvalidArgument(error.to_string()))?;
+            // If a shared user has too many people, the one who has been away longest must sign in again.
+            let oldest = self.people.iter().min_by_key(|(_, person)| person.signed_in);
+            match oldest.map(|(tag, _)| tag.clone()) {
+                Some(tag) if json.len() > MAX_MEMBERSHIP_BYTES / 4 * 3 => drop(self.people.remove(&tag)),
+                Some(_) | None => break json,
+            }
+        };
         let key = NewKey {
             id: format!("{}{:0VERSION_DIGITS$}", prefix_of(user), self.version + 1),
             secret: BASE64.encode(json),

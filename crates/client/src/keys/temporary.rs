@@ -6,7 +6,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use minfs_proto::limits::MEMBERSHIP_KEY;
+use minfs_proto::limits::is_membership_key;
 
 use super::membership::VERSION_DIGITS;
 use crate::NewKey;
@@ -92,12 +92,7 @@ pub fn is_origin(id: &str) -> bool {
 
 /// Whether single sign-on has reserved this id for a key of its own.
 pub fn is_of_sign_on(id: &str) -> bool {
-    id.len() == ORIGIN && id.starts_with(OF_LASTING) || is_origin(id) || is_membership(id)
-}
-
-/// Whether this is the id of a key that stores a [`Membership`](super::Membership).
-pub fn is_membership(id: &str) -> bool {
-    id.starts_with(MEMBERSHIP_KEY) && id.len() == MEMBERSHIP_KEY.len() + 20 + VERSION_DIGITS
+    id.len() == ORIGIN && id.starts_with(OF_LASTING) || is_origin(id) || is_membership_key(id)
 }
 
 impl TemporaryKey {

@@ -1,9 +1,10 @@
 //! Users, their rights and their keys. The MetaServers decide who may change which.
 
 use askama::Template;
-use minfs_client::keys::{TemporaryKey, is_membership, is_person};
+use minfs_client::keys::TemporaryKey;
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Grant, NewUser, Right, User};
+use minfs_client::proto::limits::is_membership_key;
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
 use minfs_client::{NewKey, invitation};
 
@@ -49,7 +50,7 @@ impl Account {
             keys: user
                 .keys
                 .into_iter()
-                .filter(|key| !is_membership(&key.id))
+                .filter(|key| !is_membership_key(&key.id))
                 .map(|key| (key.id, Time(key.since_ms)))
                 .collect(),
             name: user.name,
@@ -146,7 +147,6 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
     if matches!(params.get("change"), "add-key" | "invite")
         && account == visit.identity.viewer.user
         && TemporaryKey::parse(&visit.identity.key).is_some_and(|id| id.rules().is_none())
-        && (client.users().await?.iter()).any(|user| user.name == account && is_person(user))
     {
         return Err(Failure::invalid(
             "this session is from before an upgrade: sign in again to make a key",
@@ -168,7 +168,7 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
             })
         }
         "revoke" => Change::Revoke(params.path()?.as_str().to_owned()),
-        "delete-key" if session.is_some() && !is_membership(params.get("key")) => {
+        "delete-key" if session.is_some() && !is_membership_key(params.get("key")) => {
             as_gateway
                 .change_user(account, Change::DeleteKey(params.get("key").to_owned()))
                 .await?;

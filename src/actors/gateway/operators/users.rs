@@ -6,7 +6,7 @@ use minfs_proto::admin::{
     AddKeyRequest, AddKeyResponse, ChangeUserRequest, ChangeUserResponse, GetKeyRequest, GetKeyResponse,
     KeyInfo, ListUsersResponse, User,
 };
-use minfs_proto::limits::{MAX_MEMBERSHIP_BYTES, MEMBERSHIP_KEY, check_secret};
+use minfs_proto::limits::{MAX_MEMBERSHIP_BYTES, check_secret, is_membership_key};
 use minfs_state::domain::command::{Refusal, Subject, UserChange, UserOp};
 use minfs_state::domain::state;
 use minfs_state::domain::tables::ReadTables;
@@ -39,10 +39,11 @@ pub(super) async fn add_key(
     request: AddKeyRequest,
 ) -> Result<AddKeyResponse, Failure> {
     let AddKeyRequest { user, id, secret } = request;
-    let is_long_record =
-        id.starts_with(MEMBERSHIP_KEY) && (128..=MAX_MEMBERSHIP_BYTES).contains(&secret.len());
-    // Users may add keys of their own, but only a gateway may store so much.
-    if !(is_long_record && call.asker.subject == Subject::Anyone) {
+    // Key ids are unique in the cluster. So a user who took the id of somebody's next membership would keep her from signing in.
+    if is_membership_key(&id) && call.asker.subject != Subject::Anyone {
+        return Err(Refusal::invalid_argument("this id is reserved for single sign-on").into());
+    }
+    if !(is_membership_key(&id) && (128..=MAX_MEMBERSHIP_BYTES).contains(&secret.len())) {
         check_secret(&secret).map_err(Refusal::invalid_argument)?;
     }
     let sealed = backend.secrets()?.seal(&owner_of(&user, &id), &secret)?;

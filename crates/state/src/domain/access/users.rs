@@ -2,7 +2,7 @@
 //!
 //! Invariant: somebody may always administer the root. In a new cluster this is the user [`ADMIN`](super::rights::ADMIN).
 
-use minfs_proto::limits::{MAX_GRANTS, MAX_GROUPS, MAX_KEYS, MEMBERSHIP_KEY, check_user_name};
+use minfs_proto::limits::{MAX_GRANTS, MAX_GROUPS, MAX_KEYS, check_user_name, is_membership_key};
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
 
@@ -57,7 +57,7 @@ pub(crate) fn change<T: Tables>(
         return Ok(Err(Refusal::already_exists(format!("key already exists: {id}"))));
     }
     // A person must be able to sign in, and to lose a group, also if she has all the keys that she can have.
-    let is_of_sign_on = matches!(change, UserChange::AddKey { id, .. } if id.starts_with(MEMBERSHIP_KEY));
+    let is_of_sign_on = matches!(change, UserChange::AddKey { id, .. } if is_membership_key(id));
     let max_keys = match is_of_sign_on && tables.counters()?.format >= WITH_SESSION_LIMITS {
         true => MAX_KEYS + MEMBERSHIP_VERSIONS,
         false => MAX_KEYS,

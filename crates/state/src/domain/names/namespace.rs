@@ -3,7 +3,7 @@
 //! Each rule changes one or two directories, whatever is below them.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{IMPLICIT, VERSIONING};
+use minfs_proto::object_keys::{IMPLICIT, UPLOADS, VERSIONING};
 use minfs_proto::refusals;
 
 use super::carry::inherit_group;
@@ -321,7 +321,8 @@ pub(crate) fn delete_forever<T: Tables>(
         Forgotten::Nothing if !exists => return Ok(Err(not_found(target))),
         Forgotten::Nothing | Forgotten::All => Outcome::Deleted,
     };
-    if cause.format >= WITH_ERASURE_STAMP {
+    // Each multipart upload ends with the erasure of its parts, which are no objects.
+    if cause.format >= WITH_ERASURE_STAMP && !target.path.names().any(|name| name == UPLOADS) {
         let mut counters = tables.counters()?;
         counters.last_erased = cause.stamp;
         tables.put_counters(counters)?;
