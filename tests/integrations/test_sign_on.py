@@ -152,6 +152,7 @@ class OneServer(unittest.TestCase):
         token = re.search(r'name="token" content="(.*?)"', browser.get(f"{self.site.url}sign-on?provider=corp").text)[1]
         page = browser.post(f"{self.site.url}share?path=/shared/a", {"token": token, "for": "7d"}).text
         link = self.site.url + html.unescape(re.search(r'href="(.*?)" id="link"', page)[1])
+        self.assertIn("would outlive", browser.post(f"{self.site.url}keys?user=corp.anna&change=invite", {"token": token}).text)
         servers.until("the link ends", lambda: not requests.get(link).ok)
         servers.until("it works again", lambda: requests.get(f"{self.site.url}sign-on?provider=corp").ok and requests.get(link).text == "text")
 

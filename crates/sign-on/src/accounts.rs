@@ -143,6 +143,9 @@ pub(crate) async fn record_shared(
     contact: &Contact,
     is_admitted: bool,
 ) -> Result<Rules> {
+    // Of many writers of one record, only one succeeds. So those of this process take turns.
+    static WRITERS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let mut turn = None;
     for _ in 0..TRIES {
         let Some((user, mut record)) = Membership::read(client, name).await? else {
             return Ok(Rules::default());
@@ -159,6 +162,10 @@ pub(crate) async fn record_shared(
             }
             let version = record.version;
             return Ok(Rules { version, tags });
+        }
+        if turn.is_none() {
+            turn = Some(WRITERS.lock().await);
+            continue;
         }
         record.people.insert(person.to_owned(), new);
         record.write(client, &user).await?;

@@ -183,6 +183,12 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
             let back = &back;
             return visit.page(view, "New key", &Secret { account, key, back });
         }
+        // The MetaServers check its token, and know nothing of her groups and sign-ins.
+        "invite" if session.is_some() => {
+            return Err(Failure::invalid(
+                "an invitation would outlive your account at the provider: add a user for the mount, and invite that",
+            ));
+        }
         "invite" => return invite(visit, account, &back).await,
         other => return Err(Failure::invalid(format!("'{other}' is no change of a user"))),
     };
