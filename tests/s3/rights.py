@@ -93,11 +93,10 @@ assert uploads(bert) == []
 refused("SignatureDoesNotMatch", 403, client("anna", "wrong").list_buckets)
 address = ENDPOINT.removeprefix("https://")
 plain = http.client.HTTPConnection(address, timeout=30)
-try:
-    plain.request("GET", "/")
-    sys.exit(f"a plain request is answered: {plain.getresponse().status}")
-except (http.client.HTTPException, ConnectionError):
-    pass
+plain.request("GET", "/")
+advice = plain.getresponse()
+if advice.status != 400 or b"https://" not in advice.read():
+    sys.exit(f"a plain request is answered with {advice.status}, and without the advice to use HTTPS")
 
 # The gateway applies these rules without a user.
 rule = {"AllowedOrigins": ["*"], "AllowedMethods": ["PUT"]}
