@@ -8,7 +8,8 @@
 //! gets a key that also has the rule `amr: mfa`. Her first key stays as it is. When a later token lacks the group, both keys lose the
 //! first rule. When it only lacks the second factor, neither loses anything.
 //!
-//! Invariants: a token gives its session only rules that it satisfies itself. A verdict is replaced only by that of a later token.
+//! Invariants: a session gets the grants of a rule only if its own token satisfies that rule. A stored verdict changes only when a newer
+//! token arrives, or when the person signs in to the console.
 
 use std::collections::BTreeMap;
 

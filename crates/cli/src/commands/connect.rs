@@ -1,6 +1,7 @@
 //! `connect`: turns an invitation into a profile.
 //!
-//! Invariant: nothing is saved before the site has accepted the token, and the profile of another site is never replaced.
+//! Invariant: the command saves the profile only after the server has accepted the token. It never replaces a profile that belongs to
+//! another site.
 
 use std::fs;
 use std::io::{self, BufRead, IsTerminal};

@@ -202,7 +202,7 @@ impl ServerArguments {
     }
 }
 
-/// Checks the value of `--network`, and brings it into the form that certificates and URLs have.
+/// Checks the value of `--network`, and writes each host name or address as a certificate and a URL need it.
 fn hosts(list: &str) -> Result<String, String> {
     let host = |typed: &str| {
         let name = typed.trim_end_matches('.').to_ascii_lowercase();

@@ -92,7 +92,7 @@ pub(crate) enum UserCommand {
         /// addresses]
         #[arg(long, value_name = "ADDRESSES")]
         address: Option<String>,
-        /// The URL at which it reaches S3 [default: that of `minfs server`]
+        /// The URL at which the invited person reaches S3 [default: the S3 address of `minfs server`]
         #[arg(long, value_name = "URL")]
         endpoint: Option<String>,
         /// The user's name

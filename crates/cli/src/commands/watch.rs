@@ -17,8 +17,8 @@ use crate::shared::output::{Output, join, kind_name, print_error, printable, tim
 /// How often a quiet directory is looked for.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
-/// A file that a mount may be writing is looked at after so long without a change: a mount says after a second that it has a file open.
-/// If it stays open, it comes after the second time.
+/// A mount may still be writing a file that has changed. It needs a second to tell the servers that it has the file open. So `watch`
+/// waits for the first time here before it asks whether the file is closed. It prints a file that stays open after the second time.
 const QUIET: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(600));
 
 /// The most files that wait. Further ones come at once.
