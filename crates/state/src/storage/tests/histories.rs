@@ -316,6 +316,14 @@ fn after_random_histories_every_moment_is_as_in_the_model() {
 }
 
 #[test]
+fn a_user_has_her_rights_in_a_directory_that_the_same_group_has_made() {
+    let mut player = Player::play(&[], false);
+    let changes = group(true, [mkdir("/a"), join("/a/missing/file", &[])]);
+    player.command(None, caller(Some(0)), changes);
+    assert_eq!(player.seen["Create: NotFound"], 1);
+}
+
+#[test]
 fn the_same_random_history_gives_the_same_bytes_however_batched_and_across_a_snapshot() {
     let extra = (a_history(9), a_split(), a_split(), any::<Index>());
     for_each_history(20, 60, extra, |played, (other, split, other_split, cut)| {

@@ -95,7 +95,9 @@ impl Model {
         if directory == 1 {
             return Some(Way::new());
         }
-        if !self.seen.directories.contains_key(&directory) {
+        // The tables that the model has seen lack a directory that an earlier change of the same group has made.
+        let is_present = parent_of(&self.present.tree, directory).is_some();
+        if !is_present && !self.seen.directories.contains_key(&directory) {
             return None; // it has expired
         }
         let trees = [&self.present.tree]
