@@ -3,6 +3,7 @@
 import concurrent.futures
 import hmac
 import html
+import json
 import re
 import subprocess
 import time
@@ -119,6 +120,14 @@ class OneServer(unittest.TestCase):
         servers.until("her keys lose the group", lambda: code_of(strong.list_objects_v2, Bucket="archive") == "AccessDenied")
         self.assertEqual(code_of(assume, sts=self.sts, token=old), "AccessDenied")
         self.assertEqual(self.grants()["corp.anna"], [])
+
+    def test_a_bucket_policy_does_not_let_in_a_key_that_has_lost_its_rules(self):
+        anna = self.s3(**ANNA)
+        named = {"Effect": "Allow", "Principal": {"AWS": "corp.anna"}, "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::archive"}
+        self.site.s3.put_bucket_policy(Bucket="archive", Policy=json.dumps({"Version": "2012-10-17", "Statement": [named]}))
+        servers.until("the policy lets her in", lambda: code_of(anna.list_objects_v2, Bucket="archive") is None)
+        self.assertEqual(code_of(self.s3, **ANNA | {"groups": None}), "AccessDenied")
+        servers.until("her key is refused", lambda: code_of(anna.list_objects_v2, Bucket="archive") == "AccessDenied")
 
     def test_a_person_with_all_the_keys_she_can_have_signs_in_and_loses_a_group(self):
         anna = self.s3(**ANNA)

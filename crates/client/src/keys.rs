@@ -265,8 +265,7 @@ impl ClusterKeys {
         let shared = rules.tags.first().and_then(|tag| record.people.get(tag));
         let (person, name) = shared.map_or((&*record, &key.user), |it| (it, &it.identity));
         let scope = person.grants_of(rules.tags.iter().map(String::as_str));
-        // A bucket policy can give rights to the user by name, also to a key that has lost all its grants. So such a key ends if it
-        // has no expiry, or if several people share its user.
+        // A temporary key of a person's own user stays known without grants, so that S3 can tell her why it is refused.
         let has_ended = scope.is_empty() && (is_lasting || !record.people.is_empty())
             || is_over(person, set_for(name).unwrap_or(KEYS_LAST));
         let scope = Some(Arc::new(scope));

@@ -109,10 +109,6 @@ pub(crate) async fn record(client: &Client, name: &str, contact: &Contact) -> Re
         };
         let mut new = stored.clone();
         let tags = contact.apply(&mut new, now_seconds());
-        // A user of the release 0.5.0 has no membership. A token that takes nothing away must not cost it the grants of `userinfo`.
-        if stored.version == 0 && tags.is_empty() && !contact.is_conclusive {
-            return Ok(Rules::default());
-        }
         let grants = new.all_grants();
         let changes = Vec::from_iter(grants.revokes(&user).chain(grants.grants(&user)));
         // The keys of the release 0.5.0 have all grants of the user. Revoking comes first, because it works on a full disk.

@@ -11,7 +11,8 @@
 //! Invariants: a session gets the grants of a rule only if its own token satisfies that rule. A stored verdict changes only when a newer
 //! token arrives, or when the person signs in to the console.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Mutex, PoisonError};
 
 use minfs_client::grants::Grants;
 use minfs_client::keys::{KEYS_LAST, Membership, TAG_LENGTH, Verdict};
@@ -27,6 +28,9 @@ const USERINFO: &str = "";
 
 /// The clock of a provider may be so many seconds ahead.
 pub(crate) const AHEAD: u64 = 60;
+
+/// The most refusals that a gateway remembers for one provider. Then it forgets the older half.
+const MAX_REFUSALS: usize = 100_000;
 
 /// What a provider has said about somebody.
 pub(crate) struct Proof {
@@ -52,14 +56,41 @@ pub(crate) struct Contact {
     precision: u64,
     /// In the console, the provider has answered just now. A token for STS may have waited.
     is_fresh: bool,
-    /// Whether it shows all that some rule asks about. Otherwise `userinfo` may have the rest.
-    pub(crate) is_conclusive: bool,
     /// The tags about which it says something, and whether their rules admit the person.
     findings: BTreeMap<String, bool>,
     /// For each rule, its tags for all sources.
     siblings: Vec<Vec<String>>,
     /// The grants of all tags that the operator's file has now.
     grants: BTreeMap<String, Grants>,
+}
+
+/// When a token has last shown that a rule does not admit somebody, by the person's identity and the rule's tag.
+///
+/// The cluster stores nothing about people whom no rule has admitted, because anybody with an account at a public provider could
+/// fill it. So each gateway remembers their refusals itself, and refuses a token that is older than one of them.
+#[derive(Default)]
+pub(crate) struct Refusals(Mutex<HashMap<(String, String), u64>>);
+
+impl Refusals {
+    /// Removes the admissions from `findings` that a token issued after `at` has contradicted.
+    fn drop_outdated(&self, person: &str, at: u64, findings: &mut BTreeMap<String, bool>) {
+        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let refused_at = |tag: &String| known.get(&(person.to_owned(), tag.clone()));
+        findings.retain(|tag, admits| !*admits || refused_at(tag).is_none_or(|refused| *refused <= at));
+    }
+
+    fn remember(&self, person: &str, at: u64, findings: &BTreeMap<String, bool>) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.len() >= MAX_REFUSALS {
+            let mut times = Vec::from_iter(known.values().copied());
+            let median = *times.select_nth_unstable(MAX_REFUSALS / 2).1;
+            known.retain(|_, refused| *refused > median);
+        }
+        for (tag, _) in findings.iter().filter(|(_, admits)| !**admits) {
+            let refused = known.entry((person.to_owned(), tag.clone())).or_default();
+            *refused = at.max(*refused);
+        }
+    }
 }
 
 /// It follows from the claims of the rule, so a rule keeps it when the file is sorted or its grants change.
@@ -87,7 +118,7 @@ impl Provider {
         };
         let source = sources().find(is_for).unwrap_or_default();
         let (mut findings, mut grants) = (BTreeMap::new(), BTreeMap::<String, Grants>::new());
-        let (mut is_conclusive, mut siblings) = (is_fresh, Vec::new());
+        let mut siblings = Vec::new();
         let everything = Grants::everything();
         for rule in self.rules.iter().filter(|rule| rule.user.as_deref() == shared) {
             let own = rule.grants.as_ref().unwrap_or(&everything);
@@ -97,10 +128,6 @@ impl Provider {
                 *sum = Grants::from_iter([&*sum, own]);
             }
             siblings.push(tags);
-            is_conclusive |= rule
-                .claims
-                .keys()
-                .all(|name| crate::rules::claim(token, name).is_some());
             match rule.judge(proof.claims()) {
                 Finding::Admits if rule.judge(token) == Finding::Admits => {
                     findings.extend([(tag(source, rule), true)])
@@ -122,13 +149,18 @@ impl Provider {
         };
         // A provider whose clock was ahead must not decide for a year.
         let issued = time("iat").or(time("nbf")).map(|at| at.min(now + AHEAD));
+        let at = issued.or(time("exp")).unwrap_or(now);
+        let person = self.identity(proof.claims()).stable;
+        if !is_fresh {
+            self.refusals.drop_outdated(&person, at, &mut findings);
+        }
+        self.refusals.remember(&person, at, &findings);
         Contact {
             identity: match shared {
                 Some(_) => self.prefix(),
-                None => self.identity(proof.claims()).stable,
+                None => person,
             },
-            at: issued.or(time("exp")).unwrap_or(now),
-            is_conclusive: is_conclusive || !self.asks_userinfo || self.client_id.is_none(),
+            at,
             precision: (self.keys_last.unwrap_or(KEYS_LAST).as_secs() / 100).max(1),
             is_fresh,
             findings,
@@ -143,7 +175,6 @@ impl Contact {
     pub(crate) fn for_former_name(&self) -> Contact {
         Contact {
             findings: self.grants.keys().map(|tag| (tag.clone(), false)).collect(),
-            is_conclusive: true,
             ..self.clone()
         }
     }

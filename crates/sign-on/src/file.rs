@@ -138,6 +138,7 @@ fn provider(path: &Path, name: &str, entry: Entry) -> Result<Provider, String> {
         asks_userinfo: entry.userinfo != Some(false),
         http: outbound::Http::new(&url, ca_file, TIMEOUT),
         url,
+        refusals: Default::default(),
         known: Default::default(),
         fetches: Default::default(),
     })

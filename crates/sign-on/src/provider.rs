@@ -16,6 +16,7 @@ use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
+use crate::contact::Refusals;
 use crate::rules::Rule;
 use crate::{Refusal, Result};
 
@@ -59,6 +60,7 @@ pub(crate) struct Provider {
     /// Kubernetes shows its keys only to who has one.
     pub(crate) token: Option<Secret>,
     pub(crate) rules: Vec<Rule>,
+    pub(crate) refusals: Refusals,
     pub(crate) http: outbound::Http,
     pub(crate) known: Mutex<Option<(Instant, Arc<Known>)>>,
     /// It is held during a fetch.

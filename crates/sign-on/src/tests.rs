@@ -278,6 +278,20 @@ fn a_lost_group_is_lost_in_each_session_and_no_old_token_brings_it_back() {
 }
 
 #[test]
+fn an_older_token_gives_nothing_to_somebody_whose_refusal_was_not_stored() {
+    let (mut anna, staff) = (Anna::new(), json!({"groups": ["staff"]}));
+    anna.signs_in(5, json!({}), None);
+    anna.membership = Membership::default();
+    assert!(anna.signs_in(4, staff.clone(), None).is_empty());
+    assert!(
+        !anna
+            .signs_in(4, json!({"sub": "2", "groups": ["staff"]}), None)
+            .is_empty()
+    );
+    assert!(!anna.signs_in(6, staff, None).is_empty());
+}
+
+#[test]
 fn a_token_takes_away_only_what_such_tokens_gave() {
     let (mut anna, staff) = (Anna::new(), json!({"groups": ["staff"]}));
     let console = anna.signs_in(1, json!({}), Some(staff.clone()));

@@ -47,7 +47,14 @@ impl Caller {
         match (credentials, self.claimed()) {
             (Some(_), Some(user)) => {
                 self.0.is_proven.store(true, Ordering::Relaxed);
-                Ok(user.to_owned())
+                // A bucket policy that names the user would still let such a key in.
+                match self.scope().is_some_and(|grants| grants.is_empty()) {
+                    true => Err(s3_error!(
+                        AccessDenied,
+                        "the rules of single sign-on that gave this key do not admit its person any more"
+                    )),
+                    false => Ok(user.to_owned()),
+                }
             }
             (None, None) => Ok(ANONYMOUS.to_owned()),
             _ => Err(s3_error!(AccessDenied, "the signature is not verified")),
