@@ -27,6 +27,7 @@
 #   scripts/setup.sh compose        docker-compose, for the test of the container image; it needs micromamba
 #   scripts/setup.sh helm           Helm, Kubernetes and the AWS CLI, for the test of the chart; it needs micromamba
 #   scripts/setup.sh csi            csi-sanity and the CSI sidecars of Kubernetes, which Go builds
+#   scripts/setup.sh kubelet        containerd, CoreDNS and PostgreSQL, for the node on which the charts are tested
 #   scripts/setup.sh keycloak       Keycloak, which Maven fetches
 #   scripts/setup.sh s3-clients     the Debian packages for scripts/s3-compatibility.sh
 #
@@ -156,6 +157,12 @@ for what in "$@"; do
         need go golang-go
         built+=(csi)
         ;;
+    kubelet)
+        compgen -G '/usr/lib/postgresql/*/bin/pgbench' >/dev/null || packages+=(postgresql)
+        unpacked+=("kubelet:containerd runc containernetworking-plugins busybox-static iptables libip4tc2 libip6tc2 libxtables12 \
+            libnetfilter-conntrack3 libnfnetlink0 libmnl0")
+        conda+=(coredns:coredns)
+        ;;
     keycloak)
         need mvn maven
         built+=(keycloak)
@@ -254,7 +261,7 @@ done
 install_with_its_tool() {
     if [[ "$1" == csi ]]; then
         cd "$root/tests/install/csi-tools"
-        GOBIN="$2/bin" go install tool &&
+        GOBIN="$2/bin" go install tool ./registrar &&
             cp -r --no-preserve mode "$(go list -m -f '{{.Dir}}' github.com/kubernetes-csi/external-snapshotter/client/v8)/config/crd" "$2"
     else
         mvn --quiet dependency:copy -Dartifact=org.keycloak:keycloak-quarkus-dist:26.7.3:tar.gz -DoutputDirectory="$2" &&

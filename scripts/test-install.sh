@@ -5,8 +5,8 @@
 #
 #   cargo     cargo install --git, with and without --locked; two builds
 #   image     the container image, and the compose files
-#   helm      the Helm chart, in a real API server and as plain processes
-#   csi       the chart of the CSI driver, with the real sidecars; csi-sanity
+#   helm      the Helm chart, under a real kubelet
+#   csi       the chart of the CSI driver, under a real kubelet; csi-sanity
 #   package   the Debian package in a clean root, with its units; also a cluster from minfs init-cluster
 #
 # Without a name it tries all. They need root, and use an unprivileged account where a user would. All but cargo take the
@@ -25,7 +25,7 @@ if [[ -z "${MINFS_BIN_DIR:-}" && "$*" != cargo ]]; then
 fi
 MINFS_BIN_DIR="$(realpath -m "${MINFS_BIN_DIR:-.}")"
 export MINFS_BIN_DIR PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1
-PATH="$PATH:$HOME/.cache/minfs/compose/bin:$HOME/.cache/minfs/helm/bin:$HOME/.cache/minfs/csi/bin"
+PATH="$PATH:$HOME/.cache/minfs/compose/bin"
 
 for way in "$@"; do
     printf '\n=== %s\n' "$way"

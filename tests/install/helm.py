@@ -1,4 +1,4 @@
-"""The Helm chart, with the commands of the manual and of its notes.
+"""The Helm chart under a real kubelet, with the commands of the manual and of its notes.
 
     helm.py [standalone] [cluster] [secured] [integrations]
 """
@@ -10,59 +10,35 @@ import shutil
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 import tomllib
-import urllib.error
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-from common import PROGRAMS, ROOT, need, run, until
-from helm_kubernetes import ISSUER, NODES, Kubernetes, background, is_ready
+import kubernetes
+from common import ROOT, run, succeeds, until
+from kubernetes import block_of, get, is_ready
 
 CHART = "ops/helm/minfs"
 MANUAL = ROOT / "docs/guides/install.md"
 SERVERS = [f"minfs-{component}-{n}" for component in ("meta", "data") for n in range(3)]
 
 
-class User:
-    """Types commands in a directory of its own."""
+def running():
+    """The ids of the pods, by their names. No container may have ended by itself."""
+    pods = [pod for pod in get("pods")["items"] if "deletionTimestamp" not in pod["metadata"]]
+    assert not [it for pod in pods for it in pod["status"].get("containerStatuses", []) if it["restartCount"]]
+    return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in pods}
 
-    def __init__(self, kubernetes, home):
-        self.kubernetes, self.home, self.files, self.forwards = kubernetes, home, {}, {}
-        shutil.copytree(ROOT / CHART, home / CHART)
-        self.env = {"PATH": f"{PROGRAMS}:{os.environ['PATH']}", "HOME": str(home), "KUBECONFIG": str(kubernetes.config)}
-        self.env["AWS_EC2_METADATA_DISABLED"] = "true"
 
-    def type(self, text):
-        """Returns what the commands print. Those that need a kubelet go to its stand-in."""
-        printed = ""
-        for command in re.findall(r"^for .* do\n(?: .*\n)+done$|^\S.*", text, re.M):
-            print("$", command)
-            if found := re.fullmatch(r"kubectl (?:-n default )?port-forward (\S+) (\d+)(?: &)?", command):
-                self.forwards.pop(found[2], lambda: None)()
-                self.forwards[found[2]] = self.kubernetes.forward(found[1], int(found[2]))
-            elif found := re.fullmatch(r"kubectl (?:-n default )?exec (\S+) -- (.*)", command):
-                printed += self.kubernetes.running()[found[1]].exec(*found[2].split())
-            elif command.startswith("export "):
-                self.env |= dict(pair.split("=", 1) for pair in self.shell(f"{command}; env -0").split("\0")[:-1])
-            else:
-                printed += self.shell(command)
-        return printed
+class User(kubernetes.User):
+    """It also stores files with S3, and checks them."""
 
-    def shell(self, command):
-        return run("bash", "-euo", "pipefail", "-c", command, cwd=self.home, env=self.env, limit=400)
-
-    def manual(self, words):
-        """Types the block of the manual that has these words."""
-        section = MANUAL.read_text().split("\n## Kubernetes\n")[1].split("\n## ")[0]
-        (block,) = [block for block in section.split("```")[1::2] if words in block]
-        return self.type(block)
-
-    def refused(self, command, why):
-        printed = self.shell(f"! {command} 2>&1")
-        assert why in printed, f"{command}: {printed}"
+    def __init__(self, home):
+        super().__init__(home)
+        self.files = {}
 
     def follow_notes(self, servers):
         notes = self.shell("helm get notes minfs")
@@ -75,6 +51,8 @@ class User:
         env = self.env
         words = ["curl", "-sS", "--fail-with-body", "--max-time", "30", "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
         words += ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{env['AWS_ACCESS_KEY_ID']}:{env['AWS_SECRET_ACCESS_KEY']}"]
+        # A forwarded port ends with its pod, and a service does not.
+        words += ["--connect-to", "localhost:9000:minfs.default.svc.cluster.local:9000"]
         words += ["--cacert", env["AWS_CA_BUNDLE"]] if "AWS_CA_BUNDLE" in env else []
         words += ["-X", "PUT", "--data-binary", "@-"] if content else []
         url = f"{env['AWS_ENDPOINT_URL']}/first/{name}"
@@ -100,28 +78,36 @@ class User:
     @contextmanager
     def rolling(self, *replaced):
         """The pods of these components are replaced, one at a time. No request fails, although curl repeats none."""
-        before, done, first, slowest = self.kubernetes.running(), threading.Event(), len(self.files), [0]
+        before, done, first, slowest = running(), threading.Event(), len(self.files), [0]
 
         def work():
             while not done.wait(0.3):
                 begun = time.monotonic()
                 self.check_files([self.put(), f"file{first}"])
                 slowest[0] = max(slowest[0], time.monotonic() - begun)
-                ready = [pod["metadata"]["name"] for pod in self.kubernetes.get("pods")["items"] if is_ready(pod)]
+                ready = [pod["metadata"]["name"] for pod in get("pods")["items"] if is_ready(pod)]
                 for component in ("meta", "data"):
                     assert sum(component in name for name in ready) >= 2, f"only these are ready: {ready}"
 
-        worker = background(work)
-        yield
-        self.settle()
-        done.set()
-        worker.join()
-        for name, pod in before.items():
-            assert pod.deleted.is_set() == (name.split("-")[1] in replaced), f"{name}: only {replaced} should be new"
+        with ThreadPoolExecutor() as threads:
+            worker = threads.submit(work)
+            try:
+                yield
+                self.settle()
+            finally:
+                done.set()
+            worker.result()
+        after = running()
+        for name, uid in before.items():
+            assert (after.get(name) != uid) == (name.split("-")[1] in replaced), f"{name}: only {replaced} should be new"
         self.check_files()
         print(f"{len(self.files) - first} files were put meanwhile; a put and two gets took up to {slowest[0]:.1f} s")
 
+    def buckets(self):
+        return self.type("kubectl port-forward service/minfs 9000\naws s3 ls").split()[2::3]
+
     def uninstall(self):
+        running()
         self.type("helm uninstall minfs --wait")
         kinds = "pods,statefulsets,deployments,services,configmaps,secrets,poddisruptionbudgets"
         until("all is gone", lambda: not self.shell(f"kubectl get {kinds} -l app.kubernetes.io/name=minfs -o name"))
@@ -164,33 +150,24 @@ def standalone(user):
     user.put()
     user.refused(f"helm upgrade minfs {CHART} --set mode=cluster", "mode cannot change")
     user.type(f"helm upgrade minfs {CHART} --set 's3.buckets={{photos,logs}}' --wait")
-    until("the service has the new pod", lambda: any(service == "minfs" for service, _, _ in user.kubernetes.endpoints()))
-    assert user.type("aws s3 ls").split()[2::3] == ["first", "logs", "photos"]
+    assert user.buckets() == ["first", "logs", "photos"]
     user.check_files()
 
     user.uninstall()
     user.type("kubectl create secret generic mine --from-literal accessKey=anna --from-literal secretKey=a-long-secret")
     user.type(f"helm install minfs {CHART} --set s3.existingSecret=mine --wait")
     user.follow_notes(["meta-9090"])
-    assert user.env["AWS_ACCESS_KEY_ID"] == "anna" and not user.kubernetes.get("secrets/minfs-key")
+    assert user.env["AWS_ACCESS_KEY_ID"] == "anna" and not succeeds("kubectl", "get", "secrets/minfs-key")
     user.check_files()
 
 
-def evict(kubernetes, pod):
+def evict(pod):
     """Returns whether the disruption budget allows it."""
-    try:
-        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
-        assert kubernetes.api("POST", f"/api/v1/namespaces/default/pods/{pod}/eviction", eviction)
-    except urllib.error.HTTPError as error:
-        assert error.code == 429, error
-        return False
-    return True
+    eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
+    return succeeds("kubectl", "create", "--raw", f"/api/v1/namespaces/default/pods/{pod}/eviction", "-f", "-", input=eviction.encode())
 
 
 def cluster(user):
-    kubernetes = user.kubernetes
-    # Nearly as long as the chart expects.
-    kubernetes.dns_lag = 25
     user.manual("mode=cluster --wait")
     user.follow_notes(SERVERS)
     user.refused(f"helm upgrade minfs {CHART} --reset-values", "mode cannot change")
@@ -199,7 +176,7 @@ def cluster(user):
 
     with user.rolling("meta", "data", "s3"):
         user.type(f"helm upgrade minfs {CHART} --reuse-values --set 'image.tag=next,s3.buckets={{photos}}' --wait")
-    assert user.type("aws s3 ls").split()[2::3] == ["first", "photos"]
+    assert user.buckets() == ["first", "photos"]
     with user.rolling("meta"):
         user.manual("history.keep=30d")
     check = "metaserver --config /etc/minfs/config/config.yaml --node-id minfs-meta-0 --check-config"
@@ -207,18 +184,17 @@ def cluster(user):
     user.type("kubectl exec minfs-meta-0 -- minfs fsck")
 
     for component in ("meta", "data", "s3"):
-        first, second, *_ = [name for name in kubernetes.running() if component in name]
-        assert evict(kubernetes, first) and not evict(kubernetes, second), f"the budget of {component}"
+        first, second, *_ = [name for name in running() if component in name]
+        assert evict(first) and not evict(second), f"the budget of {component}"
     user.check_files([user.put()])
 
-    user.type(f"helm upgrade minfs {CHART} --reuse-values --set dataservers.replicas={NODES + 1}")
-    until("the DataServer without a node of its own waits",
-          lambda: "didn't match pod anti-affinity" in json.dumps(kubernetes.get(f"pods/minfs-data-{NODES}")))
+    user.settle()
+    user.type(f"helm upgrade minfs {CHART} --reuse-values --set spread.required=true,dataservers.replicas=4")
+    until("the DataServer without a node of its own waits", lambda: "didn't match pod anti-affinity" in json.dumps(get("pods")))
 
     # All servers stop, and come back at other addresses. Then the cluster is secured.
     user.uninstall()
-    kubernetes.dns_lag = 0
-    user.type(f"helm install minfs {CHART} --set mode=cluster,dnsCacheSeconds=3 --wait")
+    user.type(f"helm install minfs {CHART} --set mode=cluster --wait")
     user.follow_notes(SERVERS)
     user.check_files()
     user.manual("minfs security init")
@@ -231,45 +207,45 @@ def cluster(user):
     user.refused("minfs --server localhost:9090 ls /first", "only encrypted connections")
 
 
+def files_of(server):
+    """The directory with the certificate of a server, as its process sees it."""
+    (pid,) = run("pgrep", "-f", f"id={server} ").split()
+    return Path(f"/proc/{pid}/root/etc/minfs/security")
+
+
 def secured(user):
-    kubernetes, security = user.kubernetes, user.home / "security"
-    kubernetes.dns_lag = 25
+    security = user.home / "security"
     user.manual("minfs security init")
     user.manual("tls=required")
     user.follow_notes(SERVERS)
-    for name, pod in kubernetes.running().items():
-        keys = {path.read_bytes() for path in (pod.root / "etc/minfs").rglob("node.key")}
-        assert keys == {(security / (name if name in SERVERS else "minfs-s3") / "node.key").read_bytes()}, name
+    for name in SERVERS:
+        keys = {path.read_bytes() for path in files_of(name).parent.rglob("node.key")}
+        assert keys == {(security / name / "node.key").read_bytes()}, name
     user.manual("user add anna")
     user.type("minfs --server localhost:9090 --security-dir security/admin user grant anna read /first")
     user.type("minfs security issue user anna")
-    as_anna = "minfs --server localhost:9090 --security-dir anna --timeout 5s ls /first"
+    as_anna = "minfs --server minfs-meta.default.svc.cluster.local:9090 --security-dir anna --timeout 5s ls /first"
     # A copy gets no revocation list, so it is the server that refuses.
     shutil.copytree(security / "anna", user.home / "anna")
     assert "hello.txt" in user.type(as_anna)
     user.refused("minfs --server localhost:9090 --timeout 5s ls /first", "only encrypted connections")
 
-    with user.rolling("meta", "data"):
-        user.type("minfs security revoke user anna\nminfs security issue dataserver minfs-data-0")
+    with user.rolling():
+        user.type("minfs security revoke user anna\nminfs security issue dataserver minfs-data-0\nminfs security issue metaserver minfs-meta-2")
         user.type(re.search(r"^for dir .*?^done$", MANUAL.read_text(), re.M | re.S)[0])
-        for pod in kubernetes.running().values():
-            pod.refresh_volumes()
-        user.manual("rollout restart")
-    renewed = kubernetes.running()["minfs-data-0"].root / "etc/minfs/security/node.pem"
-    assert renewed.read_bytes() == (security / "minfs-data-0/node.pem").read_bytes()
+        for name in SERVERS:
+            for file in ("crl.pem", "node.pem", "node.key"):
+                own, wanted = files_of(name) / file, (security / name / file).read_bytes()
+                until(f"{name} has the new {file}", lambda own=own, wanted=wanted: own.exists() and own.read_bytes() == wanted)
+    user.type("kubectl exec minfs-meta-0 -- minfs cluster")
     # Each try must fail. If the alert of TLS comes before the request is sent, the message names only a broken pipe.
     until("the cause is named", lambda: "CertificateRevoked" in user.shell(f"! {as_anna} 2>&1"))
 
 
-def yaml_of(guide, words):
-    (block,) = [block for block in (ROOT / "docs/guides" / guide).read_text().split("```")[1::2] if words in block]
-    return block.removeprefix("yaml")
-
-
 def integrations(user):
     """Users from the values, a pod's token for the AWS CLI and boto3, a webhook, and the console."""
-    (user.home / "setup.yaml").write_text(yaml_of("apply.md", "secrets:"))
-    sign_on = yaml_of("single-sign-on.md", "signOn:").replace("https://kubernetes.default.svc.cluster.local", ISSUER)
+    (user.home / "setup.yaml").write_text(block_of("apply.md", "secrets:"))
+    sign_on = block_of("single-sign-on.md", "signOn:")
     (user.home / "sign-on.yaml").write_text(sign_on)
     receiver = socket.create_server(("10.77.0.1", 8080), reuse_port=True)
     receiver.settimeout(60)
@@ -281,7 +257,7 @@ def integrations(user):
     user.manual("minfs security init")
     user.env |= {"AWS_WEB_IDENTITY_TOKEN_FILE": "token", "AWS_ROLE_ARN": "arn:aws:iam::000000000000:role/thumbnailer"}
     user.env |= {"AWS_REGION": "us-east-1", "AWS_CA_BUNDLE": "security/ca.pem"}
-    for settings, scheme in [("mode=cluster,tls=required,dnsCacheSeconds=1", "https"), ("mode=standalone", "http")]:
+    for settings, scheme in [("mode=cluster,tls=required", "https"), ("mode=standalone", "http")]:
         user.type(f"helm install minfs {CHART} -f setup.yaml -f sign-on.yaml -f more.yaml --set {settings} --wait")
         user.type("kubectl port-forward service/minfs 9000\nkubectl port-forward service/minfs-console 13000")
         user.env["AWS_ENDPOINT_URL"] = f"{scheme}://localhost:9000"
@@ -302,42 +278,23 @@ def integrations(user):
             receiver = socket.create_server(("10.77.0.1", 8080), reuse_port=True)
 
 
-def inside(work, parts):
-    os.umask(0o022)
-    kubernetes = Kubernetes(work)
-    level = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
-    kubernetes.api("PATCH", "/api/v1/namespaces/default", {"metadata": {"labels": level}})
-    values(User(kubernetes, work / "values"))
-    for part in parts:
-        print(f"--- {part}")
-        begun, user = time.monotonic(), User(kubernetes, work / part)
-        kubernetes.dns_lag = 0
-        PARTS[part](user)
-        user.uninstall()
-        user.shell("kubectl delete persistentvolumeclaims,secrets --all")
-        for stop in user.forwards.values():
-            stop()
-        print(f"--- {part} passed in {time.monotonic() - begun:.0f} s")
-
-
 PARTS = {part.__name__: part for part in (standalone, cluster, secured, integrations)}
 
 
-def main():
-    if os.getpid() == 1 and "MINFS_HELM_WORK" in os.environ:
-        return inside(Path(os.environ["MINFS_HELM_WORK"]), sys.argv[1:] or PARTS)
-    if set(sys.argv[1:]) - set(PARTS):
-        sys.exit(__doc__)
-    need("Run: scripts/setup.sh helm", "helm", "kubectl", "kube-apiserver", "kube-controller-manager", "kube-scheduler",
-         "etcd", "ip", "curl", "openssl", "aws")
-    with tempfile.TemporaryDirectory(prefix="minfs-helm-") as work:
-        alone = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        code = subprocess.call([*alone, sys.executable, *sys.argv], env=os.environ | {"MINFS_HELM_WORK": work})
-        if code != 0:
-            for log in sorted(Path(work).glob("*.log"), key=os.path.getmtime)[-12:]:
-                print(f"\n--- {log.name}", *log.read_text().splitlines()[-12:], sep="\n")
-    sys.exit(code)
+def test(work):
+    kubernetes.tag_next()
+    run("kubectl", "label", "namespace", "default", *(f"pod-security.kubernetes.io/{mode}=restricted" for mode in ("enforce", "warn")))
+    values(User(work / "values"))
+    for part in sys.argv[1:] or PARTS:
+        print(f"--- {part}")
+        begun, user = time.monotonic(), User(work / part)
+        PARTS[part](user)
+        user.uninstall()
+        user.shell("kubectl delete persistentvolumeclaims,secrets --all")
+        user.end_forwards()
+        print(f"--- {part} passed in {time.monotonic() - begun:.0f} s")
 
 
-if __name__ == "__main__":
-    main()
+if set(sys.argv[1:]) - set(PARTS):
+    sys.exit(__doc__)
+kubernetes.on_node(test)

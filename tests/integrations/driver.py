@@ -3,8 +3,10 @@
 The driver and each pod get another one, with the propagation that Kubernetes gives them.
 """
 
+import ctypes
 import os
 import re
+import struct
 import subprocess
 import sys
 from pathlib import Path
@@ -19,7 +21,7 @@ CALLS = {
     for service, body in re.findall(r"service (\w+) \{(.*?)\}", PROTO.read_text(), re.S)
     for name, asked, answered in re.findall(r"rpc (\w+)\((\w+)\) returns \((\w+)\)", body)
 }
-INVALID, NOT_FOUND, EXISTS, PRECONDITION, ABORTED, OUT_OF_RANGE, INTERNAL, DATA_LOSS = 3, 5, 6, 9, 10, 11, 13, 15
+INVALID, NOT_FOUND, EXISTS, PRECONDITION, ABORTED, OUT_OF_RANGE, INTERNAL, UNAVAILABLE, DATA_LOSS = 3, 5, 6, 9, 10, 11, 13, 14, 15
 
 
 class Refused(Exception):
@@ -55,25 +57,37 @@ def capability(flags=()):
     return "{ mount { " + " ".join(f'mount_flags: "{flag}"' for flag in flags) + " } access_mode { value: 5 } }"
 
 
+def bind_id_mapped(source, target, user_namespace):
+    """As a container runtime does it for a pod with `hostUsers: false`."""
+    open_tree, move_mount, mount_setattr, here = 428, 429, 442, -100
+    syscall = ctypes.CDLL(None, use_errno=True).syscall
+    with open(user_namespace) as users:
+        tree = syscall(open_tree, here, bytes(source), 1)
+        mapping = struct.pack("4Q", 0x100000, 0, 0, users.fileno())
+        if syscall(mount_setattr, tree, b"", 0x1000, mapping, len(mapping)) or syscall(move_mount, tree, b"", here, bytes(target), 4):
+            raise OSError(ctypes.get_errno(), "cannot id-map the mount")
+    os.close(tree)
+
+
+def spawn(*words, environment=None):
+    """Runs `minfs csi` in a mount namespace of its own, as in a container with Bidirectional mounts."""
+    command = ["unshare", "--mount", "--propagation", "unchanged", servers.PROGRAMS / "minfs", "csi", *words]
+    with open(servers.WORK / "servers.log", "a") as log:
+        servers.processes.append(subprocess.Popen(command, stderr=log, env=servers.ENVIRONMENT | (environment or {})))
+    return servers.processes[-1]
+
+
 class Driver:
     def __init__(self, *words, environment=None):
-        self.socket, self.words, self.environment = servers.local_tree({}) / "csi.sock", words, environment or {}
+        self.socket, self.words, self.environment = servers.local_tree({}) / "csi.sock", words, environment
         self.start()
 
     def start(self):
-        command = ["unshare", "--mount", "--propagation", "unchanged", servers.PROGRAMS / "minfs", "csi", *self.words]
-        with open(servers.WORK / "servers.log", "a") as log:
-            self.process = subprocess.Popen([*command, f"--endpoint=unix://{self.socket}"], stderr=log, env=servers.ENVIRONMENT | self.environment)
-        servers.processes.append(self.process)
+        self.process = spawn(*self.words, f"--endpoint=unix://{self.socket}", environment=self.environment)
         servers.until("the driver answers", lambda: code_of(call, self.socket, "Probe") == 0)
 
-    def mounts(self):
-        return [int(pid) for pid in Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split()]
-
     def kill(self):
-        """As the end of its container."""
-        for pid in [self.process.pid, *self.mounts()]:
-            os.kill(pid, 9)
+        self.process.kill()
         self.process.wait()
 
 
@@ -87,10 +101,30 @@ class Controller(Driver):
 
 
 class Node(Driver):
-    def __init__(self, *options, **more):
-        self.kubelet = servers.local_tree({})
+    """`alone`: it has no mounter beside it, as with the chart of 0.5.0."""
+
+    def __init__(self, *options, alone=False, **more):
+        self.kubelet, self.mounter = servers.local_tree({}), None
         subprocess.run(["mount", "--bind", "--make-shared", self.kubelet, self.kubelet], check=True)
+        if not alone:
+            options += (f"--mounts-dir={self.kubelet}/run",)
+            self.start_mounter()
         super().__init__("node", "--node-id=node", *options, **more)
+
+    def start_mounter(self):
+        (socket := self.kubelet / "run/mounter.sock").unlink(missing_ok=True)
+        self.mounter = spawn("mounter", f"--mounts-dir={socket.parent}")
+        servers.until("the mounter listens", socket.exists)
+
+    def mounts(self):
+        parent = (self.mounter or self.process).pid
+        children = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
+        return [int(pid) for pid in children]
+
+    def end(self):
+        for process in filter(None, (self.process, self.mounter)):
+            process.kill()
+        subprocess.run(["umount", "--lazy", self.kubelet], check=True)
 
     def publish(self, volume, pod, readonly=False, flags=(), more=""):
         asked = f'volume_id: "{volume}" staging_target_path: "{self.kubelet}" volume_capability {capability(flags)} {more}'
@@ -106,23 +140,16 @@ class Node(Driver):
 
 
 class Container:
-    """It has a target at `self.data`. `propagation`: slave for HostToContainer, or private for None. `access`: ro for `readOnly` in `volumeMounts`.
+    """It has a target at `self.data`. `propagation`: slave for HostToContainer, or private for None. `access`: ro for `readOnly`."""
 
-    `last`: Python code that its only process runs before it waits."""
-
-    def __init__(self, target, propagation="slave", access=None, last=None):
+    def __init__(self, target, propagation="private", access="rw"):
         self.data = servers.local_tree({})
-        script = 'mount --rbind "$0" "$1" && mount --make-r$2 "$1" && umount -l "${0%/*}" && echo && exec cat'
-        if access:
-            script = script.replace("echo", f'mount -o remount,bind,{access} "$1" && echo')
-        if last:
-            script = script.replace("echo && exec cat", 'exec "$3" -c "$4"')
-        more = [sys.executable, f"import ctypes, os, threading; threading.Thread(target=os.read, args=(0, 1)).start(); {last}"]
-        command = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", script, target, self.data, propagation, *more]
+        script = 'mount --rbind "$0" "$1" && mount --make-r$2 "$1" && { [ $3 = rw ] || mount -o remount,bind,ro "$1"; } && echo && exec cat'
+        command = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", script, target, self.data, propagation, access]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         servers.processes.append(self.process)
         assert self.process.stdout.readline()
-        self.namespace = f"/proc/{max(map(int, os.listdir(f'/proc/{self.process.pid}/task')))}/ns/mnt"
+        self.namespace = f"/proc/{self.process.pid}/ns/mnt"
 
     def run(self, script, user=1234):
         """Returns what it prints, with its errors."""

@@ -1,10 +1,15 @@
-"""The CSI driver with real mounts, and what a pod sees of each crash. tests/install/csi.py has csi-sanity and Kubernetes."""
+"""The CSI driver with real mounts, and what a pod sees of each crash. tests/install/csi.py has csi-sanity and a real kubelet."""
 
+import fcntl
+import json
 import os
+import re
+import shutil
 import signal
 import subprocess
 import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import driver
@@ -16,7 +21,22 @@ class Volumes(unittest.TestCase):
     def setUpClass(cls):
         cls.site = servers.standalone()
         cls.controller, cls.node = driver.Controller(*cls.site.options), driver.Node(*cls.site.options)
-        cls.addClassCleanup(subprocess.run, ["umount", "--lazy", cls.node.kubelet], check=True)
+        cls.addClassCleanup(cls.node.end)
+
+    def own_node(self, site=None, **more):
+        node = driver.Node(*(site or self.site).options, **more)
+        self.addCleanup(node.end)
+        return node
+
+    def crash(self, target, how):
+        """Returns when `target` has a new mount."""
+        log, back = servers.WORK / "servers.log", f"is back at {target}\n"
+        repairs = log.read_text().count(back)
+        how()
+        servers.until("it is back", lambda: log.read_text().count(back) > repairs)
+
+    def kill_mount(self, node, target):
+        self.crash(target, lambda: os.kill(node.mounts()[0], signal.SIGKILL))
 
     def test_a_volume_has_a_quota_takes_any_user_and_comes_back_after_its_deletion(self):
         self.controller.create("a", 100_000)
@@ -74,131 +94,188 @@ class Volumes(unittest.TestCase):
         self.controller.create("theirs")
         self.assertIn("No such file", Container(self.node.publish("theirs", "theirs")).run("cat .past/linked/inner/secret", user=0))
 
-    def test_a_repair_keeps_a_container_read_only_that_the_driver_was_not_told_of(self):
-        node = driver.Node(*self.site.options)
-        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
-        self.controller.create("sidecar")
-        target = node.publish("sidecar", "pod")
-        writer, reader, nested = Container(target), Container(target, access="ro"), Container(target)
-        inner = ["sh", "-c", 'mkdir "$0" && mount -t tmpfs none "$0"', nested.data / "tmp"]
-        subprocess.run(["nsenter", f"--mount=/proc/{nested.process.pid}/ns/mnt", *inner], check=True)
-        for name in ["first", "second"]:
-            device = writer.run("stat -c %d .")
-            os.kill(node.mounts()[0], signal.SIGKILL)
-            servers.until("it is back", lambda device=device: (now := writer.run("stat -c %d .")) != device and now.strip().isdigit())
-            servers.until("the writer writes", lambda name=name: writer.run(f"echo text >{name} && sync {name}") == "")
-            self.assertRegex(reader.run(f"cat {name}; touch other", user=0), "text\n.*Read-only")
-            self.assertIn("Read-only", nested.run("touch tmp/private", user=0))
-        self.assertEqual(Container(target).run("touch restarted"), "")
+    def test_a_running_pod_does_not_notice_the_end_of_the_driver(self):
+        node = self.own_node()
+        self.controller.create("stays")
+        target = node.publish("stays", "pod")
+        with open(target / "file", "w") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            mounts = node.mounts()
+            for end in (node.process.terminate, node.kill):
+                end()
+                node.process.wait()
+                print("line", file=file, flush=True)
+                os.fsync(file)
+                node.start()
+            self.assertEqual(Container(node.publish("stays", "second")).run("cat file; flock -n file true || echo held"), "line\nline\nheld\n")
+            # A driver that has lost its records leaves the mounts of running pods alone.
+            node.kill()
+            shutil.rmtree(node.socket.parent / "volumes")
+            node.start()
+            node.publish("stays", "pod")
+            node.publish("stays", "third")
+            node.unpublish("stays", "third")
+            servers.until("the mount of the third pod has ended", lambda: node.mounts() == mounts)
+            os.fsync(file)
+        for name in ("pod", "second"):
+            node.unpublish("stays", name)
+        servers.until("nothing is left", lambda: not node.mounts() and os.listdir(node.kubelet / "run") == ["mounter.sock"])
 
-    def test_a_repair_keeps_a_read_only_sub_path_inside_a_writable_volume(self):
-        node = driver.Node(*self.site.options)
-        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
-        self.controller.create("settings")
-        target, sub_path = node.publish("settings", "pod"), node.kubelet / "volume-subpaths/conf"
-        other = Container(target)
-        self.assertEqual(other.run("mkdir conf; echo good >conf/f; sync conf/f"), "")
-        sub_path.mkdir(parents=True)
-        subprocess.run(["mount", "--bind", target / "conf", sub_path], check=True)
-        pod = Container(target)
-        inner = ["sh", "-c", 'mount --rbind "$0" "$1" && mount --make-rslave "$1" && mount -o remount,bind,ro "$1"', sub_path, pod.data / "conf"]
-        subprocess.run(["nsenter", f"--mount=/proc/{pod.process.pid}/ns/mnt", *inner], check=True)
-        self.assertRegex(pod.run("echo data >file && sync file && echo written; echo bad >conf/f"), "written\n.*Read-only")
-        device = other.run("stat -c %d .")
-        os.kill(node.mounts()[0], signal.SIGKILL)
-        servers.until("it is back", lambda: (now := other.run("stat -c %d .")) != device and now.strip().isdigit())
-        servers.until("the other container writes", lambda: other.run("touch new && sync new") == "")
-        self.assertRegex(pod.run("cat conf/f; echo bad >conf/f", user=0), "good\n.*Read-only")
-
-    def test_a_repair_finds_a_container_after_chroot_or_the_end_of_its_main_thread(self):
-        node = driver.Node(*self.site.options)
-        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
-        for name, last in [
-            ("jail", "os.chroot('/usr'); print(flush=True)"),
-            ("thread", "print(flush=True); ctypes.CDLL(None).pthread_exit(0)"),
-        ]:
+    def test_after_a_crash_no_container_gains_anything_and_a_restarted_one_works(self):
+        node = self.own_node()
+        for name in ("crash", "bystander"):
             self.controller.create(name)
-            others, target = node.mounts(), node.publish(name, name)
-            writer, reader = Container(target, last=last), Container(target, access="ro", last=last)
-            device = writer.run("stat -c %d .")
-            os.kill(next(pid for pid in node.mounts() if pid not in others), signal.SIGKILL)
-            servers.until("it is back", lambda it=writer, old=device: (now := it.run("stat -c %d .")) != old and now.strip().isdigit())
-            servers.until("the writer writes", lambda it=writer: it.run("echo text >file && sync file") == "")
-            self.assertRegex(reader.run("cat file; touch other", user=0), "text\n.*Read-only")
+        target, read_only = node.publish("crash", "p1"), node.publish("crash", "p2", readonly=True)
+        bystander = Container(node.publish("bystander", "p3"))
+        Container(target).run("echo synced >file; sync file")
 
-    def test_a_repair_keeps_a_mount_namespace_read_only_that_no_thread_is_in(self):
-        node = driver.Node(*self.site.options)
-        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
-        self.controller.create("hidden")
-        target = node.publish("hidden", "pod")
-        reader = Container(target, access="ro")
-        # The descriptor holds the namespace, while the container's only process waits in a user namespace.
-        with open(reader.namespace) as namespace:
-            reader.end()
-            reader.namespace = f"/proc/{os.getpid()}/fd/{namespace.fileno()}"
-            script = 'umount -l "$0" && exec unshare --map-root-user --mount sh -c "echo && exec cat"'
-            command = ["unshare", "--mount", "sh", "-c", script, node.kubelet]
-            with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as away:
-                self.assertTrue(away.stdout.readline())
-                os.kill(node.mounts()[0], signal.SIGKILL)
-                servers.until("it is back", lambda: "/volumes/hidden is back" in (servers.WORK / "servers.log").read_text())
-                self.assertIn("Read-only", reader.run("touch other", user=0))
+        def kill(how):
+            (pid,) = [pid for pid in node.mounts() if "/volumes/crash" in Path(f"/proc/{pid}/cmdline").read_text()]
+            os.kill(pid, how)
 
-    def test_nested_and_replaced_sub_paths_are_repaired_and_can_be_unmounted(self):
-        node = driver.Node(*self.site.options)
-        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
+        for name, how in [
+            ("killed", lambda: kill(signal.SIGKILL)),
+            ("ended", lambda: kill(signal.SIGTERM)),
+            ("without a driver", lambda: (node.kill(), kill(signal.SIGKILL), node.start())),
+            # The driver was killed between the two steps of a repair.
+            ("half", lambda: (node.kill(), subprocess.run(["umount", "-l", target], check=True), self.assertRaises(OSError, (target / "x").touch), node.start())),
+        ]:
+            running = [Container(target), Container(target, "slave", "ro")]
+            self.crash(target, how)
+            if name != "half":
+                for container in running:
+                    self.assertNotEqual(container.run("touch stray && sync stray", user=0), "", name)
+            self.assertEqual(Container(target).run("cat file; touch new; sync .; ls"), "synced\nfile\nnew\n")
+            self.assertRegex(Container(read_only).run("cat file; touch other", user=0), "synced\n.*Read-only")
+            self.assertEqual(bystander.run("touch file; sync file"), "")
+        self.crash(target, lambda: (node.mounter.terminate(), node.mounter.wait(), node.start_mounter()))
+        self.assertEqual(Path("/proc/self/mountinfo").read_text().count(f" {target} "), 2, "a guard and the volume")
+        # It would fail if a file were below the mounts.
+        node.unpublish("crash", "p1")
+
+    def test_a_driver_without_a_mounter_takes_over_the_targets_of_0_5_0(self):
+        node = self.own_node(alone=True)
+        self.controller.create("old")
+        target = node.publish("old", "pod")
+        Container(target).run("echo last >file")
+        node.process.terminate()
+        self.assertEqual(node.process.wait(), 0)
+        # That release had no guard, and put each new mount over the dead one.
+        (bare := node.kubelet / "bare").mkdir()
+        for _ in range(2):
+            subprocess.run(["mount", "--no-canonicalize", "--bind", target, bare], check=True)
+        (record,) = (node.socket.parent / "volumes").glob("*.json")
+        record.write_text(json.dumps({"id": "old", "path": "/volumes/old", "options": [], "targets": {str(bare): False}}))
+        self.crash(bare, node.start)
+        self.assertEqual(Container(bare).run("cat file"), "last\n")
+        node.unpublish("old", "bare")
+
+    def test_sub_paths_are_replaced_and_not_stacked(self):
+        node = self.own_node()
         self.controller.create("nested")
         target = node.publish("nested", "pod")
-        pod, places = Container(target), {path: node.kubelet / "volume-subpaths" / path.replace("/", "-") for path in ["s", "s/deep", "f"]}
-        self.assertEqual(pod.run("mkdir -p s/deep; echo old >f; sync f"), "")
+        places = {path: node.kubelet / "volume-subpaths" / path.replace("/", "-") for path in ["s", "s/deep", "f"]}
+        self.assertEqual(Container(target).run("mkdir -p s/deep; echo old >f; sync f"), "")
         for path, place in places.items():
             place.parent.mkdir(exist_ok=True)
             place.touch() if path == "f" else place.mkdir()
             subprocess.run(["mount", "--bind", target / path, place], check=True)
-        log, back = servers.WORK / "servers.log", "/volumes/nested is back"
-        for text in ["first", "second", "third"]:
-            servers.until("it writes", lambda text=text: pod.run(f"echo {text} >new && mv new f && touch s/deep/{text} && sync .") == "")
-            repairs = log.read_text().count(back)
-            os.kill(node.mounts()[0], signal.SIGKILL)
-            servers.until("it is back", lambda repairs=repairs: log.read_text().count(back) > repairs)
+        for text in ["first", "second"]:
+            self.assertEqual(Container(target).run(f"echo {text} >new && mv new f && touch s/deep/{text} && sync ."), "")
+            self.kill_mount(node, target)
             self.assertEqual(places["f"].read_text(), f"{text}\n")
             self.assertTrue((places["s/deep"] / text).exists() and (places["s"] / "deep" / text).exists())
-        # What cannot be bound there must not leave the node's disk bare.
-        servers.until("it writes", lambda: pod.run("rm f && mkdir f && rm -r s/deep && ln -s . s/deep && sync .") == "")
-        os.kill(node.mounts()[0], signal.SIGKILL)
-        servers.until("it is back", lambda: log.read_text().count(back) > repairs + 1)
-        self.assertRaises(OSError, places["f"].write_text, "stray")
-        self.assertRaises(OSError, (places["s/deep"] / "stray").touch)
-        pod.end()
-        # As a kubelet does.
-        servers.until("all are unmounted", lambda: all([subprocess.run(["umount", it], capture_output=True).returncode for it in places.values()]))
-        self.assertNotIn(str(node.kubelet / "volume-subpaths"), Path("/proc/self/mountinfo").read_text())
-        node.unpublish("nested", "pod")
+        # A link is not followed. The kubelet finds no mount there, and decides itself.
+        self.assertEqual(Container(target).run("rm -r s/deep && ln -s . s/deep && sync ."), "")
+        self.kill_mount(node, target)
+        self.assertEqual(re.findall(f"{node.kubelet}/volume-subpaths/(\\S+)", Path("/proc/self/mountinfo").read_text()), ["s", "f"])
+
+    def test_edited_options_reach_new_pods_and_stop_no_running_one(self):
+        self.controller.create("edited")
+        first = self.node.publish("edited", "e1")
+        for flags in (["noexec"], ["ro"], ["unknown"]):
+            self.node.publish("edited", "e1", flags=flags)
+        second = self.node.publish("edited", "e2", flags=["noexec"])
+        self.assertEqual([os.statvfs(it).f_flag & (os.ST_NOEXEC | os.ST_RDONLY) for it in (first, second)], [0, os.ST_NOEXEC])
+        self.assertEqual(code_of(self.node.publish, "edited", "e3", flags=["unknown"]), driver.INVALID)
+
+    def test_while_the_cluster_is_away_only_a_pod_that_has_written_waits(self):
+        site = servers.Standalone()
+        controller, node = driver.Controller(*site.options), self.own_node(site)
+        for name in ("idle", "dead", "written"):
+            controller.create(name)
+        node.publish("dead", "dead")
+        (dead,) = node.mounts()
+        idle, target = node.publish("idle", "idle"), node.publish("written", "written")
+        self.addCleanup(site.process.send_signal, signal.SIGCONT)
+
+        def stop_with_a_buffered_write():
+            site.process.send_signal(signal.SIGCONT)
+            (target / "file").write_text("last")
+            site.process.send_signal(signal.SIGSTOP)
+            try:
+                os.getxattr(target, "system.minfs.all_stored")
+            except OSError:
+                return True
+
+        servers.until("a closed file is not stored", stop_with_a_buffered_write)
+        os.kill(dead, signal.SIGKILL)
+        with ThreadPoolExecutor() as threads:
+            waiting = threads.submit(node.unpublish, "written", "written")
+            with self.assertRaises(driver.Refused) as refused:
+                controller.create("new")
+            self.assertRegex(str(refused.exception), f"^\\({driver.UNAVAILABLE}, .*MetaServer")
+            # This process stands for the kubelet, which looks at a mount before it unmounts it.
+            self.assertRaisesRegex(OSError, "Host is down", os.statvfs, idle)
+            node.publish("idle", "idle")
+            for name in ("idle", "dead"):
+                node.unpublish(name, name)
+            self.assertFalse(waiting.done())
+            site.process.send_signal(signal.SIGCONT)
+            waiting.result()
+        self.assertEqual(site.minfs("cat", "/volumes/written/file"), b"last")
+
+    def test_a_pod_in_a_user_namespace_owns_its_files(self):
+        if tuple(map(int, os.uname().release.split(".")[:2])) < (6, 12):
+            self.skipTest("FUSE has id-mapped mounts from Linux 6.12 on")
+        self.controller.create("mapped")
+        target, mapped = self.node.publish("mapped", "mapped"), servers.local_tree({})
+        with subprocess.Popen(["unshare", "--user", "sh", "-c", "echo; exec cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as pod:
+            pod.stdout.readline()
+            for name in ("uid_map", "gid_map"):
+                Path(f"/proc/{pod.pid}/{name}").write_text("0 100000 65536")
+            driver.bind_id_mapped(target, mapped, f"/proc/{pod.pid}/ns/user")
+            self.addCleanup(subprocess.run, ["umount", "--lazy", mapped], check=True)
+            for user, script in [(1000, "echo text >own; chmod 600 own"), (0, "mkdir given; chown 7:8 given; chmod 2770 given")]:
+                # The pod cannot enter the directories above its volume.
+                subprocess.run(["nsenter", "-U", f"-t{pod.pid}", f"-S{user}", f"-G{user}", "sh", "-ec", script], cwd=mapped, check=True)
+        found = [(it.st_uid, it.st_gid, it.st_mode & 0o7777) for it in map(os.stat, (target / "own", target / "given"))]
+        self.assertEqual(found, [(1000, 1000, 0o600), (7, 8, 0o2770)])
 
     def test_a_repair_follows_no_link(self):
-        node = driver.Node(*self.site.options)
-        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
+        node = self.own_node()
         self.site.fill("/static", {"team/": b"", "other/secret": "secret"})
         pod = Container(node.publish("/static/team", "team"))
         self.site.minfs("mv", "/static/team", "/static/private")
         self.site.minfs("mkdir", "/static/team")
-        self.assertEqual(code_of(node.publish, "/static/team", "second"), driver.PRECONDITION)
+        (first,) = node.mounts()
+        pod.run("touch earlier", user=0)
+        self.assertEqual(os.listdir(node.publish("/static/team", "second")), [])
         self.site.minfs("rm", "-r", "/static/team")
         self.site.minfs("ln", "-s", "other", "/static/team")
-        os.kill(node.mounts()[0], signal.SIGKILL)
+        os.kill(first, signal.SIGKILL)
         servers.until("the repair is refused", lambda: "not a directory: /static/team" in (servers.WORK / "servers.log").read_text())
-        self.assertNotEqual(pod.run("cat secret", user=0), "secret")
+        self.assertRaises(OSError, (node.kubelet / "team/secret").read_text)
 
     def test_a_mount_gets_a_token_for_its_volume_alone(self):
         self.site.add_user("node", "write /volumes")
         token = servers.local_tree({"token": self.site.minfs("user", "token", "node")}) / "token"
-        node = driver.Node(*self.site.options, environment={"MINFS_TOKEN_FILE": str(token)})
-        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
+        node = self.own_node(environment={"MINFS_TOKEN_FILE": str(token)})
         self.controller.create("narrow")
         pod = Container(node.publish("narrow", "narrow"))
         self.assertEqual(pod.run("touch a; sync .; stat -c %u a; chown :77 . a; stat -c %g a", user=0), "0\n77\n")
         words = Path(f"/proc/{node.mounts()[0]}/cmdline").read_text().split("\0")
-        narrow = f"/proc/{node.process.pid}/root{words[words.index('--token-file') + 1]}"
+        narrow = words[words.index("--token-file") + 1]
 
         def code(*arguments):
             command = [servers.PROGRAMS / "minfs", *self.site.options, *arguments]
@@ -210,52 +287,6 @@ class Volumes(unittest.TestCase):
         servers.until("the mount has the new token", lambda: Path(narrow).read_text() != old)
         self.site.minfs("user", "key", "node", "--delete", first)
         servers.until("the pod writes with it", lambda: pod.run("touch c && sync c") == "")
-
-    def test_volumes_come_back_after_each_crash_and_nothing_reaches_the_disk_of_the_node(self):
-        node = driver.Node(*self.site.options)
-        self.addCleanup(subprocess.run, ["umount", "--lazy", node.kubelet], check=True)
-        self.controller.create("crash")
-        follows, stays = Container(node.publish("crash", "p1")), Container(node.publish("crash", "p2"), "private")
-        reader = Container(node.publish("crash", "p3", readonly=True))
-        sub_paths = [node.kubelet / "volume-subpaths" / name for name in "abc"]
-        follows.run("echo synced >file; mkdir sub; ln file sub; sync file")
-        for sub_path in sub_paths:
-            sub_path.mkdir(parents=True)
-            subprocess.run(["mount", "--bind", node.kubelet / "p1/sub", sub_path], check=True)
-
-        def stop():
-            node.process.terminate()
-            self.assertEqual(node.process.wait(), 0)
-
-        for name, crash in [
-            ("killed", lambda: os.kill(node.mounts()[0], signal.SIGKILL)),
-            ("ended", lambda: os.kill(node.mounts()[0], signal.SIGTERM)),
-            ("container", node.kill),
-            ("driver", lambda: (node.process.kill(), node.process.wait())),
-            ("stopped", stop),
-        ]:
-            device = follows.run("stat -c %d .")
-            crash()
-            if node.process.poll() is not None:
-                servers.until("its mount ends", lambda: "not connected" in follows.run("stat -f .; touch stray") or "can't cd" in follows.run(":"))
-                node.start()
-            servers.until(f"back after {name}", lambda device=device: (now := follows.run("stat -c %d .")) != device and now.strip().isdigit())
-            # Beside a process with a user namespace, it is read-only for a moment.
-            servers.until("it writes", lambda name=name: follows.run(f"cat file; touch {name}; sync .") == "synced\n")
-            servers.until("the reader is back", lambda: "Read-only" in reader.run("touch other"))
-            self.assertNotEqual(stays.run("stat -f . >/dev/null && touch stray"), "")
-        servers.until("the subPath is back", lambda: all(os.path.exists(it / "file") for it in sub_paths))
-        self.assertLessEqual(Path("/proc/self/mountinfo").read_text().count("volume-subpaths"), 3 * 6)
-        stays.end()
-        self.assertEqual(Container(node.kubelet / "p2", "private").run("cat file"), "synced\n")
-        reader.end()
-        node.unpublish("crash", "p3")
-        self.assertEqual(follows.run("cat file"), "synced\n")
-        follows.end()
-        # As a kubelet does.
-        servers.until("the subPath is unmounted", lambda: all([subprocess.run(["umount", it], capture_output=True).returncode for it in sub_paths]))
-        # It would fail if a file were below the mounts.
-        node.unpublish("crash", "p1")
 
     def test_a_clone_that_is_interrupted_is_whole_or_missing(self):
         controller, files = self.controller, {f"{n % 20}/{n}": str(n).encode() for n in range(1500)}

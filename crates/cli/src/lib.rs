@@ -220,7 +220,10 @@ async fn run_command(
     } = arguments;
     command.accept_paths()?;
     match command {
-        Command::Security(command) => security::run(out, command),
+        Command::Security(command) => security::run(out, command).await,
+        Command::Csi(commands::csi::Csi::Mounter { mounts_dir }) => {
+            commands::csi::run_mounter(mounts_dir).await
+        }
         Command::InitCluster(init) => init.run(out),
         Command::ReplaceDisk(replace) => replace.run(out),
         Command::Encrypt(encrypt) => encrypt.run(out).await,

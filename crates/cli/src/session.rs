@@ -110,7 +110,7 @@ impl Session {
             Command::User(command) => users::run(client, out, command).await,
             Command::Token(command) => users::narrow(self.settings.token()?, out, command).await,
             Command::Leader => cluster::leader(client, out).await,
-            Command::Security(command) => security::run(out, command),
+            Command::Security(command) => security::run(out, command).await,
             Command::InitCluster(init) => init.run(out),
             Command::Ready(ready) => ready.run(out, None).await,
             Command::Encrypt(_)

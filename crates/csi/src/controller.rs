@@ -3,6 +3,7 @@
 //! Invariant: a volume appears in one step, with its quota and its content.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use minfs_client::proto::path::CleanPath;
 use minfs_client::proto::v1::{Create, SetRules};
@@ -21,6 +22,9 @@ use crate::snapshots::Snapshots;
 
 /// The extended attribute of a volume that says what it was made from.
 const SOURCE: &str = "csi.source";
+
+/// The provisioner and the resizer give a call 10 s. After that, the events of a claim would only say "deadline exceeded", and not why.
+const ANSWER_WITHIN: Duration = Duration::from_secs(6);
 
 pub(crate) struct Controller {
     client: Client,
@@ -68,7 +72,7 @@ impl Controller {
             snapshots: Snapshots::new(&client, &root),
             copies: Copies::start(&client, &root),
             expanding: Mutex::new(()),
-            client,
+            client: client.with_timeout(client.timeout().min(ANSWER_WITHIN)),
             root,
         }
     }

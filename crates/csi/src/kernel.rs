@@ -1,80 +1,86 @@
 //! The mounts of a node, as the kernel has them. Unless a function says so, it sends no request to a mount.
 //!
-//! Invariant: only a mount of MinFS is ever bound to a target, and never the directory below it.
+//! The *target* of a pod has two layers: a *guard*, and on it a bind mount of the volume. The guard is a FUSE mount without a process,
+//! so each call on it fails. After a crash the driver replaces the upper layer. A container that starts at that moment meets the guard,
+//! and not the directory on the node's disk. A running container has a copy of the upper layer alone, so no replacement reaches it.
+//! That matters: a mount that reached it would ignore the container's `readOnly`.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use minfs_daemon::durable::with_path;
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, StatxFlags, open, openat2, statx};
+use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxFlags, open, openat2, statx};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, mount_remount, unmount,
 };
 
 const AS_PATH: OFlags = OFlags::PATH.union(OFlags::CLOEXEC);
 
-/// How the kernel lists some characters of a path.
-const ESCAPES: [(&str, &str); 4] = [("\\", "\\134"), (" ", "\\040"), ("\t", "\\011"), ("\n", "\\012")];
+/// The file system types of a volume and of a guard.
+const VOLUME: &str = "fuse.minfs";
+const GUARD: &str = "fuse.minfs-guard";
 
-/// How the root of a mount ends if it has lost its name.
-const UNLINKED: &str = "//deleted";
-
-/// One of the mounts at a path.
+/// One line of `/proc/self/mountinfo`.
+#[derive(Debug)]
 pub(crate) struct Layer {
-    pub(crate) id: String,
-    pub(crate) place: PathBuf,
+    id: String,
     /// The id of the mount that it lies on.
-    pub(crate) parent: String,
-    /// Its peer group, and the one from which mounts propagate to it.
-    pub(crate) peers: Option<String>,
-    pub(crate) master: Option<String>,
+    parent: String,
     /// `MAJOR:MINOR`. All binds of a mount have the same.
     pub(crate) device: String,
-    pub(crate) is_minfs: bool,
-    pub(crate) source: String,
-    /// What it shows has lost its name: it was replaced, or looked up after a crash. Nothing can be mounted over it.
-    is_unlinked: bool,
+    /// The directory or file of the file system that it shows.
+    root: String,
+    pub(crate) mount_point: PathBuf,
     options: String,
+    kind: String,
+    source: String,
 }
 
 impl Layer {
-    /// From the fields of a line in `mountinfo`.
-    fn parse(fields: &[&str]) -> Option<Self> {
+    fn parse(line: &str) -> Option<Self> {
+        let fields = Vec::from_iter(line.split(' '));
         let [
             id,
             parent,
             device,
             root,
-            place,
+            mount_point,
             options,
-            tags @ ..,
+            ..,
             kind,
             source,
             _,
-        ] = fields
+        ] = fields[..]
         else {
             return None;
         };
-        let tag = |name| {
-            tags.iter()
-                .find_map(|tag| Some(tag.strip_prefix(name)?.to_owned()))
-        };
         Some(Layer {
-            id: (*id).to_owned(),
-            place: unescaped(place).into(),
-            parent: (*parent).to_owned(),
-            peers: tag("shared:"),
-            master: tag("master:"),
-            device: (*device).to_owned(),
-            is_minfs: *kind == "fuse.minfs",
+            id: id.to_owned(),
+            parent: parent.to_owned(),
+            device: device.to_owned(),
+            // The kernel marks what has lost its name.
+            root: unescaped(root.strip_suffix("//deleted").unwrap_or(root)),
+            mount_point: unescaped(mount_point).into(),
+            options: options.to_owned(),
+            kind: kind.to_owned(),
             source: unescaped(source),
-            is_unlinked: root.ends_with(UNLINKED),
-            options: (*options).to_owned(),
         })
+    }
+
+    pub(crate) fn is_volume(&self) -> bool {
+        self.kind == VOLUME
+    }
+
+    pub(crate) fn is_guard(&self) -> bool {
+        self.kind == GUARD
+    }
+
+    /// Whether it is a mount of this path in the cluster.
+    pub(crate) fn is_of(&self, path: &str) -> bool {
+        self.is_volume() && self.source.strip_prefix("minfs:") == Some(path)
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
@@ -82,7 +88,7 @@ impl Layer {
     }
 
     /// The flags that a remount must repeat.
-    pub(crate) fn kept_flags(&self) -> MountFlags {
+    fn kept_flags(&self) -> MountFlags {
         let flags = self.options.split(',').map(|option| match option {
             "nodev" => MountFlags::NODEV,
             "noexec" => MountFlags::NOEXEC,
@@ -91,102 +97,62 @@ impl Layer {
         });
         flags.collect()
     }
-
-    /// Whether it is a mount of this path in the cluster.
-    pub(crate) fn is_of(&self, path: &str) -> bool {
-        self.is_minfs && self.source.strip_prefix("minfs:") == Some(path)
-    }
 }
 
 fn unescaped(listed: &str) -> String {
-    ESCAPES.iter().rfold(listed.to_owned(), |text, (plain, escaped)| {
-        text.replace(escaped, plain)
-    })
+    let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
+    let replace = |text: String, (escaped, plain)| text.replace(escaped, plain);
+    escapes.into_iter().fold(listed.to_owned(), replace)
 }
 
-/// The mounts of a process, at one moment.
-pub(crate) struct Mounts(String);
+/// The mounts that the driver sees, at one moment.
+pub(crate) struct Mounts(Vec<Layer>);
 
 impl Mounts {
     pub(crate) fn read() -> io::Result<Self> {
-        Self::from(File::open("/proc/self/mountinfo")?)
+        let listed = fs::read("/proc/self/mountinfo")?;
+        Ok(Self::parse(&String::from_utf8_lossy(&listed)))
     }
 
-    pub(crate) fn from(mut mountinfo: File) -> io::Result<Self> {
-        let mut listed = Vec::new();
-        mountinfo.read_to_end(&mut listed)?;
-        Ok(Self(String::from_utf8_lossy(&listed).into_owned()))
-    }
-
-    pub(crate) fn all(&self) -> impl Iterator<Item = Layer> {
-        let parse = |line: &str| Layer::parse(&Vec::from_iter(line.split(' ')));
-        self.0.lines().filter_map(parse)
-    }
-
-    /// The places at which a kubelet has bound a `subPath` of any mount at `target`, and the paths below that mount.
-    pub(crate) fn sub_paths(&self, target: &Path) -> BTreeMap<PathBuf, PathBuf> {
-        let devices = Vec::from_iter(
-            self.layers(target)
-                .unwrap_or_default()
-                .into_iter()
-                .map(|fields| fields[2]),
-        );
-        let of_line = |line: &str| match Vec::from_iter(line.split(' '))[..] {
-            [_, _, device, root, place, ..]
-                if devices.contains(&device) && place.contains("/volume-subpaths/") =>
-            {
-                let root = root.strip_suffix(UNLINKED).unwrap_or(root);
-                Some((unescaped(place).into(), unescaped(&format!(".{root}")).into()))
-            }
-            _ => None,
-        };
-        let mut all: BTreeMap<PathBuf, PathBuf> = self.0.lines().filter_map(of_line).collect();
-        // The repair of one `subPath` also propagates into the dead layers of those above it.
-        let places = Vec::from_iter(all.keys().cloned());
-        all.retain(|place, _| {
-            !places
-                .iter()
-                .any(|other| other != place && place.starts_with(other))
-        });
-        all
-    }
-
-    /// The fields of each mount at `path`.
-    fn layers(&self, path: &Path) -> Option<Vec<Vec<&str>>> {
-        // The kernel lists real paths. That of the parent can be found without a request to the mount.
-        let real = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
-        let name = String::from_utf8_lossy(real.as_os_str().as_bytes()).into_owned();
-        let name = ESCAPES
-            .iter()
-            .fold(name, |name, (plain, escaped)| name.replace(plain, escaped));
-        let lines = self
-            .0
-            .lines()
-            .filter(|line| line.split(' ').nth(4) == Some(&name));
-        Some(lines.map(|line| line.split(' ').collect()).collect())
+    fn parse(listed: &str) -> Self {
+        Self(listed.lines().filter_map(Layer::parse).collect())
     }
 
     /// The mount that programs see at `path`.
-    pub(crate) fn top(&self, path: &Path) -> Option<Layer> {
-        let layers = self.layers(path)?;
-        let is_covered = |id: &str| layers.iter().any(|fields| fields[1] == id);
-        Layer::parse(layers.iter().rfind(|fields| !is_covered(fields[0]))?)
+    pub(crate) fn top(&self, path: &Path) -> Option<&Layer> {
+        // The kernel lists real paths. That of the parent can be found without a request to the mount.
+        let real = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
+        let layers = Vec::from_iter(self.0.iter().filter(|it| it.mount_point == real));
+        let is_covered = |layer: &Layer| layers.iter().any(|it| it.parent == layer.id);
+        layers.iter().rfind(|it| !is_covered(it)).copied()
+    }
+
+    /// All mounts of one device.
+    pub(crate) fn of<'m>(&'m self, device: &'m str) -> impl Iterator<Item = &'m Layer> {
+        self.0.iter().filter(move |it| it.device == device)
+    }
+
+    /// The binds that a kubelet has made for the `subPath`s of a device.
+    fn sub_paths<'m>(&'m self, device: &'m str) -> impl Iterator<Item = &'m Layer> {
+        let is_sub_path = |it: &&Layer| it.mount_point.iter().any(|name| name == "volume-subpaths");
+        self.of(device).filter(is_sub_path)
     }
 }
 
-/// Makes `directory` an empty file system that only root can enter, and whose mounts propagate nowhere. If they did, all targets
-/// of a volume would be peers, and the unmount of one would take the repair from the others.
+/// Makes a directory that only root can enter. Each volume below it is open to all accounts.
+pub(crate) fn keep_to_root(directory: &Path) -> io::Result<()> {
+    let made = fs::create_dir_all(directory);
+    made.and_then(|()| fs::set_permissions(directory, PermissionsExt::from_mode(0o700)))
+        .map_err(|error| with_path(directory, &error))
+}
+
+/// Makes `directory` an empty file system in memory, whose mounts propagate nowhere.
 pub(crate) fn make_private(directory: &Path) -> io::Result<()> {
     let make = || -> io::Result<()> {
         fs::create_dir_all(directory)?;
-        while detach(directory).is_ok() {}
-        mount(
-            "minfs-csi",
-            directory,
-            "tmpfs",
-            MountFlags::NODEV | MountFlags::NOSUID,
-            c"mode=700,size=64m",
-        )?;
+        detach_all(directory);
+        let flags = MountFlags::NODEV | MountFlags::NOSUID;
+        mount("minfs-csi", directory, "tmpfs", flags, c"mode=700,size=64m")?;
         Ok(mount_change(directory, MountPropagationFlags::PRIVATE)?)
     };
     make().map_err(|error| with_path(directory, &error))
@@ -197,95 +163,136 @@ pub(crate) fn detach(path: &Path) -> io::Result<()> {
     Ok(unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?)
 }
 
-/// Takes the top mount away, unless it is in use.
-pub(crate) fn unmount_unused(path: &Path) -> io::Result<()> {
-    Ok(unmount(path, UnmountFlags::NOFOLLOW)?)
+pub(crate) fn detach_all(path: &Path) {
+    while detach(path).is_ok() {}
 }
 
-/// Binds the mount at `source`, whose device is `live`, over the dead `subPath`s of a target. A kubelet would not start their
-/// containers again. It waits for that mount.
-pub(crate) fn repair_sub_paths(
-    (source, live): (&Path, &str),
-    target: &Path,
-    is_read_only: bool,
-) -> io::Result<()> {
-    for (place, below) in Mounts::read()?.sub_paths(target) {
-        let dead = || io::Result::Ok(Mounts::read()?.top(&place).filter(|top| top.device != live));
-        // One bind propagates to all places of the same path.
-        if dead()?.is_none() {
-            continue;
+/// Takes a mount away whose process is gone, and fails the calls that still wait for that process.
+pub(crate) fn abort(path: &Path) {
+    let flags = UnmountFlags::FORCE | UnmountFlags::DETACH | UnmountFlags::NOFOLLOW;
+    while unmount(path, flags).is_ok() {}
+}
+
+/// Takes the volume away from a target, and leaves its guard on top. A new target, or one of the release 0.5.0, gets a guard.
+fn strip_to_guard(target: &Path) -> io::Result<()> {
+    loop {
+        match Mounts::read()?.top(target) {
+            Some(top) if top.is_guard() => return Ok(()),
+            Some(top) if top.is_volume() => detach(target)?,
+            Some(_) => return Err(io::Error::other("it has a mount that is not of MinFS")),
+            None => {
+                fs::create_dir_all(target)?;
+                // Closing the device is what makes each call fail.
+                let device = File::options().read(true).write(true).open("/dev/fuse")?;
+                let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
+                let options = std::ffi::CString::new(options)?;
+                return Ok(mount(
+                    "minfs-guard",
+                    target,
+                    GUARD,
+                    MountFlags::RDONLY,
+                    &*options,
+                )?);
+            }
         }
-        // This unmount is safe: a running container keeps its own bind mount, and a kubelet makes a new one before a restart.
-        while dead()?.is_some_and(|top| top.is_unlinked) && fits(source, &below, &place).unwrap_or(false) {
-            detach(&place)?;
-        }
-        if let Err(error) = bind(source, Some(&below), &place, is_read_only) {
-            log::error!("the subPath at {} stays dead: {error}", place.display());
-        }
+    }
+}
+
+/// Shows the mount at `source` at the target of a pod, in place of any earlier one.
+pub(crate) fn place(source: &Path, target: &Path, is_read_only: bool) -> io::Result<()> {
+    let placed = with_opened(source, is_read_only, |root| {
+        strip_to_guard(target)?;
+        bind(&root, target)
+    });
+    placed.map_err(|error| with_path(target, &error))
+}
+
+/// Replaces the `subPath`s of the dead `device` by those of the mount at `source`. A kubelet does not restart a container whose
+/// `subPath` is dead. This waits for the new mount.
+pub(crate) fn replace_sub_paths(source: &Path, device: &str) -> io::Result<()> {
+    for dead in Mounts::read()?.sub_paths(device) {
+        with_opened(source, dead.is_read_only(), |root| {
+            // A pod may have put a link on the way.
+            let rules = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+            let new = openat2(root, format!(".{}", dead.root), AS_PATH, Mode::empty(), rules);
+            // Where nothing is bound, the kubelet makes the `subPath` itself before it restarts the container.
+            if detach(&dead.mount_point).is_ok()
+                && let Ok(new) = new
+            {
+                let _ = bind(&new, &dead.mount_point);
+            }
+            Ok(())
+        })?;
     }
     Ok(())
 }
 
-/// A pod may have put a link there.
-fn open_below(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
-    openat2(
-        root,
-        path,
-        AS_PATH,
-        Mode::empty(),
-        ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
-    )
+fn bind(source: &OwnedFd, target: &Path) -> io::Result<()> {
+    Ok(mount_bind(
+        format!("/proc/self/fd/{}", source.as_raw_fd()),
+        target,
+    )?)
 }
 
-/// Whether a path `below` the mount at `source` can be bound at `place`. It waits for that mount.
-fn fits(source: &Path, below: &Path, place: &Path) -> io::Result<bool> {
-    let is_directory = |opened: OwnedFd| {
-        let found = statx(
-            opened,
-            "",
-            AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
-            StatxFlags::TYPE,
-        )?;
-        io::Result::Ok(FileType::from_raw_mode(found.stx_mode.into()) == FileType::Directory)
-    };
-    let new = open_below(&open(source, AS_PATH, Mode::empty())?, below)?;
-    Ok(is_directory(new)? == is_directory(open(place, AS_PATH, Mode::empty())?)?)
+/// Where a read-only bind of the mount at `source` is prepared.
+pub(crate) fn step_beside(source: &Path) -> PathBuf {
+    source.with_extension("ro")
 }
 
-/// Binds the mount at `source` over whatever is at `target`. With a path `below` its root, it binds that, and waits for the mount.
-pub(crate) fn bind(source: &Path, below: Option<&Path>, target: &Path, is_read_only: bool) -> io::Result<()> {
+/// Gives `work` the root of the mount at `source`, and never the directory below that mount.
+fn with_opened(
+    source: &Path,
+    is_read_only: bool,
+    work: impl FnOnce(OwnedFd) -> io::Result<()>,
+) -> io::Result<()> {
     let ended = || io::Error::new(ErrorKind::NotConnected, "the mount has ended");
-    let layer = Mounts::read()?
-        .top(source)
-        .filter(|it| it.is_minfs)
-        .ok_or_else(ended)?;
+    let mounts = Mounts::read()?;
+    let layer = mounts.top(source).filter(|it| it.is_volume()).ok_or_else(ended)?;
     // The descriptor stays with this mount, also if its process unmounts it just now.
     let root = open(source, AS_PATH, Mode::empty())?;
-    let found = statx(
-        &root,
-        "",
-        AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
-        StatxFlags::empty(),
-    )?;
+    let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+    let found = statx(&root, "", flags, StatxFlags::empty())?;
     if format!("{}:{}", found.stx_dev_major, found.stx_dev_minor) != layer.device {
         return Err(ended());
     }
-    let bind = |root: OwnedFd, below: Option<&Path>, target: &Path| {
-        let inner = below.map(|path| open_below(&root, path));
-        let opened = inner.unwrap_or(Ok(root))?;
-        mount_bind(format!("/proc/self/fd/{}", opened.as_raw_fd()), target)
-    };
     if !is_read_only {
-        return Ok(bind(root, below, target)?);
+        return work(root);
     }
     // A remount does not propagate. So the bind must be read-only before it reaches the target, and the host.
-    let step = source.with_extension("ro");
+    let step = step_beside(source);
+    detach_all(&step);
     fs::create_dir_all(&step)?;
-    bind(root, None, &step)?;
-    let flags = layer.kept_flags() | MountFlags::BIND | MountFlags::RDONLY;
-    let bound = mount_remount(&step, flags, "")
-        .and_then(|()| bind(open(&step, AS_PATH, Mode::empty())?, below, target));
-    detach(&step)?;
-    fs::remove_dir(&step)?;
-    Ok(bound?)
+    bind(&root, &step)?;
+    mount_remount(
+        &step,
+        layer.kept_flags() | MountFlags::BIND | MountFlags::RDONLY,
+        "",
+    )?;
+    let done = work(open(&step, AS_PATH, Mode::empty())?);
+    detach_all(&step);
+    done
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_top_layer_and_the_sub_paths_are_found_whatever_their_names_are() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().canonicalize().unwrap();
+        let at = dir.display();
+        let mounts = Mounts::parse(&format!(
+            "12 11 0:6 / {at}/a\\040pod ro,noexec shared:2 master:1 - fuse.minfs minfs:/my\\040files rw\n\
+             11 1 0:5 / {at}/a\\040pod ro shared:1 - fuse.minfs-guard minfs-guard ro\n\
+             13 1 0:6 /x\\134040//deleted {at}/volume-subpaths/0 rw - fuse.minfs minfs:/my\\040files rw\n\
+             14 1 0:7 /y {at}/volume-subpaths/1 rw - fuse.minfs minfs:/other rw\n"
+        ));
+        let top = mounts.top(&dir.join("a pod")).unwrap();
+        assert!(top.is_of("/my files") && !top.is_of("/my") && top.is_read_only());
+        assert_eq!(top.kept_flags(), MountFlags::NOEXEC);
+        assert!(mounts.top(&dir.join("a")).is_none());
+        let roots = mounts.sub_paths(&top.device).map(|it| &*it.root);
+        assert_eq!(Vec::from_iter(roots), ["/x\\040"]);
+    }
 }

@@ -1,19 +1,25 @@
 //! The CSI driver of MinFS: directories of a cluster as volumes of Kubernetes. `docs/decisions/0046-csi-driver.md` has the reasons.
 //!
-//! - `request`: ids, capabilities and errors, as both services read and write them
-//! - `controller`: creates, expands and deletes volumes. `snapshots`, `copies`: their snapshots, and volumes with content
-//! - `node`: stages and publishes volumes. `staged`: one such volume. `kernel`: bind mounts
+//! `minfs csi` calls [`serve`] and [`serve_mounts`]. The chart runs three kinds of processes:
 //!
-//! Invariant: each call can be repeated, and the process can be killed at each step.
+//! - The *controller* creates, expands and deletes volumes (`controller`), their snapshots (`snapshots`) and their clones (`copies`).
+//! - The *driver of a node* answers the kubelet (`node`, `access_modes`). It decides which mounts run (`volumes`), and binds them to the
+//!   directories of pods (`kernel`).
+//! - The *mounter* of a node runs those mounts as its children (`mounter`), so that they outlive the driver.
+//!
+//! `request` reads the ids and capabilities of both services, and maps errors.
+//!
+//! Invariant: each call can be repeated, and the controller and the driver can be killed at each step.
 
-mod containers;
+mod access_modes;
 mod controller;
 mod copies;
 mod kernel;
+mod mounter;
 mod node;
 mod request;
 mod snapshots;
-mod staged;
+mod volumes;
 
 #[allow(missing_docs, unused_qualifications, clippy::all)]
 mod proto {
@@ -25,15 +31,17 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use minfs_client::Client;
 use minfs_client::proto::path::CleanPath;
-use minfs_daemon::durable::with_path;
+use minfs_daemon::durable::{self, with_path};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response};
 
+use self::mounter::Mounter;
 use self::proto::controller_server::ControllerServer;
 use self::proto::identity_server::{Identity, IdentityServer};
 use self::proto::node_server::NodeServer;
@@ -60,13 +68,17 @@ pub struct NodeSettings {
     pub id: String,
     /// A local directory that outlives the process.
     pub state: PathBuf,
+    /// The directory of the mounter. `None`: this process is the mounter, too, and its mounts end with it.
+    pub mounts: Option<PathBuf>,
     /// The options with which `minfs mount` finds the cluster.
     pub connection: Vec<OsString>,
+    /// The directory with the certificates for the mounts.
+    pub security: Option<PathBuf>,
 }
 
-/// Serves until `stop` completes. A node then stores the buffered writes of its mounts, and ends them.
+/// Serves the controller or the driver of a node until `stop` completes.
 ///
-/// The runtime must have one thread: the mounts end with the thread that has started them.
+/// The runtime must have one thread: mounts end with the thread that has started them.
 ///
 /// # Errors
 /// The socket or a directory cannot be used.
@@ -85,34 +97,75 @@ pub fn serve(
         let listener = listen(&socket)
             .await
             .map_err(|error| with_path(&socket, &error))?;
-        let node = node
-            .map(|node| node::Node::start(client.clone(), root.clone(), node))
-            .transpose()?;
-        let controller = node
-            .is_none()
-            .then(|| controller::Controller::start(client, root));
         log::info!("serving {name} on {}", socket.display());
-        let served = Server::builder()
-            .add_service(IdentityServer::new(Plugin(name)))
-            .add_optional_service(controller.map(ControllerServer::new))
-            .add_optional_service(node.clone().map(NodeServer::new))
-            .serve_with_incoming(UnixListenerStream::new(listener));
+        let server = Server::builder().add_service(IdentityServer::new(Plugin(name)));
+        let (server, stop, _lock) = match node {
+            None => {
+                let controller = controller::Controller::start(client, root);
+                (
+                    server.add_service(ControllerServer::new(controller)),
+                    stop.map(Ok).boxed(),
+                    None,
+                )
+            }
+            Some(settings) => {
+                let state = &settings.state;
+                durable::create_dir_all(state).map_err(|error| with_path(state, &error))?;
+                let lock = durable::lock_directory(state)?;
+                let (shared, stop) = find_mounter(&settings, stop).await?;
+                let id = settings.id.clone();
+                let node = node::Node::new(id, root, volumes::Volumes::start(client, settings, shared)?);
+                (server.add_service(NodeServer::new(node)), stop, Some(lock))
+            }
+        };
         tokio::select! {
-            ended = served => ended.map_err(io::Error::other)?,
-            () = stop => (),
+            ended = server.serve_with_incoming(UnixListenerStream::new(listener)) => ended.map_err(io::Error::other),
+            ended = stop => ended,
         }
-        if let Some(node) = node {
-            node.stop().await;
-        }
-        Ok(())
     })
 }
 
-/// Replaces the socket of a driver that has ended.
+/// Returns the directory of the node's mounter, and `stop`. If this process is the mounter, that future runs it.
+async fn find_mounter(
+    settings: &NodeSettings,
+    stop: BoxFuture<'static, ()>,
+) -> io::Result<(PathBuf, BoxFuture<'static, io::Result<()>>)> {
+    if let Some(shared) = &settings.mounts {
+        kernel::keep_to_root(shared)?;
+        return Ok((shared.canonicalize()?, stop.map(Ok).boxed()));
+    }
+    let name = request::hash(settings.state.canonicalize()?.as_os_str().as_encoded_bytes());
+    let private = Path::new("/run/minfs-csi").join(name);
+    kernel::make_private(&private)?;
+    let (mounter, shared) = (Mounter::listen(&private).await?, private.canonicalize()?);
+    Ok((
+        shared,
+        mounter
+            .serve(stop)
+            .inspect(move |_| kernel::detach_all(&private))
+            .boxed(),
+    ))
+}
+
+/// Runs the mounts of a node in `directory` until `stop` completes. Then they store their buffered writes, and end.
+///
+/// The runtime must have one thread: mounts end with the thread that has started them.
+///
+/// # Errors
+/// The directory cannot be used, or has another mounter.
+pub fn serve_mounts(directory: PathBuf, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(async move {
+        let mounter = Mounter::listen(&directory).await?;
+        log::info!("running the mounts in {}", directory.display());
+        mounter.serve(stop).await
+    })
+}
+
+/// Replaces the socket of a process that has ended.
 async fn listen(socket: &Path) -> io::Result<UnixListener> {
     if std::fs::symlink_metadata(socket).is_ok_and(|found| found.file_type().is_socket()) {
         if UnixStream::connect(socket).await.is_ok() {
-            return Err(io::Error::new(ErrorKind::AddrInUse, "another driver serves it"));
+            return Err(io::Error::new(ErrorKind::AddrInUse, "another process serves it"));
         }
         std::fs::remove_file(socket)?;
     }
@@ -144,7 +197,7 @@ impl Identity for Plugin {
         Ok(Response::new(all))
     }
 
-    /// It does not ask the cluster: a restart of the driver would end all mounts, and mend nothing.
+    /// It does not ask the cluster: a restart of the driver would mend nothing.
     async fn probe(&self, _: Request<Empty>) -> Answer<Empty> {
         Ok(Response::new(Empty {}))
     }

@@ -1,56 +1,47 @@
-//! The driver of a node: stages and publishes volumes, and starts their mounts again when they end.
+//! The node service: answers the calls of a kubelet. [`Volumes`] does the mounting.
 //!
-//! Invariant: the calls for one volume take turns, and each runs to its end, also if its caller gives up.
+//! A kubelet repeats each call after its own restart, with what the PersistentVolume says by then. It starts no container of a pod
+//! until these calls succeed. So a call for a target that exists asks neither the cluster nor Kubernetes, and accepts other options.
 
 use std::collections::HashMap;
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures::future::join_all;
-use minfs_client::Client;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
 use minfs_client::proto::path::CleanPath;
-use minfs_daemon::durable::{self, with_path};
-use tokio::sync::{OwnedMutexGuard, Semaphore};
+use minfs_mount::{Existing, Stored};
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use crate::kernel::{self, Mounts};
+use crate::access_modes;
+use crate::kernel::Mounts;
 use crate::proto::stats::{Usage, usage::Unit};
 use crate::proto::*;
-use crate::request::{Answer, Result, capabilities, hash, options_of, path_of, required, signed};
-use crate::staged::{Place, Record, Staged, failed};
-use crate::{NodeSettings, containers};
+use crate::request::{
+    Answer, Result, capabilities, failed, is_for_readers, options_of, path_of, required, signed,
+};
+use crate::volumes::{Record, Volumes};
 
-/// How long a call waits for the one before it, and for the statistics of a mount.
+/// How long a call waits for the statistics of a mount, and for buffered writes that may be those of another pod.
 const WAIT: Duration = Duration::from_secs(8);
 
-/// How often the mounts are checked.
-const TICK: Duration = Duration::from_millis(250);
-
-/// The pause after a repair, so that a mount that ends at once is not started all the time.
-const AFTER_REPAIR: Duration = Duration::from_secs(1);
+/// How long a call waits for the buffered writes of its own pod. A kubelet gives it two minutes, and then repeats it.
+const WAIT_FOR_WRITES: Duration = Duration::from_secs(100);
 
 /// The most threads that wait for `statfs`, which has no time limit.
 const MAX_STATFS: usize = 64;
 
-type Slot = Arc<tokio::sync::Mutex<Staged>>;
-
-#[derive(Clone)]
-pub(crate) struct Node(Arc<Shared>);
-
-struct Shared {
+pub(crate) struct Node {
     id: String,
     root: CleanPath,
-    place: Place,
-    /// By their ids. One whose record has no id is not staged.
-    volumes: Mutex<HashMap<String, Slot>>,
+    volumes: Arc<Volumes>,
+    /// The syncs that run, by their targets. A repeated call waits for the same one, because a mount reports a loss only once.
+    syncs: Mutex<HashMap<PathBuf, Shared<BoxFuture<'static, Result<()>>>>>,
     statfs: Arc<Semaphore>,
-    _lock: File,
 }
 
 fn absolute(field: &str, path: &str) -> Result<PathBuf> {
@@ -61,156 +52,70 @@ fn absolute(field: &str, path: &str) -> Result<PathBuf> {
     }
 }
 
+/// Waits until the mount at `target` has stored its buffered writes.
+async fn sync(target: PathBuf) -> Result<()> {
+    let shown = target.display().to_string();
+    let synced = spawn_blocking(move || Existing::at(&target).map(|mount| mount.sync())).await;
+    let synced = synced.map_err(|died| failed(died.into()))?;
+    match synced.map_err(|error| Status::internal(error.to_string()))? {
+        Stored::Yes => Ok(()),
+        Stored::Lost(why) | Stored::Unknown(why) => {
+            let why = format!("writes to {shown} may be lost ({why}): see the log of the node's mounter");
+            log::error!("{why}");
+            Err(Status::data_loss(why))
+        }
+    }
+}
+
 impl Node {
-    pub(crate) fn start(client: Client, root: CleanPath, settings: NodeSettings) -> io::Result<Self> {
-        let NodeSettings {
-            id,
-            state,
-            connection,
-        } = settings;
-        durable::create_dir_all(&state).map_err(|error| with_path(&state, &error))?;
-        let (_lock, mut volumes) = (durable::lock_directory(&state)?, HashMap::new());
-        for file in fs::read_dir(&state)? {
-            let file = file?.path();
-            if file.extension().is_some_and(|it| it == "json") {
-                match serde_json::from_slice::<Record>(&fs::read(&file)?) {
-                    Ok(record) => {
-                        drop(volumes.insert(record.id.clone(), Slot::new(Staged::new(record).into())))
-                    }
-                    // The other volumes must come back.
-                    Err(why) => log::error!("{}: {why}; restart the pods of its volume", file.display()),
-                }
-            }
-        }
-        let private = Path::new("/run/minfs-csi").join(hash(state.canonicalize()?.as_os_str().as_bytes()));
-        kernel::make_private(&private)?;
-        if !containers::are_visible()? {
-            log::warn!(
-                "no container is visible. Give the driver hostPID: without it, a repair makes readOnly containers writable"
-            );
-        }
-        let token = client.options().token.clone();
-        let node = Node(Arc::new(Shared {
+    pub(crate) fn new(id: String, root: CleanPath, volumes: Arc<Volumes>) -> Self {
+        Node {
             id,
             root,
-            place: Place {
-                client: client.linearizable(),
-                state,
-                private,
-                connection,
-                token,
-            },
-            volumes: Mutex::new(volumes),
+            volumes,
+            syncs: Mutex::default(),
             statfs: Arc::new(Semaphore::new(MAX_STATFS)),
-            _lock,
-        }));
-        tokio::spawn(node.clone().repair());
-        Ok(node)
-    }
-
-    fn volumes(&self) -> MutexGuard<'_, HashMap<String, Slot>> {
-        self.0.volumes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    async fn repair(self) {
-        loop {
-            // Nobody waits for a slot that only the map has.
-            self.volumes().retain(|_, slot| {
-                Arc::strong_count(slot) > 1 || !slot.try_lock().is_ok_and(|it| it.record.id.is_empty())
-            });
-            let free = Vec::from_iter(
-                self.volumes()
-                    .values()
-                    .filter_map(|slot| slot.clone().try_lock_owned().ok()),
-            );
-            for mut staged in free {
-                if !staged.check(&self.0.place) && staged.mounted_targets().is_ok_and(|all| !all.is_empty()) {
-                    let node = self.clone();
-                    tokio::spawn(async move {
-                        if let Err(error) = staged.mount(&node.0.place).await {
-                            log::error!("{}", error.message());
-                            staged.stop().await;
-                        }
-                        sleep(AFTER_REPAIR).await;
-                    });
-                }
-            }
-            sleep(TICK).await;
         }
     }
 
-    /// Ends all mounts. Their targets stay, dead, for the next process.
-    pub(crate) async fn stop(&self) {
-        let slots = Vec::from_iter(self.volumes().values().cloned());
-        let stop = async |slot: Slot| {
-            let mut staged = slot.lock_owned().await;
-            staged.stop().await;
-            staged
+    /// Whether the volume at `path` in the cluster is published at the target of `request` already.
+    fn is_published(&self, request: &PublishRequest, target: &Path, path: &str) -> Result<bool> {
+        let mounts = Mounts::read().map_err(failed)?;
+        let Some(top) = mounts.top(target).filter(|top| !top.is_guard()) else {
+            return Ok(false);
         };
-        // No repair may follow.
-        std::mem::forget(join_all(slots.into_iter().map(stop)).await);
-        let _ = kernel::detach(&self.0.place.private);
-    }
-
-    async fn turn(&self, id: &str) -> Result<OwnedMutexGuard<Staged>> {
-        let new = || Slot::new(Staged::new(Record::default()).into());
-        let slot = self
-            .volumes()
-            .entry(required("volume_id", id)?.to_owned())
-            .or_insert_with(new)
-            .clone();
-        let busy = |_| Status::aborted(format!("an earlier call for {id} waits for the cluster"));
-        timeout(WAIT, slot.lock_owned()).await.map_err(busy)
-    }
-
-    /// Runs `work` for a volume in a task of its own.
-    async fn carry_out<F>(
-        &self,
-        id: &str,
-        work: impl FnOnce(Node, OwnedMutexGuard<Staged>) -> F,
-    ) -> Answer<Empty>
-    where
-        F: Future<Output = Result<()>> + Send + 'static,
-    {
-        let done = tokio::spawn(work(self.clone(), self.turn(id).await?)).await;
-        done.map_err(|died| failed(died.into()))?
-            .map(|()| Response::new(Empty {}))
-    }
-
-    /// Stages a volume unless it is staged. Kubernetes does not repeat that if the node's records are lost, so publishing does it, too.
-    async fn stage(&self, staged: &mut Staged, wanted: Record) -> Result<()> {
-        let place = &self.0.place;
-        let is_same = (&staged.record.path, &staged.record.options) == (&wanted.path, &wanted.options);
-        let runs = staged.check(place);
-        if !is_same && (runs || !staged.mounted_targets()?.is_empty()) {
-            return Err(Status::already_exists(format!(
-                "{} is staged with another path or other options",
-                wanted.id
-            )));
+        let record = self.volumes.find(|it| it.targets.contains_key(target));
+        let is_mounted_ro = record.iter().flat_map(|it| &it.options).any(|it| it == "ro");
+        let is_same = request.readonly == top.is_read_only()
+            || !request.readonly && (is_mounted_ro || record.is_none());
+        if !top.is_of(path) || !is_same {
+            let why = format!(
+                "{} has another mount, or this one with another readonly",
+                target.display()
+            );
+            return Err(Status::already_exists(why));
         }
-        if is_same {
-            staged.check_path(place).await?;
-            return staged.mount(place).await.map(drop);
+        let Some(record) = record else {
+            return Ok(self.volumes.is_running(&mounts, &top.device));
+        };
+        let capability = request.volume_capability.as_ref();
+        if !is_for_readers(capability) && options_of(capability).ok().as_ref() != Some(&record.options) {
+            let (target, options) = (target.display(), record.options);
+            log::warn!("{target} keeps the mount options {options:?} until its pod is replaced");
         }
-        staged.record = wanted;
-        match staged.mount(place).await {
-            Ok(_) => staged.save(place),
-            Err(error) => staged.unstage(place).await.and(Err(error)),
-        }
+        Ok(true)
     }
 
-    fn wanted(
-        &self,
-        id: &str,
-        capability: Option<&VolumeCapability>,
-        context: &HashMap<String, String>,
-    ) -> Result<Record> {
-        Ok(Record {
-            id: id.to_owned(),
-            options: options_of(capability)?,
-            path: path_of(&self.0.root, id, Some(context))?.to_string(),
-            targets: Default::default(),
-        })
+    /// Waits at most `limit` for a sync of `target`. `None`: it goes on.
+    async fn sync_within(&self, target: &Path, limit: Duration) -> Option<Result<()>> {
+        let syncs = || self.syncs.lock().unwrap_or_else(PoisonError::into_inner);
+        let begin = || {
+            let running = sync(target.to_owned()).boxed().shared();
+            tokio::spawn(running.clone());
+            running
+        };
+        let running = syncs().entry(target.to_owned()).or_insert_with(begin).clone();
+        timeout(limit, running).await.ok()
     }
 }
 
@@ -222,81 +127,97 @@ impl node_server::Node for Node {
     }
 
     async fn node_get_info(&self, _: Request<Empty>) -> Answer<Id> {
-        Ok(Response::new(Id {
-            id: self.0.id.clone(),
-        }))
+        Ok(Response::new(Id { id: self.id.clone() }))
     }
 
+    /// It mounts nothing: the options of a mount are those that its first pod asks for.
     async fn node_stage_volume(&self, request: Request<StageRequest>) -> Answer<Empty> {
-        let request = request.into_inner();
+        let request = request.get_ref();
         required("staging_target_path", &request.staging_target_path)?;
-        let wanted = self.wanted(
-            &request.volume_id,
-            request.volume_capability.as_ref(),
-            &request.volume_context,
-        )?;
-        self.carry_out(&request.volume_id, |node, mut staged| async move {
-            node.stage(&mut staged, wanted).await
-        })
-        .await
+        let id = required("volume_id", &request.volume_id)?;
+        if self.volumes.find(|it| it.id == id).is_none() {
+            options_of(request.volume_capability.as_ref())?;
+            path_of(&self.root, id, Some(&request.volume_context))?;
+        }
+        Ok(Response::new(Empty {}))
     }
 
     async fn node_unstage_volume(&self, request: Request<VolumeAt>) -> Answer<Empty> {
         let VolumeAt { volume_id, path } = request.get_ref();
         required("staging_target_path", path)?;
-        self.carry_out(volume_id, |node, mut staged| async move {
-            staged.unstage(&node.0.place).await
-        })
-        .await
+        let id = required("volume_id", volume_id)?;
+        match self.volumes.find(|it| it.id == id && !it.targets.is_empty()) {
+            Some(_) => Err(Status::failed_precondition(format!("{id} is still published"))),
+            None => Ok(Response::new(Empty {})),
+        }
     }
 
     async fn node_publish_volume(&self, request: Request<PublishRequest>) -> Answer<Empty> {
-        let request = request.into_inner();
+        let request = request.get_ref();
         let target = absolute("target_path", &request.target_path)?;
-        let mut wanted = self.wanted(
-            &request.volume_id,
-            request.volume_capability.as_ref(),
-            &request.volume_context,
-        )?;
+        let capability = request.volume_capability.as_ref();
+        capability.ok_or_else(|| Status::invalid_argument("volume_capability is missing"))?;
+        let path = path_of(&self.root, &request.volume_id, Some(&request.volume_context))?.to_string();
         if request.staging_target_path.is_empty() {
             return Err(Status::failed_precondition("staging_target_path is missing"));
         }
-        let is_read_only = request.readonly || wanted.options.iter().any(|option| option == "ro");
-        let publish = |node: Node, mut staged: OwnedMutexGuard<Staged>| async move {
-            // The options of a mount are those of its stage.
-            if !staged.record.id.is_empty() {
-                wanted.options = staged.record.options.clone();
+        if !self.is_published(request, &target, &path)? {
+            let mut options = options_of(capability)?;
+            if is_for_readers(capability) && !access_modes::allow_writing(&target).await? {
+                options.push("ro".to_owned());
             }
-            node.stage(&mut staged, wanted).await?;
-            staged.publish(&node.0.place, &target, is_read_only).await
-        };
-        self.carry_out(&request.volume_id, publish).await
+            let is_read_only = request.readonly || options.iter().any(|option| option == "ro");
+            let wanted = Record {
+                id: request.volume_id.clone(),
+                path,
+                options,
+                ..Record::default()
+            };
+            self.volumes.publish(wanted, &target, is_read_only).await?;
+        }
+        Ok(Response::new(Empty {}))
     }
 
     async fn node_unpublish_volume(&self, request: Request<VolumeAt>) -> Answer<Empty> {
         let VolumeAt { volume_id, path } = request.get_ref();
-        let target = absolute("target_path", path)?;
-        self.carry_out(volume_id, |node, mut staged| async move {
-            staged.unpublish(&node.0.place, &target).await
-        })
-        .await
+        let (id, target) = (required("volume_id", volume_id)?, absolute("target_path", path)?);
+        let record = self.volumes.find(|it| it.targets.contains_key(&target));
+        if record.as_ref().is_some_and(|it| it.id != id) {
+            // It is the target of another volume.
+            return Ok(Response::new(Empty {}));
+        }
+        let mounts = Mounts::read().map_err(failed)?;
+        // The sync of a read-only target would take the report of a loss from the pod that has written.
+        let is_writable = mounts
+            .top(&target)
+            .is_some_and(|top| top.is_volume() && !top.is_read_only());
+        let synced = match (is_writable, record.is_some_and(|it| it.has_several_writers)) {
+            (false, _) => None,
+            // This pod may have written nothing, so it must be able to end. The mount stays until it has stored everything.
+            (true, true) => self.sync_within(&target, WAIT).await,
+            (true, false) => Some(self.sync_within(&target, WAIT_FOR_WRITES).await.ok_or_else(|| {
+                Status::unavailable(format!("the last writes to {id} wait for the cluster"))
+            })?),
+        };
+        self.volumes.unpublish(&target, synced.is_some())?;
+        self.syncs
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&target);
+        // Kubernetes shows a loss, and repeats the call.
+        synced.unwrap_or(Ok(())).map(|()| Response::new(Empty {}))
     }
 
     async fn node_get_volume_stats(&self, request: Request<VolumeAt>) -> Answer<Stats> {
         let VolumeAt { volume_id, path } = request.into_inner();
         let target = PathBuf::from(required("volume_path", &path)?);
-        let record = self.turn(&volume_id).await?.record.clone();
-        let is_mounted = Mounts::read()
-            .map_err(failed)?
-            .top(&target)
-            .is_some_and(|top| top.is_minfs);
-        if !is_mounted || !record.targets.contains_key(&target) {
-            return Err(Status::not_found(format!(
-                "{volume_id} is not published at {path}"
-            )));
-        }
+        let id = required("volume_id", &volume_id)?;
+        let record = self
+            .volumes
+            .find(|it| it.id == id && it.targets.contains_key(&target));
+        let record = record.ok_or_else(|| Status::not_found(format!("{id} is not published at {path}")))?;
         let away = || Status::unavailable(format!("the mount of {} does not answer", record.path));
-        let permit = self.0.statfs.clone().try_acquire_owned().map_err(|_| away())?;
+        let permit = self.statfs.clone().try_acquire_owned().map_err(|_| away())?;
         let space = timeout(
             WAIT,
             spawn_blocking(move || (rustix::fs::statvfs(&target), permit).0),
@@ -307,8 +228,7 @@ impl node_server::Node for Node {
         };
         // What is free may be less than the rest of the quota.
         let used = self
-            .0
-            .place
+            .volumes
             .client
             .stat(&record.path)
             .await

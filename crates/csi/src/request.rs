@@ -36,6 +36,10 @@ pub(crate) fn status(error: Error) -> Status {
     Status::new(code, error.to_string())
 }
 
+pub(crate) fn failed(error: std::io::Error) -> Status {
+    Status::internal(error.to_string())
+}
+
 /// A change that has happened already is no error.
 pub(crate) fn unless_missing<T>(result: minfs_client::Result<T>) -> Result<Option<T>> {
     match result {
@@ -142,7 +146,7 @@ pub(crate) fn options_of(capability: Option<&VolumeCapability>) -> Result<Vec<St
     let (None, Some(mount)) = (block, mount) else {
         return refused("a volume of MinFS is a file system, and no block device");
     };
-    let Some(Number { value: mode @ 1..=5 }) = access_mode else {
+    let Some(Number { value: 1..=5 }) = access_mode else {
         return refused("the access mode is missing or unknown");
     };
     if !["", "minfs", "fuse.minfs"].contains(&mount.fs_type.as_str()) {
@@ -152,7 +156,7 @@ pub(crate) fn options_of(capability: Option<&VolumeCapability>) -> Result<Vec<St
         ));
     }
     let flags = mount.mount_flags.iter().flat_map(|list| list.split(','));
-    let mut options = Vec::from_iter(
+    let options = Vec::from_iter(
         flags
             .map(str::trim)
             .filter(|it| !it.is_empty())
@@ -176,6 +180,49 @@ pub(crate) fn options_of(capability: Option<&VolumeCapability>) -> Result<Vec<St
             return refused(&format!("the mount option cache_size {why}"));
         }
     }
-    options.extend(READER_ONLY.contains(mode).then(|| "ro".to_owned()));
     Ok(options)
+}
+
+/// Whether the access mode of a capability allows only reading.
+pub(crate) fn is_for_readers(capability: Option<&VolumeCapability>) -> bool {
+    let mode = capability.and_then(|it| it.access_mode.as_ref());
+    mode.is_some_and(|mode| READER_ONLY.contains(&mode.value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::volume_capability::Mount;
+
+    fn options(flags: &[&str]) -> Result<Vec<String>> {
+        options_of(Some(&VolumeCapability {
+            block: None,
+            mount: Some(Mount {
+                mount_flags: flags.iter().map(|it| (*it).to_owned()).collect(),
+                ..Mount::default()
+            }),
+            access_mode: Some(Number { value: 5 }),
+        }))
+    }
+
+    #[test]
+    fn only_harmless_mount_options_are_taken_and_no_value_is_repeated() {
+        let taken = options(&["noexec, cache-size=1G", ""]).unwrap();
+        assert_eq!(taken, ["noexec", "cache-size=1G"]);
+        for flag in ["server=secret", "token_file=secret", "hard", "cache_size=lots"] {
+            let refused = options(&[flag]).unwrap_err();
+            assert_eq!(refused.code(), Code::InvalidArgument);
+            assert!(!refused.message().contains("secret"), "{refused}");
+        }
+    }
+
+    #[test]
+    fn no_id_leads_out_of_the_root() {
+        let root = CleanPath::parse("/volumes").unwrap();
+        let path = |id: &str| path_of(&root, id, None).map(|it| it.to_string()).ok();
+        assert_eq!(path("pvc-1").as_deref(), Some("/volumes/pvc-1"));
+        assert_eq!(path("/photos").as_deref(), Some("/photos"));
+        assert_eq!(["..", ".new", "a/b", ""].map(path), [None, None, None, None]);
+        assert!(is_own(&id_of("../Any Name")));
+    }
 }

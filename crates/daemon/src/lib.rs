@@ -24,6 +24,7 @@ pub mod outbound;
 pub mod private;
 pub mod problems;
 pub mod record;
+pub mod secret_files;
 pub mod slow_disk;
 pub mod times;
 pub mod tuning;

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use minfs_input::text_file;
-use reqwest::{Certificate, Client, Url, redirect};
+use reqwest::{Client, Url, redirect};
 
 /// Reads a URL of HTTP or HTTPS.
 ///
@@ -65,10 +65,8 @@ fn client(url: &Url, ca_file: Option<&Path>, timeout: Duration) -> Result<Client
     if let Some(file) = ca_file {
         let failed = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
         let text = text_file::read(file).map_err(|why| failed(&why))?;
-        let found = Certificate::from_pem_bundle(text.as_bytes())
-            .ok()
-            .filter(|all| !all.is_empty());
-        builder = builder.tls_certs_only(found.ok_or_else(|| failed(&"has no certificate in PEM"))?);
+        let config = minfs_security::client_trusting(&text).map_err(|why| failed(&why))?;
+        builder = builder.tls_backend_preconfigured(config);
     } else if url.scheme() == "http" {
         // A machine without CAs can still use it.
         builder = builder.tls_certs_only([]);
@@ -82,7 +80,7 @@ pub fn cause(error: reqwest::Error) -> String {
     let all = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
     match all.last().map(ToString::to_string).unwrap_or_default() {
         why if why.contains("CaUsedAsEndEntity") => {
-            "its certificate is that of a CA: make one with basicConstraints=CA:FALSE".to_owned()
+            "its certificate is that of a CA: name it as `ca_file`".to_owned()
         }
         why => why,
     }

@@ -25,6 +25,7 @@ use crate::metrics::Metrics;
 use crate::notices::Notices;
 use crate::owners::Owners;
 use crate::past::Links;
+use crate::processes::{FOR_KUBELET, KubeletLimit};
 use crate::sessions::Sessions;
 
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -77,6 +78,7 @@ pub(crate) struct Fs {
     pub(crate) path: String,
     /// See [`OWN_PAST`](crate::past::OWN_PAST).
     pub(crate) has_own_past: bool,
+    pub(crate) kubelet_limit: Option<KubeletLimit>,
     root: Address,
     pub(crate) sessions: Sessions,
     inodes: Mutex<Inodes>,
@@ -121,6 +123,11 @@ impl Fs {
             transfers,
             path: options.path.clone(),
             has_own_past: options.mount_options.iter().any(|it| it == crate::past::OWN_PAST),
+            kubelet_limit: options
+                .mount_options
+                .iter()
+                .any(|it| it == FOR_KUBELET)
+                .then(KubeletLimit::default),
             root,
             sessions: Sessions::default(),
             inodes: Mutex::default(),

@@ -92,6 +92,7 @@ pub struct Options {
     /// `relatime`. Default: none, which means `nodev` and `nosuid`.
     /// With `map_root`, what root owns is shown as the mounting user's.
     /// With `own_past`, `.past` shows no other directory that had the same path.
+    /// With `for_kubelet`, `stat` and `statfs` outside containers fail with `EHOSTDOWN` after 5 s without an answer.
     pub mount_options: Vec<String>,
 }
 

@@ -117,6 +117,16 @@ impl Losses {
         self.sync(ANY, None, self.clock).is_some()
     }
 
+    /// Whether an `fsync` of the root by `uid` would report a loss.
+    pub(crate) fn has_news_for(&self, uid: Uid) -> bool {
+        let is_unseen = |number, uid| {
+            self.last
+                .get(&number)
+                .is_some_and(|loss| loss.seen_by(uid).is_none())
+        };
+        is_unseen(ROOT, uid) || is_unseen(ANY, None)
+    }
+
     /// The number of files and directories whose loss no `fsync` has reported.
     pub(crate) fn unreported(&self) -> usize {
         self.unreported.len()

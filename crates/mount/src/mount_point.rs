@@ -16,6 +16,7 @@ pub use self::existing::{Existing, Stored};
 use self::watchdog::Abort;
 use crate::owners::mapped_by;
 use crate::past::OWN_PAST;
+use crate::processes::FOR_KUBELET;
 use crate::{Error, Options};
 
 const OPPOSITES: [(&str, &str); 4] = [
@@ -46,7 +47,9 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
             "async" => MountOption::Async,
             "noatime" => MountOption::NoAtime,
             // These need nothing of the kernel.
-            "dirsync" | "default_permissions" | "nodiratime" | "relatime" | OWN_PAST => continue,
+            "dirsync" | "default_permissions" | "nodiratime" | "relatime" | OWN_PAST | FOR_KUBELET => {
+                continue;
+            }
             _ if mapped_by(option).is_some() => continue,
             _ => return Err(Error::Option(option.clone())),
         };

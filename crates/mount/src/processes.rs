@@ -4,11 +4,15 @@
 //! has fired. So only signals that ask a program to end count. A change that is given up is withdrawn, but may have happened.
 
 use std::fs::read_to_string;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+
+use crate::fs::locked;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -33,6 +37,47 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
 pub(crate) fn process_of(thread: u32) -> Option<u32> {
     let status = read_to_string(format!("/proc/{thread}/status")).ok()?;
     field(&status, "Tgid:")?.parse().ok()
+}
+
+/// The effective user and group of a thread. `None`: it cannot be seen, or is in another user namespace, where an id-mapped mount may
+/// give it other numbers.
+pub(crate) fn account_of(thread: u32) -> Option<(u32, u32)> {
+    let found = std::fs::metadata(format!("/proc/{thread}")).ok()?;
+    let is_mapped = found.uid() != 0 && shares_namespace(thread, "self", "user") == Some(false);
+    (!is_mapped).then(|| (found.uid(), found.gid()))
+}
+
+/// Whether a thread is in the same namespace of this `kind` as the process `other`.
+fn shares_namespace(thread: u32, other: &str, kind: &str) -> Option<bool> {
+    let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
+    Some(namespace(&thread.to_string())? == namespace(other)?)
+}
+
+/// The mount option with which programs outside containers do not wait for servers that are away.
+pub(crate) const FOR_KUBELET: &str = "for_kubelet";
+
+/// Ends the waits of a kubelet. It looks at each `subPath` of a pod before it unmounts it, so no such pod could end while the servers
+/// are away. It takes `EHOSTDOWN` for a broken mount, and unmounts it.
+#[derive(Default)]
+pub(crate) struct KubeletLimit {
+    last_reached: Mutex<Option<Instant>>,
+}
+
+impl KubeletLimit {
+    const FIRST: Duration = Duration::from_secs(5);
+
+    /// Completes when the thread `pid` has waited long enough, which is never if it is in a container.
+    pub(crate) async fn reached(&self, pid: u32) {
+        sleep(INTERVAL).await;
+        if shares_namespace(pid, "1", "mnt") != Some(true) {
+            return std::future::pending().await;
+        }
+        // A pod can have many of them, and each takes several calls.
+        if locked(&self.last_reached).is_none_or(|at| at.elapsed() > Self::FIRST) {
+            sleep(Self::FIRST).await;
+        }
+        *locked(&self.last_reached) = Some(Instant::now());
+    }
 }
 
 /// Whether a thread has `CAP_CHOWN` or `CAP_FOWNER`, or may have.

@@ -122,10 +122,22 @@ impl Requests {
                 }
                 gives_up(pid, || interrupt.is_set()).await;
             };
+            let kubelet_has_waited = async {
+                // These requests change nothing, so they can end at any time.
+                match fs
+                    .kubelet_limit
+                    .as_ref()
+                    .filter(|_| ["getattr", "statfs"].contains(&name))
+                {
+                    Some(limit) => limit.reached(pid).await,
+                    None => std::future::pending().await,
+                }
+            };
             let result = tokio::select! {
                 biased;
                 result = work => result,
                 () = interrupted => Err(Errno::EINTR),
+                () = kubelet_has_waited => Err(Errno::EHOSTDOWN),
             };
             if is_listed {
                 locked(&waiting).remove(&id);

@@ -4,6 +4,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::sync::Arc;
 
 use fuser::{Errno, XattrFlags};
+use minfs_client::Kind;
 use minfs_client::Node;
 use minfs_client::names::unescape;
 use minfs_client::proto::modes::CAPABILITY;
@@ -19,7 +20,11 @@ use crate::processes::is_capable;
 /// `ls -l` asks each file for it, until it hears that the file system has no labels.
 const LABEL: &str = "security.selinux";
 
-/// The process that sets an attribute.
+/// An attribute that exists while the mount has neither a buffered write nor a loss to report. The kernel checks no permission for a
+/// name in `system.`, so reading it never waits for a server.
+pub(crate) const ALL_STORED: &str = "system.minfs.all_stored";
+
+/// The process that sets an attribute. Its account is `None` if it cannot be found out.
 #[derive(Clone, Copy)]
 pub(crate) struct Setter {
     pub(crate) pid: u32,
@@ -31,9 +36,11 @@ impl Setter {
     /// The owner that the file must still have when a change of its mode, group or ACL takes effect. `None`: any.
     pub(crate) fn expected_owner(self, fs: &Fs, number: u64) -> Result<Option<u32>> {
         let seen = fs.inodes().get(number).map(|inode| inode.attr);
-        match seen.filter(|_| self.uid.is_some_and(|uid| uid != 0)) {
+        match seen.filter(|_| self.uid != Some(0)) {
             // The kernel has judged by an older owner.
-            Some(seen) if self.uid != Some(fs.owners.shown(seen).uid) && !is_capable(self.pid) => {
+            Some(seen)
+                if self.uid.is_some_and(|uid| uid != fs.owners.shown(seen).uid) && !is_capable(self.pid) =>
+            {
                 Err(Errno::EPERM)
             }
             seen => Ok(seen.map(|seen| seen.uid)),
@@ -48,13 +55,18 @@ impl Setter {
         }
     }
 
-    fn may_keep_setgid(self, group: u32) -> bool {
+    fn may_keep_setgid(self, node: &Node) -> bool {
+        let group = node.gid;
         let is_member = || {
             let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
             let groups = status.lines().find_map(|line| line.strip_prefix("Groups:"));
             groups.is_some_and(|groups| groups.split_whitespace().any(|it| it.parse() == Ok(group)))
         };
-        self.uid == Some(0) || self.gid == Some(group) || is_member()
+        match self.uid {
+            Some(uid) => uid == 0 || self.gid == Some(group) || is_member(),
+            // On a directory the bit gives a program no privilege, and the `fsGroup` of a pod relies on it.
+            None => node.kind() == Kind::Directory,
+        }
     }
 }
 
@@ -154,7 +166,7 @@ impl Fs {
         let change = |node: &Node| {
             let mut changes = Changes::default();
             changes.expected.owner = owner;
-            let loses_setgid = node.mode & SETGID != 0 && !by.may_keep_setgid(node.gid);
+            let loses_setgid = node.mode & SETGID != 0 && !by.may_keep_setgid(node);
             changes.attributes.mode =
                 mode.map(|mode| node.mode & !0o777 & !if loses_setgid { SETGID } else { 0 } | mode);
             match &stored {

@@ -133,7 +133,7 @@ impl Certificates {
 ///
 /// X25519 comes first: with P-384, rustls' first choice, a handshake takes several times as long.
 #[allow(deprecated)]
-fn provider() -> CryptoProvider {
+pub(crate) fn provider() -> CryptoProvider {
     CryptoProvider {
         kx_groups: vec![X25519, SECP256R1, SECP384R1],
         ..ring::default_provider()

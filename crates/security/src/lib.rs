@@ -14,6 +14,7 @@ mod authority;
 mod certificates;
 mod channel;
 pub mod cipher;
+mod foreign;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod guesses;
@@ -40,6 +41,7 @@ mod trust;
 pub use authority::{Authority, IssueError};
 pub use certificates::TlsError;
 pub use channel::{Channels, is_refusal, refuses_http2, with_root_cause};
+pub use foreign::client_trusting;
 pub use guesses::Guesses;
 pub use https::Https;
 pub use identity::{Identity, Role};

@@ -25,10 +25,12 @@ node:
   # The same for a user who writes the volumes.
   secret: minfs-csi-node
   kubeletDir: /var/lib/kubelet
-  # All mounts of a node run in this container. With a limit of memory, one busy volume could end them all.
+  # For the mounter, which runs all mounts of a node. It has no limit of memory, or one busy volume could end them all.
   requests: { cpu: 100m, memory: 256Mi }
   nodeSelector: {}
   tolerations: [{ operator: Exists }]
+  # How an upgrade replaces the drivers. Empty: RollingUpdate, or OnDelete while Helm sees a driver of the release 0.5.0.
+  updateStrategy: ""
 
 storageClass:
   # Empty: the chart makes none.

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use futures::future::BoxFuture;
 use minfs_client::Client;
 use minfs_client::proto::path::CleanPath;
 use minfs_csi::{NodeSettings, Settings};
@@ -32,6 +33,17 @@ pub(crate) enum Csi {
         /// A local directory for the list of mounted volumes [default: `volumes` beside the socket]
         #[arg(long, value_name = "DIR")]
         state_dir: Option<PathBuf>,
+        /// The directory of `minfs csi mounter` [default: none, so the mounts end with this process]
+        #[arg(long, value_name = "DIR")]
+        mounts_dir: Option<PathBuf>,
+    },
+    /// Run the mounts of this machine, so that they outlive `minfs csi node`
+    ///
+    /// It needs root. When it ends, all volumes of this machine are unmounted.
+    Mounter {
+        /// A directory in memory, which `minfs csi node` sees at the same path
+        #[arg(long, value_name = "DIR")]
+        mounts_dir: PathBuf,
     },
 }
 
@@ -57,20 +69,26 @@ fn connection(profile: &Profile, client: &Client) -> Vec<OsString> {
     );
     let tls = ("--tls", &Some(client.options().tls.mode().to_string()));
     let texts = texts.into_iter().chain([etcd, tls]);
-    let mut words =
-        Vec::from_iter(texts.filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?).into())));
-    words.extend(
-        profile
-            .security_dir
-            .iter()
-            .flat_map(|dir| ["--security-dir".into(), dir.into()]),
-    );
-    words
+    Vec::from_iter(texts.filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?).into())))
+}
+
+fn until_signal() -> BoxFuture<'static, ()> {
+    Box::pin(async { _ = wait_for_signal(false).await })
+}
+
+/// The mounter needs no cluster.
+pub(crate) async fn run_mounter(directory: PathBuf) -> Result<Exit, Failure> {
+    let served = minfs_csi::serve_mounts(directory, until_signal()).await;
+    served.map_err(|error| Failure::Mount(error.to_string()))?;
+    Ok(Exit::Ok)
 }
 
 impl Csi {
     pub(crate) async fn run(self, client: &Client, profile: &Profile) -> Result<Exit, Failure> {
-        let (Csi::Controller(driver) | Csi::Node { driver, .. }) = &self;
+        let driver = match &self {
+            Csi::Controller(driver) | Csi::Node { driver, .. } => driver,
+            Csi::Mounter { mounts_dir } => return run_mounter(mounts_dir.clone()).await,
+        };
         let socket = PathBuf::from(match driver.endpoint.split_once(':') {
             Some(("unix", path)) => path.strip_prefix("//").unwrap_or(path),
             Some((_, rest)) if rest.starts_with("//") => {
@@ -81,18 +99,23 @@ impl Csi {
             Some(_) | None => &driver.endpoint,
         });
         let node = match &self {
-            Csi::Controller(_) => None,
+            Csi::Controller(_) | Csi::Mounter { .. } => None,
             Csi::Node { node_id, .. } if node_id.is_empty() => {
                 return Err(Failure::Usage("--node-id is empty".to_owned()));
             }
             Csi::Node {
-                node_id, state_dir, ..
+                node_id,
+                state_dir,
+                mounts_dir,
+                ..
             } => Some(NodeSettings {
                 id: node_id.clone(),
                 state: state_dir
                     .clone()
                     .unwrap_or_else(|| socket.with_file_name("volumes")),
+                mounts: mounts_dir.clone(),
                 connection: connection(profile, client),
+                security: profile.security_dir.clone(),
             }),
         };
         let root = CleanPath::parse(&driver.root).map_err(|why| Failure::Usage(format!("--root: {why}")))?;
@@ -102,12 +125,7 @@ impl Csi {
             root,
             node,
         };
-        let served = minfs_csi::serve(
-            client.clone(),
-            settings,
-            Box::pin(async { _ = wait_for_signal(false).await }),
-        )
-        .await;
+        let served = minfs_csi::serve(client.clone(), settings, until_signal()).await;
         served.map_err(|error| Failure::Mount(error.to_string()))?;
         Ok(Exit::Ok)
     }

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use minfs_daemon::secret_files;
 use minfs_security::{Authority, Identity, IssueError, Revoked, Role};
 use serde_json::json;
 
 use crate::shared::door::ADMINISTRATOR;
-use crate::shared::failure::{Exit, Failure};
+use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::options::duration;
 use crate::shared::output::Output;
 
@@ -56,6 +57,18 @@ pub(crate) enum SecurityCommand {
         #[arg(required_unless_present = "certificate")]
         name: Option<String>,
     },
+    /// Copy the files of a certificate's directory, so that a reader never sees a part of a renewal
+    ///
+    /// The chart uses it to give each pod its own certificate, and no other.
+    Copy {
+        /// Go on, and copy them again whenever they change, until SIGTERM
+        #[arg(long)]
+        follow: bool,
+        /// The directory with the certificate
+        from: PathBuf,
+        /// The directory for the copy
+        to: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -68,8 +81,31 @@ pub(crate) struct Place {
     valid: Duration,
 }
 
-pub(crate) fn run(out: &mut Output, command: SecurityCommand) -> Result<Exit, Failure> {
+/// Repeats `copy` for ever. After a failure, the last copy stays.
+async fn copy_again(out: &mut Output, copy: impl Fn() -> std::io::Result<bool>) {
+    let mut has_failed = false;
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let copied = copy();
+        match &copied {
+            Ok(true) => out.remark("copied the changed files"),
+            Err(error) if !has_failed => out.remark(format!("the last copy stays: {error}")),
+            Ok(false) | Err(_) => {}
+        }
+        has_failed = copied.is_err();
+    }
+}
+
+pub(crate) async fn run(out: &mut Output, command: SecurityCommand) -> Result<Exit, Failure> {
     match command {
+        SecurityCommand::Copy { follow, from, to } => {
+            let copy = || secret_files::copy(&from, &to);
+            copy().map_err(|error| local_failure(&to, error))?;
+            if follow {
+                copy_again(out, copy).await;
+            }
+            Ok(Exit::Ok)
+        }
         SecurityCommand::Init(Place { dir, valid }) => {
             let authority = Authority::create(&dir)?;
             out.note(format!(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use fuser::Errno;
+use futures::FutureExt;
 use futures::future::join_all;
 
 use super::OpenFile;
@@ -51,6 +52,15 @@ impl Fs {
         closed.retain(|file| !open.contains(&file.number));
         join_all(closed.iter().map(|file| file.flush(self))).await;
         let _ = self.leases.drained().await;
+    }
+
+    /// Whether an `fsync` of the root by `uid` would neither wait nor fail.
+    pub(crate) fn is_all_stored(&self, uid: Uid) -> bool {
+        self.all_files()
+            .iter()
+            .all(|file| file.state().pending.is_empty())
+            && self.leases.drained().now_or_never() == Some(Ok(()))
+            && !self.losses().has_news_for(uid)
     }
 
     /// `fsync` of a directory. `syncfs` does not reach a mount, so it stores everything.

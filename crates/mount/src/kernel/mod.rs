@@ -32,8 +32,9 @@ use crate::file::END;
 use crate::inodes::Place;
 use crate::metadata::Changes;
 use crate::names::new_node;
+use crate::processes::account_of;
 use crate::requests::{Call, FLUSH, Requests};
-use crate::xattrs::Setter;
+use crate::xattrs::{ALL_STORED, Setter};
 
 /// `F_RDLCK`, `F_WRLCK` and `F_UNLCK` are the indices.
 const LOCK_MODES: [LockMode; 3] = [LockMode::Shared, LockMode::Exclusive, LockMode::Unlock];
@@ -53,8 +54,17 @@ fn lock_of(owner: LockOwner, (start, end): (u64, u64), kind: i32, pid: u32) -> L
 }
 
 fn setter(req: &Request) -> Setter {
-    let (pid, uid, gid) = (req.pid(), req.uid(), req.gid());
+    let (pid, (uid, gid)) = (req.pid(), account(req).unzip());
     Setter { pid, uid, gid }
+}
+
+/// The user and the group of the caller. The kernel leaves them out once a mount allows id-mapping.
+fn account(req: &Request) -> Option<(u32, u32)> {
+    req.uid().zip(req.gid()).or_else(|| account_of(req.pid()))
+}
+
+fn uid_of(req: &Request) -> Option<u32> {
+    Some(account(req)?.0)
 }
 
 async fn attributes_of(call: Call, ino: INodeNo, fh: Option<FileHandle>) -> Result<FileAttr, Errno> {
@@ -108,6 +118,8 @@ impl Filesystem for Requests {
             | InitFlags::FUSE_EXPORT_SUPPORT;
         let added = config.add_capabilities(needed | useful & config.capabilities());
         added.map_err(|missing| io::Error::other(format!("the kernel lacks {missing:?}")))?;
+        // Pods in user namespaces need it. It is refused without `allow_other`, and by kernels before 6.12.
+        let _ = config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP);
         let expires = config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY);
         self.fs.notices.expires.store(expires, Ordering::Relaxed);
         let _ = config.set_max_write(1 << 20);
@@ -415,7 +427,7 @@ impl Filesystem for Requests {
     }
 
     fn fsync(&self, req: &Request, _: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        let uid = req.uid();
+        let uid = uid_of(req);
         let work = |Call { fs, .. }| async move { fs.open_files.get(fh.0)?.sync(&fs, uid).await };
         self.serve(("fsync", req), reply, work, done);
     }
@@ -455,7 +467,7 @@ impl Filesystem for Requests {
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        let uid = req.uid();
+        let uid = uid_of(req);
         let work = |call: Call| async move { call.fs.sync_directory(ino.0, fh.0, uid).await };
         self.serve(("fsyncdir", req), reply, work, done);
     }
@@ -492,13 +504,16 @@ impl Filesystem for Requests {
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        if name == ALL_STORED && self.fs.is_all_stored(uid_of(req)) {
+            return sized(size)(reply, Vec::new());
+        }
         let name = escape(name);
         let work = |call: Call| async move { call.fs.getxattr(ino.0, &name).await };
         self.serve(("getxattr", req), reply, work, sized(size));
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let is_root = req.uid() == Some(0);
+        let is_root = uid_of(req) == Some(0);
         let work = |call: Call| async move { call.fs.listxattr(ino.0, is_root).await };
         self.serve(("listxattr", req), reply, work, sized(size));
     }

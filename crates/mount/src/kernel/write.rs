@@ -6,6 +6,7 @@ use fuser::{FileHandle, ReplyWrite, Request, WriteFlags};
 use futures::FutureExt;
 use rustix::fs::OFlags;
 
+use super::uid_of;
 use crate::file::{Admitted, Placement, has};
 use crate::requests::{Call, Requests};
 
@@ -55,13 +56,13 @@ impl Requests {
         let syncs = is_direct && write.has(OFlags::SYNC | OFlags::DIRECT);
         let clears_setuid = match is_direct {
             true => write.how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
-            false => !write.how.contains(WriteFlags::FUSE_WRITE_CACHE) && req.uid() != Some(0),
+            false => !write.how.contains(WriteFlags::FUSE_WRITE_CACHE) && uid_of(req) != Some(0),
         };
         let by = move |mut admitted: Admitted| {
             admitted.clears_setuid = clears_setuid;
             admitted
         };
-        let uid = req.uid();
+        let uid = syncs.then(|| uid_of(req)).flatten();
         let open = match self.fs.open_files.get(write.handle.0) {
             Ok(open) => open,
             Err(errno) => return reply.error(errno),

@@ -18,6 +18,7 @@ use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use super::children::child;
 use super::{config, refused};
+use crate::xattrs::ALL_STORED;
 use crate::{Error, Options};
 
 /// How long a lazy or forced unmount waits. People use them when the servers are away.
@@ -50,8 +51,15 @@ pub enum Stored {
 
 pub(super) fn run_sync() -> i32 {
     let directory = PathBuf::from(std::env::args_os().nth(1).unwrap_or_default());
-    let root = Existing::find(&directory).map_or(Err(Errno::INVAL), |mount| mount.open_root());
-    match root.map(rustix::fs::fsync) {
+    let Ok(mount) = Existing::find(&directory) else {
+        return NOT_ASKED + Errno::INVAL.raw_os_error();
+    };
+    mount.become_its_user();
+    // Opening the root needs the servers. So a mount that has nothing to store is not synced, and can end while they are away.
+    if rustix::fs::getxattr(&mount.directory, ALL_STORED, &mut [0; 0][..]).is_ok() {
+        return 0;
+    }
+    match mount.open_root().map(rustix::fs::fsync) {
         Ok(Ok(())) | Err(Errno::NOTCONN) => 0,
         Ok(Err(errno)) => errno.raw_os_error(),
         Err(errno) => NOT_ASKED + errno.raw_os_error(),
@@ -85,6 +93,12 @@ impl Existing {
             directory: fs::read_link(format!("/proc/self/fd/{descriptor}"))?,
             options: lists.flat_map(|it| it.split(',')).map(str::to_owned).collect(),
         })
+    }
+
+    /// Waits until the buffered writes are stored.
+    pub fn sync(&self) -> Stored {
+        let interrupted = |_| Stored::Unknown(io::ErrorKind::Interrupted.into());
+        self.store().recv().unwrap_or_else(interrupted)
     }
 
     /// Waits until the buffered writes are stored, and unmounts it, also after a loss. `lazy` and `force` are those of umount(8).
@@ -139,8 +153,11 @@ impl Existing {
             }
         };
         changed.map_err(|errno| refused(&self.directory, errno.into()))?;
-        let stored = options.read_only.then(|| self.store().recv().ok());
-        Ok(stored.flatten().unwrap_or(Stored::Yes))
+        Ok(if options.read_only {
+            self.sync()
+        } else {
+            Stored::Yes
+        })
     }
 
     /// Unmounts it if its process has ended. Programs that still use it keep getting `ENOTCONN`.
@@ -185,14 +202,17 @@ impl Existing {
         told
     }
 
-    fn open_root(&self) -> rustix::io::Result<OwnedFd> {
-        // Without `allow_other`, a mount refuses even root. If the ids may not be changed, `open` says so.
+    /// Without `allow_other`, a mount refuses even root. If the ids may not be changed, the next call says so.
+    fn become_its_user(&self) {
         if let Some((uid, gid)) = self
             .owner()
             .filter(|_| !self.options.iter().any(|it| it == "allow_other"))
         {
             let _ = set_thread_res_gid(gid, gid, gid).and_then(|()| set_thread_res_uid(uid, uid, uid));
         }
+    }
+
+    fn open_root(&self) -> rustix::io::Result<OwnedFd> {
         let opened = rustix::fs::open(&self.directory, OFlags::DIRECTORY, Mode::empty());
         if opened.is_err() {
             // It waits, too, and needs no right to read. But it reports no loss.

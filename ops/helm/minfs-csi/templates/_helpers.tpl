@@ -1,4 +1,4 @@
-{{/* A template that takes a list gets the root first, and then the component: controller or node. */}}
+{{/* A template that takes a list gets the root first, and then the component: controller, node or mounter. */}}
 
 {{- define "csi.labels" -}}
 app.kubernetes.io/name: minfs-csi
@@ -12,10 +12,10 @@ app.kubernetes.io/component: {{ last . }}
 {{- end }}
 {{- end }}
 
-{{/* What both pods have. */}}
+{{/* What all pods have. */}}
 {{- define "csi.pod" }}
 {{- $ := first . }}
-{{- $own := get $.Values (last .) -}}
+{{- $own := ternary $.Values.controller $.Values.node (eq (last .) "controller") -}}
 # A service with the name minfs would set variables that begin with MINFS_.
 enableServiceLinks: false
 nodeSelector: {{ toJson (merge (dict "kubernetes.io/os" "linux") $own.nodeSelector) }}
@@ -26,11 +26,13 @@ imagePullSecrets:
   {{- end }}
 {{- end }}
 
+{{- define "csi.image" }}{{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote }}{{ end }}
+
 {{/* The container of the driver, up to its first mounts. */}}
 {{- define "csi.driver" }}
 {{- $ := first . -}}
 name: minfs
-image: {{ print $.Values.image.repository ":" ($.Values.image.tag | default $.Chart.AppVersion) | quote }}
+image: {{ include "csi.image" $ }}
 command: [minfs, csi, {{ last . }}]
 args:
   - --endpoint=unix:///csi/csi.sock
@@ -38,6 +40,7 @@ args:
   - {{ print "--root=" $.Values.root | quote }}
   {{- if eq (last .) "node" }}
   - --node-id=$(NODE)
+  - --mounts-dir=/run/minfs-csi
   {{- end }}
 env:
   - { name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
@@ -65,4 +68,13 @@ volumeMounts:
 
 {{- define "csi.unprivileged" -}}
 securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
+{{- end }}
+
+{{/* Not empty while a driver of the release 0.5.0 runs. Its mounts are in its own container, so no upgrade may replace it. */}}
+{{- define "csi.hasOldDrivers" }}
+{{- $wanted := include "csi.labels" (list . "node") | fromYaml }}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
+{{- $labels := .metadata.labels | default dict }}
+{{- if and .spec.hostPID (deepEqual $labels (merge (dict) $wanted $labels)) }}{{ .spec.nodeName }} {{ end }}
+{{- end }}
 {{- end }}

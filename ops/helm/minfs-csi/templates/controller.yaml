@@ -6,7 +6,7 @@ kind: ServiceAccount
 metadata:
   name: {{ $name }}
 ---
-# For the sidecars. The driver itself does not talk to Kubernetes.
+# For the sidecars. The controller itself does not talk to Kubernetes.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

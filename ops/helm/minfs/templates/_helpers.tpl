@@ -82,7 +82,7 @@ affinity:
 {{- end }}
 
 {{/* What all containers have. */}}
-{{- define "minfs.container" }}
+{{- define "minfs.unprivileged" }}
 {{- $ := first . -}}
 name: {{ last . }}
 image: {{ print $.Values.image.repository ":" ($.Values.image.tag | default $.Chart.AppVersion) | quote }}
@@ -91,6 +91,12 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: { drop: [ALL] }
 terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{/* What the container of each server has. */}}
+{{- define "minfs.container" }}
+{{- $ := first . }}
+{{- include "minfs.unprivileged" . }}
 {{- if eq (last .) "console" }}
 readinessProbe:
   tcpSocket: { port: console }

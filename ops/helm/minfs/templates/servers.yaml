@@ -44,11 +44,28 @@ spec:
   template:
     metadata:
       labels: {{- include "minfs.labels" $c | nindent 8 }}
-      {{- if $isMeta }}
-      annotations: { checksum/config: {{ include "minfs.config" $ | sha256sum | quote }} }
-      {{- end }}
+      annotations:
+        {{- if $isMeta }}
+        checksum/config: {{ include "minfs.config" $ | sha256sum | quote }}
+        {{- end }}
+        kubectl.kubernetes.io/default-container: {{ $component }}
     spec:
       {{- include "minfs.pod" $c | nindent 6 }}
+      {{- if ne $tls "off" }}
+      # The pods of a StatefulSet all get the same secrets, and a `subPath` of them would not follow a renewal. So a sidecar copies this
+      # pod's certificate to a volume of its own. The server sees no key of another one.
+      initContainers:
+        {{- range $follows := list false true }}
+        - {{- include "minfs.unprivileged" (list $ (ternary "renewals" "certificate" $follows)) | nindent 10 }}
+          command: [minfs, security, copy, /secrets/$(POD), /copy{{ if $follows }}, --follow{{ end }}]
+          {{- if $follows }}
+          restartPolicy: Always
+          {{- end }}
+          env: [{ name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }]
+          resources: { requests: { cpu: 1m, memory: 16Mi }, limits: {{ toJson ($values.resources.limits | default dict) }} }
+          volumeMounts: [{ name: secrets, mountPath: /secrets, readOnly: true }, { name: security, mountPath: /copy }]
+        {{- end }}
+      {{- end }}
       containers:
         - {{- include "minfs.container" $c | nindent 10 }}
           {{- if $isMeta }}
@@ -86,8 +103,7 @@ spec:
             - { name: config, mountPath: /etc/minfs/config, readOnly: true }
             {{- end }}
             {{- if ne $tls "off" }}
-            # All pods have the same volume, but each sees only its own directory. A changed secret needs a new pod.
-            - { name: security, mountPath: /etc/minfs/security, subPathExpr: $(POD), readOnly: true }
+            - { name: security, mountPath: /etc/minfs/security, readOnly: true }
             {{- end }}
       volumes:
         {{- include "minfs.encryption" (list $ "volumes") | indent 8 }}
@@ -95,7 +111,8 @@ spec:
         - { name: config, configMap: { name: {{ $name }} } }
         {{- end }}
         {{- if ne $tls "off" }}
-        - name: security
+        - { name: security, emptyDir: { medium: Memory } }
+        - name: secrets
           projected:
             defaultMode: 288 # 0440
             sources:

@@ -80,7 +80,7 @@ pub(crate) struct Mount {
     monitoring_port: Option<String>,
     /// Options as in /etc/fstab, separated by commas: ro, noexec, suid, dev, sync, and the other options of this command, such
     /// as allow_other or cache_size=1G. map_root shows what root owns as yours, and map_root=UID as that user's. own_past hides earlier directories of the same path in
-    /// .past. remount,ro and remount,rw change a
+    /// .past. for_kubelet lets stat outside containers fail after 5 s without an answer. remount,ro and remount,rw change a
     /// mount that runs
     #[arg(short, long, value_name = "OPTIONS")]
     options: Vec<String>,

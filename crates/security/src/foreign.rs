@@ -1,0 +1,124 @@
+//! Verifies servers that are not part of MinFS, such as an identity provider or the API of Kubernetes, by a file of trusted certificates.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+
+use crate::certificates::provider;
+
+/// The configuration of a client that trusts only the certificates in the text `pem`.
+///
+/// # Errors
+/// The text has no certificate.
+pub fn client_trusting(pem: &str) -> Result<ClientConfig, String> {
+    let trusted = Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+    let (mut roots, provider) = (RootCertStore::empty(), Arc::new(provider()));
+    roots.add_parsable_certificates(trusted.iter().cloned());
+    let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
+    let chains = chains.map_err(|_| "has no certificate in PEM")?;
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| error.to_string())?.dangerous();
+    let verifier = Arc::new(AlsoSelfSigned { chains, trusted });
+    Ok(builder
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth())
+}
+
+/// `openssl req -x509` marks its certificate as that of a CA, and webpki lets no server use such a one. OpenSSL and Go accept it if
+/// the client trusts exactly this certificate, and so does this verifier.
+#[derive(Debug)]
+struct AlsoSelfSigned {
+    chains: Arc<WebPkiServerVerifier>,
+    trusted: Vec<CertificateDer<'static>>,
+}
+
+impl ServerCertVerifier for AlsoSelfSigned {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        match self
+            .chains
+            .verify_server_cert(certificate, intermediates, name, ocsp, now)
+        {
+            // webpki has checked the dates before it comes to this error.
+            Err(rustls::Error::InvalidCertificate(CertificateError::Other(why)))
+                if why.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
+                    && self.trusted.contains(certificate) =>
+            {
+                verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+                Ok(ServerCertVerified::assertion())
+            }
+            verified => verified,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.chains.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.chains.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chains.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_of_a_ca_serves_only_if_it_is_trusted_itself_valid_and_for_the_host() {
+        let [trusted, other] = [(); 2].map(|()| {
+            let mut fields = rcgen::CertificateParams::new(["id.example".to_owned()]).unwrap();
+            fields.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            fields.not_after = rcgen::date_time_ymd(2030, 1, 1);
+            fields
+                .self_signed(&rcgen::KeyPair::generate().unwrap())
+                .unwrap()
+                .der()
+                .clone()
+        });
+        let mut roots = RootCertStore::empty();
+        roots.add(trusted.clone()).unwrap();
+        let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider().into());
+        let verifier = AlsoSelfSigned {
+            chains: chains.build().unwrap(),
+            trusted: vec![trusted.clone()],
+        };
+        let accepts = |certificate, host: &str, year: u64| {
+            let now = UnixTime::since_unix_epoch(Duration::from_hours((year - 1970) * 366 * 24));
+            let host = ServerName::try_from(host).unwrap();
+            verifier
+                .verify_server_cert(certificate, &[], &host, &[], now)
+                .is_ok()
+        };
+        assert!(accepts(&trusted, "id.example", 2027));
+        assert!(!accepts(&trusted, "other.example", 2027) && !accepts(&trusted, "id.example", 2031));
+        assert!(!accepts(&other, "id.example", 2027));
+    }
+}
