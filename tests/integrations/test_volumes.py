@@ -10,6 +10,7 @@ import subprocess
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import driver
@@ -207,7 +208,6 @@ class Volumes(unittest.TestCase):
         node.publish("dead", "dead")
         (dead,) = node.mounts()
         idle, target = node.publish("idle", "idle"), node.publish("written", "written")
-        self.addCleanup(site.process.send_signal, signal.SIGCONT)
 
         def stop_with_a_buffered_write():
             site.process.send_signal(signal.SIGCONT)
@@ -220,7 +220,8 @@ class Volumes(unittest.TestCase):
 
         servers.until("a closed file is not stored", stop_with_a_buffered_write)
         os.kill(dead, signal.SIGKILL)
-        with ThreadPoolExecutor() as threads:
+        with ThreadPoolExecutor() as threads, ExitStack() as finally_:
+            finally_.callback(site.process.send_signal, signal.SIGCONT)
             waiting = threads.submit(node.unpublish, "written", "written")
             with self.assertRaises(driver.Refused) as refused:
                 controller.create("new")
@@ -231,8 +232,7 @@ class Volumes(unittest.TestCase):
             for name in ("idle", "dead"):
                 node.unpublish(name, name)
             self.assertFalse(waiting.done())
-            site.process.send_signal(signal.SIGCONT)
-            waiting.result()
+        waiting.result()
         self.assertEqual(site.minfs("cat", "/volumes/written/file"), b"last")
 
     def test_a_pod_in_a_user_namespace_owns_its_files(self):

@@ -33,7 +33,14 @@ pub(crate) fn status(error: Error) -> Status {
         // With this code, Kubernetes repeats the call until it knows the outcome.
         (Error::Unavailable(_) | Error::OutcomeUnknown(_) | Error::Server { .. }, _) => Code::Unavailable,
     };
-    Status::new(code, error.to_string())
+    // It becomes an event of a claim or a pod, whose reader may not know the addresses in it.
+    match error {
+        Error::Unavailable(_) => Status::new(
+            code,
+            format!("the MetaServers of MinFS are not available: {error}"),
+        ),
+        _ => Status::new(code, error.to_string()),
+    }
 }
 
 pub(crate) fn failed(error: std::io::Error) -> Status {
