@@ -14,7 +14,6 @@ use chrono::Utc;
 use minfs_backup::{Error, Job, Keep, Manifest, NO_CONTENT, Place, rival_of, time_of};
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::{Client, Options, Source};
-use minfs_daemon::durable;
 use minfs_proto::cluster_id::is_later_epoch;
 use minfs_security::Tls;
 use tokio::sync::watch;
@@ -34,7 +33,7 @@ const CHECK: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 /// How long this node may take to say which cluster it belongs to.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A file in the data directory. Its lines: where the disk of `backup.to` was mounted, and a backup that it had.
+/// The record of [`Place::check_mounted`], in the data directory.
 const LAST_PLACE: &str = "backup-place";
 
 /// The schedule.
@@ -204,33 +203,7 @@ impl Schedule {
     /// Opens the place, unless it is the bare mount point of the disk that had the backups.
     async fn open(&self) -> Result<Place, Error> {
         let place = Place::open(&self.to)?.0;
-        let Some(mount_point) = place.mount_point() else {
-            return Ok(place);
-        };
-        let (file, names) = (self.scratch.join(LAST_PLACE), place.names().await?);
-        let last = std::fs::read_to_string(&file).unwrap_or_default();
-        let path = Path::new(&place.to_string()).canonicalize().unwrap_or_default();
-        if let [mounted, backup] = last.lines().collect::<Vec<_>>()[..]
-            && path.starts_with(mounted)
-            && Path::new(mounted)
-                .ancestors()
-                .skip(1)
-                .any(|above| above == mount_point)
-            && !names.iter().any(|name| name == backup)
-        {
-            let why = format!(
-                "the disk of the backups is not mounted at {mounted}. To go on without it, delete {}",
-                file.display()
-            );
-            return Err(Error::local(&path, why));
-        }
-        let newest = names.last().map_or("-", String::as_str);
-        let text = format!("{}\n{newest}\n", mount_point.display());
-        if text != last
-            && let Err(error) = durable::replace_file(&file, text.as_bytes())
-        {
-            log::warn!("a backup disk that is not mounted may go unnoticed: {error}");
-        }
+        place.check_mounted(&self.scratch.join(LAST_PLACE)).await?;
         Ok(place)
     }
 
@@ -277,7 +250,7 @@ impl Schedule {
             backup.cluster == cluster && (backup.content.is_some() || !settings.with_content)
         };
         let now = Instant::now();
-        // The time in a manifest is that of the cluster's history, which stays ahead once a clock was. A name has the time of
+        // The time in a manifest is that of the cluster's history, which can be ahead after a wrong clock. A name has the time of
         // a clock. If that is in the future, the age is unknown, and a backup is due.
         let found = all
             .iter()

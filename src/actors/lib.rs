@@ -15,7 +15,7 @@
 // Its macros log under the paths that the root crate gives these modules.
 extern crate minfs_log as log;
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use actix::{Actor, AsyncContext, Context, Handler, Message};
 
@@ -32,11 +32,7 @@ pub mod surveyor;
 #[cfg(test)]
 mod testing;
 
-/// The time by this machine's clock, in Unix milliseconds.
-pub fn unix_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
-}
+pub use minfs_raft::clock::unix_ms;
 
 /// The time by the clock of the runtime, which also drives the timers of the actors. So a test can pause both together.
 pub(crate) fn now() -> Instant {

@@ -256,6 +256,7 @@ fn peer_messages_seeds() -> Vec<Vec<u8>> {
         payload,
     };
     let append = pb::AppendRequest {
+        clock_ms: 0,
         vote: Some(vote),
         prev_log_id: Some(id(1, 6)),
         entries: vec![
@@ -284,6 +285,7 @@ fn peer_messages_seeds() -> Vec<Vec<u8>> {
         last_log_id: Some(id(2, 9)),
     };
     let answer = pb::AppendResponse {
+        clock_ms: 0,
         outcome: Some(pb::append_response::Outcome::PartialSuccess(id(3, 7))),
     };
     let messages = [

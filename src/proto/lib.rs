@@ -10,6 +10,7 @@
 //! - [`shards`]: the schemes of erasure coding
 //! - [`refusals`]: the reason and the wording of each refusal
 //! - [`causes`]: the causes of failures on which a client acts, such as a full disk
+//! - [`clock`]: the real times of stamps after a clock was ahead
 //! - [`old_servers`]: which servers do not know a newer call
 //! - [`object_keys`]: the paths of S3 objects
 //! - [`Rpc`]: every call of a MetaServer's port for clients
@@ -17,6 +18,7 @@
 pub mod address;
 pub mod causes;
 pub mod channel;
+pub mod clock;
 pub mod cluster_id;
 pub mod codec;
 mod convert;

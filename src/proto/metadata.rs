@@ -44,6 +44,12 @@ pub const REASON: &str = "minfs-reason";
 /// To a client, in a trailer: the [`Cause`](crate::causes::Cause) of a failure that its status code does not show.
 pub const CAUSE: &str = "minfs-cause";
 
+/// To a client, once for each: a [`ClockCorrection`](crate::v1::ClockCorrection) that gives the real times of stamps.
+pub const CORRECTION: &str = "minfs-clock-correction-bin";
+
+/// Between MetaServers, with calls of Raft and with votes: the sender's clock, in Unix milliseconds.
+pub const CLOCK: &str = "minfs-clock-ms";
+
 /// Between MetaServers: the name of the node that forwarded the request.
 pub const FORWARDED: &str = "minfs-forwarded";
 

@@ -62,6 +62,7 @@ impl ReportBlocksRequest {
             digest: changes.digest,
             held: range(&changes.held),
             encryption: None,
+            known_at: Vec::new(),
         }
     }
 

@@ -94,6 +94,7 @@ impl<'a> Doors<'a> {
         );
         let entrance = network.as_ref().map(|it| it.entrance.clone());
         let (public_url, s3_address) = (arguments.endpoint()?, s3.listener.local_addr()?);
+        startup.own_key = Some(credentials.id().to_owned());
         let started = startup.run(client, say).await;
         started.map_err(|error| format!("{error} (--apply)"))?;
         let (sign_on, problems) = (startup.sign_on.clone(), startup.problems.clone());

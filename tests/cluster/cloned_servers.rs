@@ -8,9 +8,9 @@ use minfs_proto::dfs::FileType;
 use minfs_proto::heartbeat::LACKS_SERVED_STATE;
 use minfs_proto::metadata::SERVED;
 
-use crate::support::blocks::DataServers;
+use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, copy_directory, shared_turn};
-use crate::support::minfs::done;
+use crate::support::minfs::{done, put};
 use crate::support::wait::until;
 
 /// Starts a node, which must end with `why` in its last error.
@@ -271,6 +271,60 @@ async fn an_old_directory_does_not_replace_a_moved_data_server_that_restarts() {
     until_logged(&data, 0, "Remove this copy, but keep its disk").await;
     until_named_as_copy(&cluster, &data.addr(0)).await;
     assert!(!data.data_dir(1).join("copy").exists());
+}
+
+#[tokio::test]
+async fn an_old_directory_replaces_a_moved_data_server_that_is_off_only_when_that_is_forgotten() {
+    let _turn = shared_turn();
+    let mut cluster = Cluster::formed(Setup {
+        nodes: 1,
+        cluster: "{ heartbeat_timeout: 2s }",
+        ..Setup::default()
+    })
+    .await;
+    let client = cluster.any_client().await;
+    let mut data = DataServers::new(cluster.servers(), 2);
+    let often = ["--heartbeat-interval", "200ms"];
+    let serves_at = async |addr: String| {
+        until("the DataServer serves", EVENTUALLY, async || {
+            let mut servers = client.upkeep().await.ok()?.data_servers.into_iter();
+            servers
+                .find(|server| server.alive && server.addr == addr)
+                .map(|server| server.id)
+        })
+        .await
+    };
+    data.start_with(0, &often);
+    let id = serves_at(data.addr(0)).await;
+    data.terminate(0).await;
+    copy_directory(data.data_dir(0), data.data_dir(1));
+    data.start_with(1, &often);
+    serves_at(data.addr(1)).await;
+    data.terminate(1).await;
+    // A new leader remembers nothing of the move but the address.
+    cluster.kill(0);
+    cluster.start(0);
+
+    data.start_with(0, &often);
+    until_logged(&data, 0, &format!("run `minfs node forget {id}`")).await;
+    assert_eq!(client.upkeep().await.unwrap().data_servers[0].addr, data.addr(1));
+    done(&cluster.servers(), &["node", "forget", &id]);
+    serves_at(data.addr(0)).await;
+}
+
+#[tokio::test]
+async fn a_moved_meta_server_gives_out_other_block_numbers_than_its_old_directory_would() {
+    let _turn = shared_turn();
+    let old = stopped(1).await;
+    let mut moved = old.copy();
+    moved.start(0);
+    moved.all_know(0).await;
+    let _data = DataServers::started(&moved, 3).await;
+    let local = moved.dir().join("local");
+    fs::write(&local, content(1, 100_000)).unwrap();
+    put(&moved.servers(), &local, "/file");
+    let located = moved.any_client().await.locate("/file").await.unwrap();
+    assert!(located.blocks[0].id > 1 << 32, "{located:?}");
 }
 
 #[tokio::test]

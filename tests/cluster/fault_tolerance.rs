@@ -254,6 +254,51 @@ async fn a_factor_is_not_lowered_while_a_replica_is_bad_unnoticed() {
 }
 
 #[tokio::test]
+async fn appended_blocks_get_the_factor_of_their_file_and_a_lowering_reads_the_history() {
+    let _turn = shared_turn();
+    let (cluster, mut data, client) = on_three_hosts("{ default_replication: 2 }", "{}", false).await;
+    let servers = cluster.servers();
+    let no_checks = ["--rescan-interval", "1h", "--scrub-rate", "0"];
+    (0..3).for_each(|n| start(&mut data, n, HOSTS[n], &no_checks));
+    data.alive(&client, 3).await;
+    let local = cluster.dir().join("local");
+    std::fs::write(&local, content(1, 300 << 10)).unwrap();
+    for (path, factor) in [("/low", 1), ("/high", 3)] {
+        put(&servers, &local, path);
+        done(&servers, &["replicas", "--set", &factor.to_string(), path]);
+        done(&servers, &["append", local.to_str().unwrap(), path]);
+        until("each block has the factor of its file", EVENTUALLY, async || {
+            let blocks = client.locate(path).await.ok()?.blocks;
+            blocks
+                .iter()
+                .all(|block| block.locations.len() == factor)
+                .then_some(())
+        })
+        .await;
+    }
+
+    // Only the history has this block.
+    let block = client.locate("/high").await.unwrap().blocks.pop().unwrap().id;
+    done(&servers, &["rm", "/high"]);
+    let file = until("it has its replica", EVENTUALLY, async || {
+        data.blocks(0).remove(&block)
+    })
+    .await;
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[5000] ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+    let refused = ended(
+        minfs(&servers, &["replicas", "--set", "1", "/"]).spawn().unwrap(),
+        "replicas",
+    );
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        refused.status.code() == Some(6) && said.contains("/high"),
+        "{said}"
+    );
+}
+
+#[tokio::test]
 async fn a_single_server_notices_that_its_backups_are_gone() {
     let _turn = shared_turn();
     let place = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Runs the suites in `tests/integrations/`: `minfs apply`, volumes of Kubernetes, single sign-on and events.
+//! Runs the suites in `tests/integrations/`: `minfs apply`, restores, volumes of Kubernetes, single sign-on and events.
 
 use std::process::Command;
 
@@ -46,6 +46,11 @@ fn run(tests: &[&str]) {
 #[test]
 fn apply_and_single_sign_on() {
     run(&["test_apply", "test_sign_on"]);
+}
+
+#[test]
+fn restores_and_moves() {
+    run(&["test_restores", "test_moves"]);
 }
 
 #[test]

@@ -147,6 +147,46 @@ async fn a_data_server_is_safe_to_stop_while_others_have_its_blocks() {
 }
 
 #[tokio::test]
+async fn with_two_replicas_a_stop_is_refused_only_while_it_would_harm() {
+    let _turn = shared_turn();
+    let cluster = Cluster::formed(Setup {
+        nodes: 1,
+        cluster: "{ default_replication: 2, min_write_replicas: 2, heartbeat_timeout: 2s }",
+        ..Setup::default()
+    })
+    .await;
+    let mut data = DataServers::new(cluster.servers(), 3);
+    (0..2).for_each(|n| data.start(n));
+    let client = cluster.any_client().await;
+    data.alive(&client, 2).await;
+    let local = cluster.dir().join("file");
+    fs::write(&local, content(1, 100_000)).unwrap();
+    put(&cluster.servers(), &local, "/file");
+    let first = data.addr(0);
+    let says = async |options: &[&str], exit: i32, readable: bool, (list, text): (&str, &str)| {
+        until(text, EVENTUALLY, async || {
+            let output = node(&cluster, &[&["safe-to-stop", "--json", &first], options].concat()).await;
+            let said: serde_json::Value = serde_json::from_slice(&output.stdout).ok()?;
+            let is_right = output.status.code() == Some(exit) && said["readable"] == readable;
+            (is_right && said[list].to_string().contains(text)).then_some(())
+        })
+        .await;
+    };
+    says(&[], 1, true, ("problems", "writes need 2 DataServers")).await;
+    says(
+        &["--allow-degraded"],
+        0,
+        true,
+        ("warnings", "writes need 2 DataServers"),
+    )
+    .await;
+    data.start(2);
+    says(&[], 0, true, ("warnings", "have no spare replica")).await;
+    (1..3).for_each(|n| data.kill(n));
+    says(&["--allow-degraded"], 1, false, ("problems", "could not be read")).await;
+}
+
+#[tokio::test]
 async fn what_would_harm_is_refused() {
     let _turn = shared_turn();
     let mut cluster = Cluster::formed(Setup::default()).await;
@@ -392,4 +432,43 @@ async fn the_servers_of_a_host_or_zone_are_judged_together() {
     assert_eq!(in_maintenance().await, 3);
     succeeds(&cluster, &["maintenance", "--end", "--host", "127.0.0.11"]).await;
     assert_eq!(in_maintenance().await, 1);
+}
+
+#[tokio::test]
+async fn one_wrong_clock_does_not_move_the_time_of_the_cluster() {
+    let _turn = shared_turn();
+    let mut cluster = Cluster::formed(Setup::default()).await;
+    cluster.kill(0);
+    for (name, value) in [
+        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
+        ("FAKETIME", "+365d"),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+    ] {
+        cluster.environment(0, name, value.as_ref());
+    }
+    cluster.start(0);
+    cluster
+        .logged(0, "differs from those of the other MetaServers")
+        .await;
+    until(
+        "the node with the wrong clock leads",
+        4 * EVENTUALLY,
+        async || {
+            let leader = cluster.complete().await;
+            if leader != 0 {
+                cluster.terminate(leader).await;
+                cluster.leader_of(&cluster.running()).await;
+                cluster.start_again(leader);
+            }
+            (leader == 0).then_some(())
+        },
+    )
+    .await;
+    let client = cluster.client(0).await;
+    client.create("/file", FileType::File).await.unwrap();
+    let changed = client.last_change("/").await.unwrap().unix_ms();
+    assert!(
+        (changed - chrono::Utc::now().timestamp_millis()).abs() < 60_000,
+        "{changed}"
+    );
 }

@@ -5,7 +5,7 @@ from datetime import datetime
 from zoneinfo import ZoneInfo
 
 from browser import Case, expect
-from servers import until
+from servers import Standalone, local_tree, until
 
 
 class Past(Case):
@@ -111,3 +111,34 @@ class Past(Case):
         self.page.get_by_label("From", exact=False).select_option(index=1)
         self.press("Compare")
         self.expect_text(".diff .added", "two")
+
+    def test_a_restore_deletes_nothing_that_its_preview_has_not_shown(self):
+        self.servers.fill(self.dir, {"a": "a", "b": "b"})
+        self.servers.minfs("snapshot", "create", "previewed")
+        self.addCleanup(self.servers.minfs, "snapshot", "delete", "previewed")
+        self.servers.minfs("rm", f"{self.dir}/a")
+        self.open(self.dir, more="&at=previewed")
+        self.press("Restore this folder")
+        self.expect_text(".totals", "1 item to bring back")
+        self.servers.put(f"{self.dir}/later", "later")
+        self.answer("Restore")
+        self.expect_text("body", "something else than its preview has shown")
+        self.assertEqual(self.servers.tree(self.dir), {"b": b"b", "later": b"later"})
+
+    def test_without_history_a_delete_asks_first(self):
+        data, questions = local_tree({}), []
+        first = Standalone(data=data).process
+        first.kill()
+        first.wait()
+        with open(data / "config.yaml", "a") as config:
+            config.write("history: { keep: 0s }\n")
+        self.servers = Standalone(data=data)
+        self.addCleanup(self.servers.process.kill)
+        self.servers.fill(self.dir, {"a": "a", "b": "b"})
+        self.page = self.sign_in(self.servers.key)
+        self.page.on("dialog", lambda dialog: questions.append(dialog.message))
+        self.open(self.dir)
+        self.select("a")
+        self.press("Delete")
+        self.expect_names(["b"])
+        self.assertRegex("".join(questions), "keeps no history")

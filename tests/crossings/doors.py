@@ -29,7 +29,7 @@ class Refused(Exception):
 
     KINDS = {
         "denied": r"AccessDenied|has no right",
-        "locked": r"object.lock|a retention or a legal hold|Operation not permitted",
+        "locked": r"object.lock|a retention or a legal hold|Operation not permitted|no default retention|cross-device link",
         "quota": r"(?i)quota",
     }
 

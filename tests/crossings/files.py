@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 from checks import crc32, got, md5, writer_may_read
 from doors import S3, WRITER, Mount
-from model import ANY, SETGID, File, Folder, Such, bucket_of, is_bucket, parent_of
+from model import ANY, SETGID, File, Folder, Such, bucket_of, is_bucket, numbers, parent_of
 from table import carry, copy_of_folder
 
 
@@ -133,18 +133,21 @@ def copy(world, door, source, path):
 def rename(world, door, source, path):
     tree, moved = world.tree, world.tree.below(source)
     changes, must, may = dict.fromkeys(moved), denied(world, door, source, path) or refusal_to_end(world, door, source), None
+    enters_lock = tree.bucket(path).has_lock and bucket_of(source) != bucket_of(path)
     for old, node in moved.items():
         new = path + old.removeprefix(source)
         if isinstance(node, File) and old == source:
             node = carry(world, node, "rename", new)
         elif isinstance(node, File):
-            # The file itself stays as it is. Its ACL names the old key, and it gets no default retention.
-            node = replace(node, modified=ANY if is_bucket(source) else world.new_time())
-            must = must or node.lock and "locked"
+            # The file itself stays as it is, so it could get no default retention. Its ACL ends.
+            acl = node.acl and replace(node.acl, has_ended=True)
+            node = replace(node, modified=ANY if is_bucket(source) else world.new_time(), acl=acl)
+            must = must or (node.lock or enters_lock) and "locked"
         changes[new] = node
     if isinstance(tree[source], Folder):
         # Noncurrent versions are locked, too.
-        may = "locked" if tree.bucket(source).has_lock else None
+        may = "locked" if tree.bucket(source).has_lock or enters_lock else None
+        world.last_folder_rename = next(numbers)
         world.has_left_the_writer |= bucket_of(path) not in world.writable
         if not is_bucket(source) and bucket_of(source) != bucket_of(path):
             # Versions go with their directory.

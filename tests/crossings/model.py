@@ -30,6 +30,9 @@ class Acl:
     bucket: int
     path: str
     closed: int
+    # A folder above the object was renamed since.
+    has_ended: bool = False
+    number: int = field(default_factory=lambda: next(numbers), compare=False)
 
 
 @dataclass(frozen=True)
@@ -142,7 +145,7 @@ class Tree(dict):
     def has_acl(self, path, file):
         acl, bucket = file.acl, self.bucket(path)
         is_its_place = acl is not None and (acl.bucket, acl.path) == (bucket.identity, path)
-        return is_its_place and acl.closed >= bucket.closed and not bucket.ownership
+        return is_its_place and not acl.has_ended and acl.closed >= bucket.closed and not bucket.ownership
 
     def has_statement(self, effect, path):
         return any(its == effect and is_in(path, folder) for its, folder in self.bucket(path).policy)

@@ -56,6 +56,17 @@ def changes_of(world, door, top, moment, deletes):
     return {path: node for path, node in changes.items() if node != world.tree.get(path)}
 
 
+def learn_acls(world, changes):
+    """An ACL has ended if its folder was renamed, unless a restore has made a copy of that folder. The model cannot tell which."""
+    tree = Tree(world.tree)
+    tree.apply(changes)
+    for path, file in changes.items():
+        if isinstance(file, File) and file.acl and file.acl.number < world.last_folder_rename and not tree.bucket(path).block:
+            if tree.has_acl(path, replace(file, acl=replace(file.acl, has_ended=False))):
+                has_ended = "AllUsers" not in str(world.site.s3.call("get_object_acl", path)["Grants"])
+                changes[path] = replace(file, acl=replace(file.acl, has_ended=has_ended))
+
+
 def refusal_of(world, door, changes):
     comes_back = [node for path, node in changes.items() if is_bucket(path) and path not in world.tree]
     return "denied" if door.user == WRITER and any(bucket.is_protected() for bucket in comes_back) else None
@@ -84,6 +95,7 @@ def restore(world, door, top, name, deletes, again=True):
 
     def action():
         door.restore(top, name, deletes)
+        learn_acls(world, changes)
 
     what = f"{door}: restore {top} at {name}, and {'delete' if deletes else 'keep'} what was added"
     may = "quota" if world.may_be_full([top]) else None
@@ -110,4 +122,9 @@ def delete_and_undo(world, door, path, meanwhile=None):
     changes = changes_of(world, door, path, moment, False)
     may = "quota" if world.may_be_full([path]) else None
     partly = halfway(changes) if isinstance(moment[path], Folder) else None
-    world.step(f"{door}: undo the delete of {path}", undo, changes, refusal_of(world, door, changes), may, partly)
+
+    def action():
+        undo()
+        learn_acls(world, changes)
+
+    world.step(f"{door}: undo the delete of {path}", action, changes, refusal_of(world, door, changes), may, partly)

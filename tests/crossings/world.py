@@ -23,6 +23,7 @@ class World:
         self.deleted = {}
         # The past of a folder needs the right at its present place. So the writer restores nothing after one has left its reach.
         self.has_left_the_writer = False
+        self.last_folder_rename = -1
         # The model as the checks have seen it last.
         self.checked = Tree()
         # What a step that was refused halfway may have left at a path. `None`: nothing.

@@ -7,6 +7,7 @@ import re
 import shutil
 import signal
 import time
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from hosts import (
@@ -165,6 +166,36 @@ def a_place_that_is_not_mounted_raises_the_alert_also_after_a_restart():
     until("the other disk has a backup", lambda: backups() and not has_failed())
 
 
+def a_manual_backup_refuses_a_disk_that_is_not_mounted():
+    os.environ["XDG_STATE_HOME"] = os.environ["HOME"] = os.getcwd()
+    disk("place", "size=50m")
+    server("data")
+    run("minfs backup create place")
+    run("umount place")
+    refusal = run("minfs backup create place", code=None)
+    assert "is not mounted" in refusal and os.listdir("place") == [], refusal
+    os.remove(re.search(r"delete (\S+)", refusal)[1])
+    run("minfs backup create place")
+
+
+def a_clock_that_was_ahead_hides_no_later_change():
+    for seconds in (0, YEAR):
+        process = server("data", before=clock(seconds))
+        put(f"/at{seconds}")
+        stop(process)
+    server("data")
+    moments = {}
+    for text in ("first", "second", "third"):
+        run("minfs put - /file", input=text.encode())
+        # The history keeps what stood at a snapshot.
+        run(f"minfs snapshot create {text}")
+        moments[text] = datetime.now(UTC).isoformat()
+        until("the clock has moved on", lambda then=time.time(): time.time() > then + 0.05)
+    for text, moment in moments.items():
+        assert run(f"minfs cat --at {moment} /file") == text, moment
+    assert f"{datetime.now(UTC) + timedelta(seconds=YEAR):%Y-%m}" not in run("minfs history /file")
+
+
 def a_rehearsal_in_the_same_place_raises_the_alert_and_displaces_nothing():
     os.mkdir("place")
     stop(server("real"))
@@ -220,6 +251,10 @@ def root_strangers_and_kills_do_not_stop_the_next_backup():
     assert "A newer backup may exist" in run("minfs backup extract place / got")
     assert os.listdir("got") == ["file"]
     os.remove("place/backup-20990101T000000.000Z.json")
+    # Release 0.5.0 left files of root there.
+    run("find place -name backup-* -exec chown 0:0 {} +")
+    assert "now belong to the account" in run("minfs backup create place")
+    assert {path.stat().st_uid for path in Path("place").glob("backup-*")} == {4711}
     run(f"{account} minfs backup prune --keep-last 1 place")
     assert all(path.exists() for path in strangers)
     run("minfs backup list ''", code=2)
@@ -311,6 +346,8 @@ TESTS = [
     a_renewal_keeps_the_hosts_and_an_expired_certificate_is_not_ready,
     a_wrong_clock_deletes_no_backup_and_does_not_decide_the_newest,
     a_place_that_is_not_mounted_raises_the_alert_also_after_a_restart,
+    a_manual_backup_refuses_a_disk_that_is_not_mounted,
+    a_clock_that_was_ahead_hides_no_later_change,
     a_rehearsal_in_the_same_place_raises_the_alert_and_displaces_nothing,
     a_copy_of_the_server_in_the_same_place_raises_the_alert_and_ends_no_backups,
     root_strangers_and_kills_do_not_stop_the_next_backup,

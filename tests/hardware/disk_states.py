@@ -248,6 +248,7 @@ class Site:
             run("minfs erasure 2+1 --yes")
         run("minfs user grant anna read /files")
         run("minfs touch /doomed")
+        run("minfs user add doomed")
         self.files.put()
         os.mkdir("backups")
         until("all is in place", lambda: works("minfs fsck") and (not self.is_coded or is_coded(700_000)))
@@ -285,7 +286,7 @@ def commands(site, state):
     random_file("new", 300_000)
     return [
         *[(command, True) for command in ["df", "stat /files/2", "erasure", "node list", "apply setup.yaml"]],
-        *[(command, True) for command in ["rm /doomed", "user revoke anna /files"]],
+        *[(command, True) for command in ["rm /doomed", "user revoke anna /files", "user delete doomed"]],
         ("erasure 2+1" if site.is_coded else "erasure off", True),
         ("put new /new", has_room),
         ("backup create --with-content backups", has_room),

@@ -71,6 +71,13 @@ def only_the_key_opens_the_disk():
             assert "fscrypt:" in run("minfs cluster") and "minfs encryption require" in run(s3("/files/a", f"-T file {SSE}").replace("-sSf", "-s"))
             run("minfs encryption require")
             assert "x-amz-server-side-encryption: AES256" in run(s3("/files/a", f"-i -T file {SSE}"))
+            # The gateway has just learned of the rule, and the command waits until it has forgotten it.
+            run("minfs encryption optional")
+            assert not works(s3("/files/a", f"-T file {SSE}"))
+            run("minfs encryption require")
+            run("minfs user add anna")
+            run("minfs user token anna --to anna.token")
+            assert "does not answer" not in run("env MINFS_TOKEN_FILE=anna.token minfs encryption", 11)
         else:
             assert "not encrypted" in run("minfs encryption require", code=5)
         stop(process)
@@ -342,6 +349,7 @@ def a_cluster_is_converted_and_keeps_plain_servers_out():
     start("m2", f"{commands['m2']} --data-dir empty")
     until("it is not filled", lambda: any("m2 cannot join" in Path(f"m{n}.log").read_text() for n in range(2)))
     until("the plain DataServer is drained", lambda: "drained  " in run("minfs cluster", None), 180)
+    assert "stays drained" in run("minfs node drain --cancel d0", None)
     put_marked()
     files.check()
     assert not works(f"grep -r {MARK.decode()} plain-d0 d4 empty m3")
@@ -364,6 +372,7 @@ def a_copy_of_an_sse_c_object_in_a_mount_has_one_size():
     run(s3("/vault?policy=", "-T policy"))
     random_file("file", 300_000)
     run(f"{with_key} -T file 127.0.0.1:9000/vault/a")
+    assert "SSE-C" in run("minfs share /vault/a", 5)
     run("cp -a mnt/vault/a mnt/vault/b")
     run("sync mnt")
     assert re.findall(r"<Size>(\d+)", run(s3("/vault"))) == ["300000"] * 2

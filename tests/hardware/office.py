@@ -175,6 +175,8 @@ def nothing_opens_without_a_key():
     serve("data", "env MINFS_NETWORK=NAS.,files.example.com")
     connect_anna(there)
     assert open_ports() == [9000, 9443, 12000, 13000]
+    said = run(f"{there} XDG_CONFIG_HOME={os.getcwd()}/a,b MINFS_SERVER=nas:9443 minfs connect anna.txt")
+    assert "MINFS_SERVER overrides" in said and "ln -s" in said and "profile=/etc/minfs-default.yaml," in said, said
 
     os.mkdir("only-ca")
     shutil.copy(f"{PROFILE}/ca.pem", "only-ca")
@@ -184,6 +186,8 @@ def nothing_opens_without_a_key():
             assert "token" in run(f"{on} minfs --server {address} --security-dir only-ca {command}", 11)
     assert "token" in run(f"{there} minfs --server nas:9443 --security-dir only-ca leader", 11)
     assert "minfs connect" in run(f"{there} minfs --server nas:9443 ls /", 11)
+    assert "invitation" in run(f"{there} minfs --server nas:9443 --security-dir only-ca ls /", 11)
+    assert len(json.loads(run(f"{there} minfs --json cluster", None))["nodes"]) == 1
     for protocol, is_served in [("minfs-relay", True), ("minfs-relay localhost:8001", True), ("h2", False)] + [
         (f"minfs-relay {address}", False) for address in ["localhost:10090", "localhost:12090", "localhost:12000", f"{NEAR}:9000", ""]
     ]:
@@ -326,6 +330,8 @@ def a_public_certificate_is_renewed_under_load():
     assert "live/fullchain.pem" in run("minfs cluster", None)
     for name in ["first", "second", "third"]:
         certify(name)
+    run("openssl genpkey -algorithm ec -pkeyopt ec_paramgen_curve:P-521 -out p521.pem")
+    assert "use P-256" in run("minfs s3 --listen :9100 --https-cert first/fullchain.pem --https-key p521.pem", 2)
     link_live("first")
 
     def until_served(name):

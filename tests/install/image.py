@@ -166,6 +166,17 @@ def one_container(work):
     assert has("photos/c")
     stop("third")
 
+    disks = ["d1", "d2", "d3"]
+    run("install", "-d", "-o", "10001", "-g", "10001", *(work / name for name in disks))
+    several = [*minio, "-e", "MINFS_DATA=/d1,/d2,/d3", *(f"--volume={work / name}:/{name}" for name in disks)]
+    start("several", *several)
+    put("photos/a")
+    stop("several")
+    assert all((work / name / "blocks/id").exists() for name in disks)
+    start("several-again", *several)
+    assert has("photos/a")
+    stop("several-again")
+
     # Docker neither adds the user to /etc/passwd nor mounts a /tmp.
     run("install", "-d", "-o", "4321", "-g", "4321", work / "own")
     (work / "secret").write_text(f"{SECRET}\n")

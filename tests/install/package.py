@@ -192,7 +192,14 @@ def grown(hosts, disks):
     first("minfs put -p /shared/file /photos/a; minfs user add anna; minfs user grant anna read /photos")
     keys = [":".join(first(command).split()) for command in ["minfs user key anna", f"sed -n 's/.* = //p' {dirs[0]}/credentials"]]
 
-    first(f"cd /root; minfs init-cluster --grow {','.join(dirs)} {' '.join(host.name for host in hosts)}")
+    token = first("minfs user token anna").strip()
+    grow = f"minfs init-cluster --grow {','.join(dirs)} {' '.join(host.name for host in hosts)}"
+    if disks == 1:
+        first(f"systemctl stop minfs-server; echo 'history: {{ keep: 9d }}' >>{dirs[0]}/config.yaml; chmod 700 /mnt/disk1")
+        assert "cannot reach" in first(f"cd /root; ! {grow} 2>&1")
+        first(f"chmod 755 /mnt/disk1; /root/minfs-cluster/{first.name}/install.sh; grep 9d /etc/minfs/config.yaml")
+    else:
+        first(f"cd /root; {grow}")
     for host in hosts[1:]:
         run("cp", "-r", first.root / "root/minfs-cluster" / host.name, host.root / "root")
         host(f"{host.name}/install.sh")
@@ -204,6 +211,8 @@ def grown(hosts, disks):
     first.power_off()
     for key in keys:
         hosts[1].until(f"{CURL} --cacert /etc/minfs/ca.pem --user '{key}' https://{hosts[2].name}:9000/photos/a | cmp - /shared/file")
+    hosts[1]("mkdir only-ca; cp /etc/minfs/ca.pem only-ca")
+    hosts[1].until(f"MINFS_TOKEN='{token}' minfs --server {hosts[2].name} --security-dir only-ca cat /photos/a | cmp - /shared/file")
     first.boot()
     first.until("minfs ready 12090")
 

@@ -141,6 +141,11 @@ class Apply(unittest.TestCase):
         done = subprocess.run([servers.PROGRAMS / "minfs", "server", data, "--apply", file("user:")], capture_output=True, timeout=60)
         self.assertEqual((done.returncode, data.exists()), (1, False))
 
+    def test_a_key_with_the_id_of_the_servers_own_is_a_problem(self):
+        site = sites.Server("--apply", file(FILE.replace("ANNA1", servers.KEY[0])))
+        self.addCleanup(site.kill)
+        servers.until("it is shown", lambda: b"of anna does not work" in site.attempt("cluster").stdout)
+
     def test_values_stay_as_they_were_typed(self):
         site = sites.Server()
         condition = "{StringEquals: {s3:ExistingObjectTag/a: [yes, NO, 007, 1.10, 7]}, Bool: {aws:SecureTransport: no}}"
@@ -168,6 +173,17 @@ class Apply(unittest.TestCase):
         for wrong in ["Days: 7d", "Dayz: 7"]:
             done = site.attempt("apply", file(text.replace("Days: 0x10", wrong)))
             self.assertRegex(done.stderr.decode(), f"(?i){wrong[:4]}.*line 9")
+
+    def test_an_open_cluster_refuses_a_file_with_keys_before_its_first_change(self):
+        host, site = sites.own_host(), servers.Servers()
+        peer = {"id": "m", "raft_addr": f"{host}:10090", "grpc_addr": f"{host}:9090"}
+        config = saved({"etcd": {"endpoints": []}, "raft": {"peers": [peer]}})
+        process = servers.start("metaserver", "--config", config, "--node-id", "m", "--data-dir", servers.local_tree({}), "--bootstrap")
+        self.addCleanup(process.kill)
+        site.options = ("--server", peer["grpc_addr"])
+        servers.until("it takes users", lambda: site.attempt("user", "add", "first").returncode == 0)
+        self.assertIn(b"need a secured cluster", site.attempt("apply", file()).stderr)
+        self.assertEqual((b"anna" in site.minfs("user", "list"), site.minfs("ls", "/")), (False, b""))
 
     def test_a_renamed_user_keeps_its_key(self):
         site, text = sites.Server(), "users: {NAME: {keys: {KEY1: {secret_file: anna.secret}}}}"

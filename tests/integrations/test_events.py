@@ -254,6 +254,48 @@ class Events(unittest.TestCase):
         servers.until("the loss is told", lambda: "the site was restored" in restored.log())
         self.assertGreater(metric(restored.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'), 0)
 
+    def own_site(self):
+        """A server whose bucket `b-own` has sent the events of the keys `a` and `b`."""
+        receiver = Receiver()
+        site = sites.Server("--webhooks", webhooks(receiver), "--bucket", "b-own")
+        self.addCleanup(site.kill)
+        notify(site.s3, "b-own", rule())
+        for key in "ab":
+            site.s3.put_object(Bucket="b-own", Key=key, Body=b"1")
+        servers.until("both have come", lambda: len(receiver.listing("b-own")) == 2)
+        site.process.terminate()
+        site.process.wait()
+        return site, receiver
+
+    def test_an_erasure_whose_name_no_server_remembers_is_told_as_a_loss(self):
+        site, _ = self.own_site()
+        options, site.more = site.more, ()
+        site.start()
+        site.minfs("rm", "--forever", "/b-own/a")
+        site.kill()
+        site.more = options
+        site.start()
+        servers.until("the loss is told", lambda: metric(site.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'))
+
+    def test_removals_come_although_a_full_disk_takes_no_cursor(self):
+        (site, receiver), disk = self.own_site(), servers.local_tree({})
+        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=300m", "none", disk], check=True)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", disk], check=True)
+        subprocess.run(["cp", "-a", site.data, disk / "data"], check=True)
+        site.data, config = disk / "data", disk / "data/config.yaml"
+        config.write_text(config.read_text().replace("database: {", "database: { min_free_space: 100MiB,"))
+        site.start()
+        site.s3.put_object(Bucket="b-own", Key="c")
+        servers.until("it sends", lambda: "c" in receiver.listing("b-own"))
+        # What stays free is too little for the MetaServer, and enough for its log.
+        subprocess.run(["fallocate", "--length", str(shutil.disk_usage(disk).free - (10 << 20)), disk / "other"], check=True)
+        servers.until("it is full", lambda: site.attempt("--timeout", "2s", "mkdir", f"/{next(sites.NUMBERS)}").returncode)
+        site.minfs("rm", "/b-own/a")
+        # A change that waits for space takes 30 s.
+        servers.until("it gives up", lambda: "the cursor of hook is not stored" in site.log(), 20)
+        site.minfs("rm", "/b-own/b")
+        servers.until("both removals come", lambda: set(receiver.listing("b-own")) == {"c"})
+
     def test_watch_prints_each_change_at_once(self):
         self.site.minfs("mkdir", "/watched")
         command = [servers.PROGRAMS / "minfs", *self.site.options, "--json", "watch", "/watched"]
@@ -261,6 +303,9 @@ class Events(unittest.TestCase):
             # After a failure, `with` would wait for ever for its end.
             end.callback(watch.kill)
             self.assertIn("watching", watch.stderr.readline())
+            # A gateway with this root would store its progress there.
+            self.site.minfs("mkdir", "/watched/.minfs-events")
+            self.site.minfs("rm", "/watched/.minfs-events")
             self.site.put("/watched/a b", "123")
             self.assertLess({"event": "changed", "path": "/watched/a b", "size": 3}.items(), json.loads(watch.stdout.readline()).items())
             self.site.minfs("rm", "/watched/a b")

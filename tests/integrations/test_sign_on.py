@@ -5,6 +5,7 @@ import hmac
 import html
 import json
 import re
+import ssl
 import subprocess
 import time
 import unittest
@@ -165,12 +166,28 @@ class OneServer(unittest.TestCase):
         servers.until("the link ends", lambda: not requests.get(link).ok)
         servers.until("it works again", lambda: requests.get(f"{self.site.url}sign-on?provider=corp").ok and requests.get(link).text == "text")
 
+    def test_a_file_gives_no_new_user_the_uid_of_a_person(self):
+        self.s3(**ANNA)
+        uid = next(user["uid"] for user in self.site.json("user", "list")["users"] if user["name"] == "corp.anna")
+        done = self.site.attempt("apply", saved({"users": {"zoe": {"uid": uid}}}))
+        self.assertIn(b"corp.anna has the uid", done.stderr)
+        self.assertNotIn("zoe", self.grants())
+
     def test_a_web_page_can_call_sts(self):
         origin = {"Origin": "https://app.example"}
         asked = requests.options(self.site.endpoint, headers=origin | {"Access-Control-Request-Method": "POST"})
         form = {"Action": "AssumeRoleWithWebIdentity", "WebIdentityToken": self.provider.token(**ANNA)}
         for answer in (asked, requests.post(self.site.endpoint, form, headers=origin)):
             self.assertTrue(answer.ok and "access-control-allow-origin" in answer.headers, answer.text)
+
+    def test_a_new_signing_key_may_have_the_id_of_the_old_one(self):
+        own, new = self.provider, Key()
+        self.s3(**ANNA)
+        new.id = new.public["kid"] = own.keys[0].id
+        old, own.keys[0] = own.keys[0], new
+        self.s3(**ANNA)
+        fetches = own.fetches
+        self.assertEqual((code_of(self.s3, key=old, **ANNA), own.fetches), ("InvalidIdentityToken", fetches))
 
     def test_grants_follow_the_subject(self):
         self.site.add_user("app")
@@ -181,6 +198,18 @@ class OneServer(unittest.TestCase):
         for groups, grants in [(["editors"], ["write /shared"]), (["others"], [])]:
             self.s3(**ANNA | app | {"preferred_username": "ann", "groups": groups})
             self.assertEqual(self.grants()["corp.ann"], grants)
+
+    def test_a_provider_may_close_tls_without_notice(self):
+        own, top, tls = self.provider, servers.local_tree({}), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        command = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=id -addext subjectAltName=IP:127.0.0.1 -keyout key -out ca.pem"
+        subprocess.run(command.split(), cwd=top, check=True, capture_output=True)
+        tls.load_cert_chain(top / "ca.pem", top / "key")
+        # Its answers have no length, and Python's server sends no close_notify.
+        own.socket, own.issuer = tls.wrap_socket(own.socket, server_side=True), own.issuer.replace("http:", "https:")
+        self.site.kill()
+        self.site.more = ("--sign-on", settings(own, self.site.url, ca_file=str(top / "ca.pem")))
+        self.site.start()
+        self.s3(**ANNA)
 
     def test_a_workload_gets_its_user_until_its_key_ends(self):
         self.site.add_user("app", "read /archive")
@@ -197,6 +226,23 @@ class OneServer(unittest.TestCase):
             self.assertEqual(code_of(client("s3", self.site.endpoint, (origin + other, secret)).list_buckets), code)
         self.site.minfs("user", "key", "app", "--delete", origin)
         servers.until("the session ends", lambda: code_of(app.list_buckets) == "InvalidAccessKeyId")
+
+    def test_a_person_signs_in_after_a_restore_without_the_secrets_key(self):
+        self.s3(**ANNA)
+        place, host = servers.local_tree({}), sites.own_host()
+        self.site.minfs("backup", "create", "--with-content", place)
+        restored = sites.Server("--sign-on", settings(self.provider, f"http://{host}:13000"), "--restore", place, host=host)
+        self.addCleanup(restored.kill)
+        key = assume(client("sts", restored.endpoint), self.provider.token(**ANNA))
+        client("s3", restored.endpoint, key).put_object(Bucket="shared", Key="a")
+
+    def test_the_audit_log_of_a_single_server_has_the_sign_ins(self):
+        self.site.kill()
+        config, log = self.site.data / "config.yaml", servers.local_tree({}) / "audit.log"
+        config.write_text(config.read_text().replace("logging: {", f'logging: {{ record: "{log}",'))
+        self.site.start()
+        self.s3(**ANNA)
+        servers.until("it is there", lambda: re.search("corp.anna.*AssumeRoleWithWebIdentity", log.read_text()))
 
     def test_the_console_takes_a_code_once_and_only_in_its_browser(self):
         own, begin = self.provider, f"{self.site.url}sign-on?provider=corp&next=files%3Fpath%3D/shared"

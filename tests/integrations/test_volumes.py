@@ -288,6 +288,18 @@ class Volumes(unittest.TestCase):
         self.site.minfs("user", "key", "node", "--delete", first)
         servers.until("the pod writes with it", lambda: pod.run("touch c && sync c") == "")
 
+    def test_a_clone_that_is_deleted_while_it_is_copied_does_not_appear_afterwards(self):
+        controller = self.controller
+        controller.create("large")
+        self.site.fill("/volumes/large", {f"{n % 20}/{n}": b"" for n in range(1500)})
+        clone = threading.Thread(target=code_of, args=(controller.create, "doomed", 10**6, 'volume { id: "large" }'))
+        clone.start()
+        servers.until("the copy runs", lambda: self.site.attempt("ls", "/volumes/.new").stdout or not clone.is_alive())
+        servers.until("it is deleted", lambda: code_of(call, controller.socket, "DeleteVolume", 'id: "doomed"') == 0)
+        clone.join()
+        servers.until("no copy runs", lambda: not self.site.attempt("ls", "/volumes/.new").stdout)
+        self.assertNotIn(b"doomed", self.site.minfs("ls", "/volumes"))
+
     def test_a_clone_that_is_interrupted_is_whole_or_missing(self):
         controller, files = self.controller, {f"{n % 20}/{n}": str(n).encode() for n in range(1500)}
         controller.create("source")

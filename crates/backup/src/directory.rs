@@ -3,13 +3,16 @@
 //! Invariants: only its owner can read a file, also while it is written. A file gets its name when it is complete and flushed. What
 //! others have put there is left alone, whatever its name.
 
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, BufWriter, ErrorKind, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rustix::fs::{AtFlags, CWD, StatxFlags};
+use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, StatxFlags};
 use tempfile::NamedTempFile;
 
 use crate::objects::{Object, Objects};
@@ -24,6 +27,33 @@ const BUFFER: usize = 128 << 10;
 
 /// The end of the name of a file that is being written, or whose writer was killed.
 pub(crate) const TEMPORARY: &str = ".tmp";
+
+/// Whether backups make an entry with this name at the top of their directory.
+fn is_of_backups(name: &OsStr) -> bool {
+    name == "content" || name == "leases" || name.as_encoded_bytes().starts_with(b"backup-")
+}
+
+/// Gives `owner` what root owns at and below the entry `name` of `directory`. Returns how many entries that were.
+///
+/// The owner can change this tree meanwhile. So no link is followed, and a file with a second name, which may be anybody's, stays.
+fn give(directory: BorrowedFd<'_>, name: &OsStr, (uid, gid): (u32, u32), levels: u32) -> io::Result<u64> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let entry = File::from(rustix::fs::openat(directory, name, flags, Mode::empty())?);
+    let (found, mut given) = (entry.metadata()?, 0);
+    if found.is_dir() && levels > 0 {
+        for child in Dir::read_from(&entry)?.flatten() {
+            let name = OsStr::from_bytes(child.file_name().to_bytes());
+            if name != "." && name != ".." {
+                given += give(entry.as_fd(), name, (uid, gid), levels - 1).unwrap_or(0);
+            }
+        }
+    }
+    if found.uid() == 0 && (found.is_dir() || found.is_file() && found.nlink() == 1) {
+        fchown(&entry, Some(uid), Some(gid))?;
+        given += 1;
+    }
+    Ok(given)
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Directory {
@@ -43,7 +73,7 @@ impl Directory {
             let (name, Ok(found)) = (entry.file_name(), entry.metadata()) else {
                 continue;
             };
-            match name == "content" || name == "leases" || name.as_encoded_bytes().starts_with(b"backup-") {
+            match is_of_backups(&name) {
                 true => makers.push((found.uid(), found.gid())),
                 false => has_folders |= found.is_dir() && name != "lost+found",
             }
@@ -54,6 +84,28 @@ impl Directory {
             path: path.to_owned(),
             owner: makers.into_iter().find(|(uid, _)| *uid != 0),
         })
+    }
+
+    /// Gives what root writes to this account, unless the backups here belong to another one already.
+    pub fn write_for(&mut self, uid: u32, gid: u32) {
+        if rustix::process::geteuid().is_root() && uid != 0 {
+            self.owner.get_or_insert((uid, gid));
+        }
+    }
+
+    /// See [`Place::hand_over`](crate::Place::hand_over).
+    pub fn hand_over(&self) -> u64 {
+        // A bundle lies in `content/CLUSTER/FOLDER`.
+        const LEVELS: u32 = 4;
+        let (Some(owner), Ok(top), Ok(entries)) =
+            (self.owner, File::open(&self.path), fs::read_dir(&self.path))
+        else {
+            return 0;
+        };
+        let names = entries.flatten().map(|entry| entry.file_name());
+        let ours = names.filter(|name| is_of_backups(name));
+        ours.filter_map(|name| give(top.as_fd(), &name, owner, LEVELS).ok())
+            .sum()
     }
 
     /// Adds the files in `folder`, which is empty or ends with a slash, and in so many `levels` of folders below it.

@@ -23,6 +23,7 @@ mod credentials;
 mod directory;
 mod http;
 mod manifest;
+mod mounted;
 mod objects;
 mod order;
 mod place;

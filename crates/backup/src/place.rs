@@ -104,6 +104,23 @@ impl Place {
         }
     }
 
+    /// Lets root write for the account of the MetaServers, whose schedule uses this place. It must be able to read and prune all backups.
+    #[must_use]
+    pub fn for_account(mut self, uid: u32, gid: u32) -> Place {
+        if let Store::Directory(dir) = &mut self.store {
+            dir.write_for(uid, gid);
+        }
+        self
+    }
+
+    /// Gives the account of this place the files that root has left there, if root calls this. Returns how many it has given.
+    pub fn hand_over(&self) -> u64 {
+        match &self.store {
+            Store::Directory(dir) => dir.hand_over(),
+            Store::Bucket(_) => 0,
+        }
+    }
+
     /// Where the file system of a directory is mounted.
     pub fn mount_point(&self) -> Option<PathBuf> {
         match &self.store {

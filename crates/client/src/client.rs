@@ -18,7 +18,7 @@ use tonic::{Extensions, Request, Response, Status};
 use super::LocalDataServer;
 use super::endpoints::{self, Source};
 use super::grants::Grants;
-use super::moment::Moment;
+use super::moment::{Moment, learn_corrections};
 use super::retry::{self, OperationKind};
 use super::servers::{Server, Servers};
 use super::stand_ins::Observer;
@@ -403,7 +403,8 @@ impl Client {
             self.show_token(request.metadata_mut());
             let sent = send(server, request);
             Box::pin(async move {
-                let answer = sent.await?.into_inner();
+                let (metadata, answer, _) = sent.await?.into_parts();
+                learn_corrections(&metadata);
                 *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
                 Ok(())
             }) as BoxFuture<'_, _>

@@ -196,9 +196,22 @@ impl Client {
     /// # Errors
     /// [`Error::NotFound`], [`Error::Denied`], [`Error::Unavailable`]; [`Error::Server`] from a server of release 0.4.0.
     pub async fn set_past_replicas(&self, path: &str, replicas: u32) -> Result<()> {
+        self.change_past_replicas(path, replicas, false).await
+    }
+
+    /// Does what [`Client::set_past_replicas`] does, but gives no block a lower factor.
+    ///
+    /// # Errors
+    /// The errors of [`Client::set_past_replicas`].
+    pub async fn raise_past_replicas(&self, path: &str, replicas: u32) -> Result<()> {
+        self.change_past_replicas(path, replicas, true).await
+    }
+
+    async fn change_past_replicas(&self, path: &str, replicas: u32, only_raises: bool) -> Result<()> {
         let mut request = SetPastReplicasRequest {
             path: path.to_owned(),
             replicas,
+            only_raises,
             after: String::new(),
         };
         loop {

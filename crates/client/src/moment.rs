@@ -1,7 +1,63 @@
 //! Moments in the history of the files.
 
+use std::collections::BTreeMap;
+use std::sync::{PoisonError, RwLock};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use minfs_proto::clock::{STAMPS_PER_MS as PER_MS, corrected_stamp, uncorrected_ms};
+use minfs_proto::limits::MAX_CLOCK_SKEW_MS;
+use minfs_proto::metadata;
 use minfs_proto::object_keys::VERSION_MOMENTS;
-use minfs_proto::v1::Node;
+use minfs_proto::v1::{ClockCorrection, ListSnapshotsResponse, Node};
+use prost::Message;
+use tonic::metadata::MetadataMap;
+
+use crate::{Client, Result};
+
+/// The corrections of the clock that servers have sent with their answers, by their first stamps. A moment does not know its
+/// client, so they belong to the process. They only decide which time is shown for a stamp, and never what is read.
+static CORRECTIONS: RwLock<BTreeMap<u64, ClockCorrection>> = RwLock::new(BTreeMap::new());
+
+/// Records the corrections in the metadata of an answer.
+pub(crate) fn learn_corrections(answer: &MetadataMap) {
+    for value in answer.get_all_bin(metadata::CORRECTION) {
+        if let Ok(Ok(correction)) = value.to_bytes().map(ClockCorrection::decode) {
+            let mut all = CORRECTIONS.write().unwrap_or_else(PoisonError::into_inner);
+            let known = all.entry(correction.first).or_insert(correction);
+            known.last = known.last.max(correction.last);
+        }
+    }
+}
+
+/// This machine's clock, in Unix milliseconds.
+pub(crate) fn now_ms() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// The real time of a stamp, in Unix milliseconds.
+fn time_of(stamp: u64) -> i64 {
+    let all = CORRECTIONS.read().unwrap_or_else(PoisonError::into_inner);
+    // A stream can bring stamps that are newer than the correction's last known one.
+    let goes_on = |it: &ClockCorrection| {
+        uncorrected_ms(it.last) > now_ms() && it.time_of(stamp) <= now_ms().saturating_add(MAX_CLOCK_SKEW_MS)
+    };
+    match all.range(..=stamp).next_back() {
+        Some((_, correction)) if stamp <= correction.last || goes_on(correction) => correction.time_of(stamp),
+        Some(_) | None => uncorrected_ms(stamp),
+    }
+}
+
+impl Client {
+    /// The moment of a time in Unix milliseconds. It includes all changes of that millisecond. Unlike [`Moment::time`], it
+    /// also finds the changes that were made after a server's clock was ahead.
+    ///
+    /// # Errors
+    /// The errors of [`Client::snapshots`].
+    pub async fn moment_at(&self, unix_ms: i64) -> Result<Moment> {
+        Ok(Moment::corrected(unix_ms, &self.snapshots().await?))
+    }
+}
 
 /// A moment at which files and directories can be read: now, or an earlier time.
 ///
@@ -10,17 +66,22 @@ use minfs_proto::v1::Node;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Moment(u64);
 
-/// The changes that one millisecond can have.
-const PER_MS: u64 = 1 << 16;
-
 impl Moment {
     /// Now.
     pub const PRESENT: Moment = Moment(0);
 
     /// A time by the servers' clocks, in Unix milliseconds. It includes all changes of that millisecond.
+    ///
+    /// After a server's clock was ahead, the numbers of changes are ahead of their times. Only [`Client::moment_at`] finds those changes.
     pub fn time(unix_ms: i64) -> Self {
         let ms = u64::try_from(unix_ms).unwrap_or(0);
         Moment(ms.saturating_add(1).saturating_mul(PER_MS) - 1)
+    }
+
+    /// What [`Client::moment_at`] returns, for a caller that has the answer of [`Client::snapshots`] already.
+    pub fn corrected(unix_ms: i64, history: &ListSnapshotsResponse) -> Self {
+        let corrected = corrected_stamp(&history.corrections, unix_ms, now_ms());
+        Moment(Self::time(unix_ms).0.max(corrected.unwrap_or(0)))
     }
 
     /// The moment of a change, as messages have it: `Node::version`, `Version::until`, `Snapshot::at`.
@@ -57,8 +118,7 @@ impl Moment {
 
     /// The time in Unix milliseconds; 0 for the present.
     pub fn unix_ms(self) -> i64 {
-        let stored = self.version().unwrap_or(self.0);
-        i64::try_from(stored / PER_MS).unwrap_or(i64::MAX)
+        time_of(self.version().unwrap_or(self.0))
     }
 
     /// The number in messages.

@@ -201,9 +201,9 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Answers<Q, A> {
             self.request.clone(),
             move |server, request| {
                 Box::pin(async move {
-                    let mut stream = send(server, request).await?.into_inner();
+                    let (metadata, mut stream, extensions) = send(server, request).await?.into_parts();
                     let first = stream.message().await?;
-                    Ok(Response::new((first, stream)))
+                    Ok(Response::from_parts(metadata, (first, stream), extensions))
                 })
             },
         );

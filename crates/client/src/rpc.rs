@@ -59,6 +59,7 @@ calls! {
     Write admin.add_key(admin::AddKeyRequest) -> admin::AddKeyResponse;
     Read admin.get_key(admin::GetKeyRequest) -> admin::GetKeyResponse;
     Read admin.locate_blocks(admin::LocateBlocksRequest) -> admin::LocateBlocksResponse;
+    Read admin.discard_replica(admin::DiscardReplicaRequest) -> admin::DiscardReplicaResponse;
     Read admin.place_lost_blocks(admin::PlaceLostBlocksRequest) -> admin::PlaceLostBlocksResponse;
     Read admin.list_mounts(admin::ListMountsRequest) -> admin::ListMountsResponse;
     Write admin.end_mount(admin::EndMountRequest) -> admin::EndMountResponse;

@@ -97,7 +97,7 @@ impl Params {
             }
         }
         match times::parse_time(typed, Local::now()).map_err(Failure::invalid)? {
-            Some(time) => Ok(Moment::time(time.timestamp_millis())),
+            Some(time) => Ok(client.moment_at(time.timestamp_millis()).await?),
             None => Err(Failure::invalid(format!(
                 "'{typed}' is neither a time nor a snapshot"
             ))),

@@ -102,6 +102,17 @@ fn warn_if_open(path: &Path, closed: io::Result<()>) {
     }
 }
 
+/// The directories in which this account may keep small files between runs, the best first: that of a systemd unit, then the user's.
+pub fn state_directories() -> impl Iterator<Item = std::path::PathBuf> {
+    let variable = |name| std::env::var_os(name).map(std::path::PathBuf::from);
+    let dirs = [
+        variable("STATE_DIRECTORY"),
+        variable("XDG_STATE_HOME").map(|dir| dir.join("minfs")),
+        std::env::home_dir().map(|home| home.join(".local/state/minfs")),
+    ];
+    dirs.into_iter().flatten().filter(|dir| dir.is_absolute())
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;

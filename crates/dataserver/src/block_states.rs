@@ -1,14 +1,15 @@
 //! Asks the MetaServers whether the write of a block has ended. `guard` needs that for clients without a ticket, and for
 //! blocks that may be erasure-coded.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use minfs_client::{Client, Error};
 use minfs_proto::admin::BlockSize;
+use minfs_proto::heartbeat::LACKS_SERVED_STATE;
 use minfs_proto::ids::BlockId;
-use tonic::Code;
+use tonic::{Code, Status};
 
 /// How long the MetaServers may take to answer. A failover takes less.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -18,6 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct BlockStates {
     client: Arc<OnceLock<Client>>,
     coded_below: Arc<AtomicU64>,
+    is_outdated: Arc<AtomicBool>,
 }
 
 impl BlockStates {
@@ -30,6 +32,19 @@ impl BlockStates {
     /// The leader says that no block from this number on has been coded.
     pub fn set_coded_below(&self, block: u64) {
         self.coded_below.store(block, Ordering::Relaxed);
+    }
+
+    /// Records whether the last heartbeat has met only MetaServers that run on old data directories.
+    pub fn set_outdated(&self, is_outdated: bool) {
+        self.is_outdated.store(is_outdated, Ordering::Relaxed);
+    }
+
+    /// Refuses new blocks while the MetaServers are outdated. They give out the numbers of blocks that exist already.
+    pub fn check_current(&self) -> Result<(), Status> {
+        match self.is_outdated.load(Ordering::Relaxed) {
+            true => Err(Status::unavailable(LACKS_SERVED_STATE)),
+            false => Ok(()),
+        }
     }
 
     /// Whether a block that is not here may be stored as shards. New blocks never are, so their writes ask nobody.

@@ -122,6 +122,7 @@ impl Guard {
             return Err(Status::invalid_argument(why));
         }
         let limit = self.permit(caller, ticket, Operation::Write, block)?;
+        self.states.check_current()?;
         if block.is_patched() {
             let why = format!("block {block} is a patched block, which has no replicas");
             return Err(Status::invalid_argument(why));

@@ -26,6 +26,7 @@ use super::blank::Blank;
 use super::block_states::BlockStates;
 use super::block_store::{BlockStore, DiskFailure, Space};
 use super::copies::CopyCheck;
+use super::lineage::Lineage;
 use super::members::Members;
 use super::meta_servers;
 use super::orders::Orders;
@@ -115,6 +116,7 @@ pub(super) struct HeartbeatSender {
     /// Gets the reason if this DataServer is a copy. The task ends then.
     pub is_copy: watch::Sender<Option<String>>,
     pub served: Served,
+    pub lineage: Option<Lineage>,
     /// `minfs server` names its directories itself.
     pub is_standalone: bool,
     pub tls: Tls,
@@ -129,6 +131,7 @@ pub(super) struct HeartbeatSender {
     pub rewriter: Rewriter,
     pub owning_cluster: OwningCluster,
     pub schedule: HeartbeatSchedule,
+    pub log: minfs_daemon::logging::LogThrottle,
     /// Publishes why the last heartbeat was not accepted. `None`: it was.
     pub problem: watch::Sender<Option<String>>,
 }
@@ -182,7 +185,10 @@ impl HeartbeatSender {
             let began = Instant::now();
             // Changes from here on may be missing in this report, so they trigger another one.
             changes.borrow_and_update();
-            match self.send(client, &mut reporting).await {
+            let answer = self.send(client, &mut reporting).await;
+            self.states
+                .set_outdated(answer.as_ref().is_err_and(is_from_outdated_state));
+            match answer {
                 Ok(answer) if answer.unregistered => {
                     self.handle_answer(client, answer).await;
                     // The next heartbeat registers this DataServer.
@@ -193,6 +199,9 @@ impl HeartbeatSender {
                 Ok(answer) => {
                     if reporting.list_from.is_none() {
                         outage.record_success();
+                    }
+                    if let Some(lineage) = &mut self.lineage {
+                        lineage.accepted_at(&self.addr);
                     }
                     self.handle_answer(client, answer).await;
                     if reporting.is_listing {
@@ -287,6 +296,7 @@ impl HeartbeatSender {
         changes.sequence = reporting.sequence;
         let request = ReportBlocksRequest {
             encryption: self.at_rest.status(),
+            known_at: self.lineage.iter().flat_map(|it| it.addresses.clone()).collect(),
             ..ReportBlocksRequest::new(&self.heartbeat(space, failure), &changes)
         };
         let answer = client.report_blocks(request).await;
@@ -422,6 +432,28 @@ impl HeartbeatSender {
         if self.is_unmounted(&led) {
             return false;
         }
+        if let Some(own) = self
+            .owning_cluster
+            .cluster()
+            .filter(|_| self.owning_cluster.has_left(&led))
+        {
+            let why = format!(
+                "the MetaServers belong to cluster {led}, which this DataServer has left for {own}. If {own} was a restore that is \
+                 gone for good, start this DataServer once with --return-to {led}"
+            );
+            if self.log.is_due() {
+                log::error!("{why}");
+            }
+            return false;
+        }
+        // The restored state may have any earlier address of this directory.
+        if let Some(lineage) = self
+            .lineage
+            .as_mut()
+            .filter(|_| self.owning_cluster.accepts(&led))
+        {
+            lineage.addresses.clear();
+        }
         let checked = self.check_cluster(&led);
         let checked = checked.inspect_err(|e| log::error!("cannot follow cluster {led}: {e}"));
         checked.is_ok_and(|checked| checked == ClusterCheck::Same)
@@ -438,6 +470,11 @@ impl HeartbeatSender {
         }
         false
     }
+}
+
+/// Whether a heartbeat was refused by MetaServers that run on old data directories.
+fn is_from_outdated_state(error: &client::Error) -> bool {
+    error.to_string().contains(LACKS_SERVED_STATE)
 }
 
 /// Tells the leader that the DataServer at `addr` stops. If its id belongs to another address, the leader shows a conflict.

@@ -33,6 +33,7 @@ mod guard;
 mod heartbeat;
 mod identity;
 mod incoming;
+mod lineage;
 mod liveness;
 mod local;
 mod members;
@@ -234,9 +235,12 @@ impl DataServer {
         let local_addr = listener.local_addr().map_err(listen_error)?;
         let monitoring = minfs_daemon::monitoring::listen(settings.monitoring_port, local_addr).await?;
         let addr = advertised(&settings, local_addr);
-        if !standalone {
+        // `minfs server` chooses the addresses and the directories of its DataServers itself.
+        let lineage = (!standalone).then(|| {
+            let lineage = lineage::Lineage::open(&settings.data_dir, copy_check.former_address(), &addr);
             copy_check.store_address(&addr);
-        }
+            lineage
+        });
         log_start(&id, &addr, &store, &owning_cluster);
         if tls.mode() != Mode::Required && !local_addr.ip().is_loopback() {
             log::warn!(
@@ -325,6 +329,8 @@ impl DataServer {
         let (found_copy, is_copy) = watch::channel(None);
         let sender = HeartbeatSender {
             copies: copy_check,
+            lineage,
+            log: minfs_daemon::logging::LogThrottle::new(),
             is_copy: found_copy,
             served: Served::open(&settings.data_dir),
             is_standalone: standalone,
@@ -523,13 +529,16 @@ async fn open(
     given: Option<String>,
 ) -> Result<(BlockStore, OwningCluster, String), StartError> {
     let (dir, reserve) = (settings.data_dir.clone(), settings.reserved_space);
-    let port = settings.listen.port();
+    let (port, return_to) = (settings.listen.port(), settings.return_to.clone());
     let opened = tokio::task::spawn_blocking(move || {
         let store = BlockStore::open(&dir, reserve)?;
         for name in SMALL_FILES {
             minfs_daemon::checksum::verify(&dir.join(name)).inspect(|warning| log::warn!("{warning}"));
         }
-        let owning_cluster = OwningCluster::open(&dir)?;
+        let mut owning_cluster = OwningCluster::open(&dir)?;
+        if let Some(cluster) = return_to {
+            owning_cluster.return_to(cluster.trim())?;
+        }
         let given = given.or_else(|| identity::of_first_release(&dir, port));
         let id = identity::identity(&dir, given.as_deref())?;
         Ok((store, owning_cluster, id))

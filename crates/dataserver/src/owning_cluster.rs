@@ -3,7 +3,7 @@
 //! The first MetaServer that names its cluster sets it. The heartbeat task checks every answer with it: it
 //! never carries out orders of another cluster, because that cluster would delete all blocks here as orphans.
 //!
-//! Invariant: a DataServer never returns to an epoch that it has left. `<data dir>/former-epochs` lists them. The numbers of the
+//! Invariant: a DataServer returns to an epoch that it has left only at the operator's word. `<data dir>/former-epochs` lists them. The numbers of the
 //! epochs cannot tell their order, because they come from clocks.
 
 use std::io;
@@ -54,9 +54,44 @@ impl OwningCluster {
 
     /// Whether MetaServers of the cluster `named` may give orders.
     pub fn accepts(&self, named: &str) -> bool {
-        let is_former = self.former.lines().any(|former| former == named);
         self.cluster()
-            .is_none_or(|own| own == named || !is_former && may_be_later_epoch(named, own))
+            .is_none_or(|own| own == named || !self.has_left(named) && may_be_later_epoch(named, own))
+    }
+
+    /// Whether this DataServer has followed the epoch `named`, and follows another one now.
+    pub fn has_left(&self, named: &str) -> bool {
+        self.cluster() != Some(named) && self.former.lines().any(|former| former == named)
+    }
+
+    /// Follows an epoch again that this DataServer has left, and never again the present one.
+    ///
+    /// # Errors
+    /// It has never followed that epoch, or the files cannot be written.
+    pub fn return_to(&mut self, named: &str) -> io::Result<()> {
+        if self.cluster() == Some(named) {
+            return Ok(());
+        }
+        if !self.has_left(named) {
+            let former = Vec::from_iter(self.former.lines()).join(", ");
+            let former = if former.is_empty() { "none" } else { &former };
+            return Err(io::Error::other(format!(
+                "--return-to: this DataServer has not left a cluster {named:?}; it has left these: {former}"
+            )));
+        }
+        self.follow(named.to_owned())
+    }
+
+    fn follow(&mut self, named: String) -> io::Result<()> {
+        // After a recovery, the MetaServers of the earlier epoch must not give orders.
+        if let Some(own) = &self.cluster {
+            let former = format!("{}{own}\n", self.former);
+            durable::replace_file(&self.path.with_file_name(FORMER_EPOCHS), former.as_bytes())?;
+            self.former = former;
+        }
+        durable::replace_file(&self.path, format!("{named}\n").as_bytes())?;
+        log::info!("these blocks belong to cluster {named} from now on");
+        self.cluster = Some(named);
+        Ok(())
     }
 
     /// The cluster; `None` until a MetaServer has named it.
@@ -82,18 +117,7 @@ impl OwningCluster {
             _ if named.is_empty() => Ok(ClusterCheck::Same),
             Some(own) if *own == named => Ok(ClusterCheck::Same),
             Some(own) if !self.accepts(&named) => Ok(ClusterCheck::Other { own: own.clone() }),
-            own => {
-                // After a recovery, the MetaServers of the earlier epoch must not give orders.
-                if let Some(own) = own {
-                    let former = format!("{}{own}\n", self.former);
-                    durable::replace_file(&self.path.with_file_name(FORMER_EPOCHS), former.as_bytes())?;
-                    self.former = former;
-                }
-                durable::replace_file(&self.path, format!("{named}\n").as_bytes())?;
-                log::info!("these blocks belong to cluster {named} from now on");
-                self.cluster = Some(named);
-                Ok(ClusterCheck::Same)
-            }
+            Some(_) | None => self.follow(named).map(|()| ClusterCheck::Same),
         }
     }
 }
@@ -146,11 +170,15 @@ mod tests {
         for epoch in ["c1", &right, &ahead, &behind] {
             assert_eq!(owning_cluster.check(epoch).unwrap(), ClusterCheck::Same);
         }
-        let owning_cluster = OwningCluster::open(dir.path()).unwrap();
+        let mut owning_cluster = OwningCluster::open(dir.path()).unwrap();
         assert!(owning_cluster.accepts(&behind));
         for refused in ["c1", "c1.7", &right, &ahead, &ahead.replace("c1", "c2")] {
             assert!(!owning_cluster.accepts(refused), "{refused}");
         }
+        assert!(owning_cluster.return_to("c1.7").is_err());
+        owning_cluster.return_to(&right).unwrap();
+        let owning_cluster = OwningCluster::open(dir.path()).unwrap();
+        assert!(owning_cluster.accepts(&right) && !owning_cluster.accepts(&behind));
     }
 
     #[test]

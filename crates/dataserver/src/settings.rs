@@ -78,6 +78,9 @@ pub struct Arguments {
     /// HTTP port for /metrics, /live and /ready; 0 turns it off [default: 3,000 above --port]
     #[arg(long, value_name = "PORT")]
     pub monitoring_port: Option<u16>,
+    /// Follow this restored or recovered cluster again, after the DataServer has followed another restore by mistake; its log names the id
+    #[arg(long, value_name = "CLUSTER")]
+    pub return_to: Option<String>,
     /// Only make a file of each small block, so that release 0.2.0 or older can use the data directory, and end
     #[arg(long)]
     pub unpack: bool,
@@ -105,6 +108,8 @@ pub struct Settings {
     pub advertise: Option<String>,
     /// The data directory.
     pub data_dir: PathBuf,
+    /// The id of a cluster that the data directory has left, and follows again from this start on.
+    pub return_to: Option<String>,
     /// How it is encrypted.
     pub at_rest: AtRest,
     /// The addresses of the MetaServers. Empty: those in etcd.
@@ -150,6 +155,7 @@ impl Settings {
             listen: SocketAddr::new(minfs_proto::address::localhost(), 0),
             advertise: None,
             data_dir: data_dir.into(),
+            return_to: None,
             at_rest: AtRest::default(),
             metaservers,
             etcd: Vec::new(),
@@ -258,6 +264,7 @@ impl Arguments {
         };
         let settings = Settings {
             id: self.id,
+            return_to: self.return_to,
             zone: self.zone.unwrap_or_default(),
             listen: SocketAddr::new(ip, port),
             advertise,

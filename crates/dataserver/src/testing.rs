@@ -291,6 +291,10 @@ impl AdminService for Handler {
         unsupported()
     }
 
+    async fn discard_replica(&self, _: Request<DiscardReplicaRequest>) -> Answer<DiscardReplicaResponse> {
+        unsupported()
+    }
+
     async fn get_fault_tolerance(
         &self,
         _: Request<GetFaultToleranceRequest>,

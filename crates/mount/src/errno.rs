@@ -42,6 +42,8 @@ fn of_reason(reason: Reason) -> Errno {
         Reason::ConditionFailed => Errno::ENODATA,
         Reason::TooManyNames => Errno::EMLINK,
         Reason::NotSupported | Reason::ObjectLocked => Errno::EPERM,
+        // Then `mv` and file managers copy the directory by themselves.
+        Reason::NeedsCopy => Errno::EXDEV,
         _ => Errno::EIO,
     }
 }

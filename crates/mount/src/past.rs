@@ -77,7 +77,7 @@ impl Fs {
             let to_it = links
                 .0
                 .values_mut()
-                .filter(|(time, _)| Moment::time(*time) == tree.moment);
+                .filter(|(time, _)| *time == tree.moment.unix_ms());
             to_it.for_each(|(_, used)| *used = Instant::now());
         }
     }
@@ -94,8 +94,12 @@ impl Fs {
     pub(crate) async fn lookup_moment(&self, directory: u64, place: Place) -> Result<FileAttr> {
         let now_ms = cluster_time(SystemTime::now()).ms;
         let client = self.client(Moment::PRESENT);
-        let snapshots = patiently(|| client.snapshots()).await?.snapshots;
-        let moment = match snapshots.iter().find(|snapshot| snapshot.name == *place.name) {
+        let history = patiently(|| client.snapshots()).await?;
+        let moment = match history
+            .snapshots
+            .iter()
+            .find(|snapshot| snapshot.name == *place.name)
+        {
             Some(snapshot) => Moment::of_change(snapshot.at),
             None => {
                 let distance = place.name.strip_suffix("-ago").unwrap_or(&place.name);
@@ -112,7 +116,7 @@ impl Fs {
                 let time = time
                     .map(|time| time.timestamp_millis())
                     .filter(|time| *time <= now_ms);
-                Moment::time(time.ok_or(Errno::ENOENT)?)
+                Moment::corrected(time.ok_or(Errno::ENOENT)?, &history)
             }
         };
         let (target, node) = self.directory_at(directory, place.parent, moment).await?;

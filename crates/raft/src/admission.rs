@@ -168,6 +168,7 @@ impl AdmissionPolicy for PeerAdmission {
         Ok(CallLimits {
             permit: UntilSent::new(permit, Tenant::default()),
             message: max_bytes.map(|max_bytes| MessageLimits {
+                reserve: None,
                 max_bytes,
                 memory: self.large_messages.clone(),
                 own_memory: None,

@@ -7,6 +7,7 @@
 //! In reading order: [`types`] and [`ports`]; [`identity`] of a node; [`log_store`], [`state_machine`], and [`recovery`]
 //! when the state is ahead of the log; [`epoch`] after a lost majority; [`network`] calls the peers over [`channels`], [`server`] answers them behind
 //! [`admission`]; [`read_index`] confirms that this node leads, or trusts the [`lease`] of its followers. [`patience`] lets elections work on slow disks.
+//! [`clock`] gives the time on which most nodes agree.
 //!
 //! In a data directory `<dir>`: `<dir>/lock`, `<dir>/raft/identity`, [`log_dir`] and [`snapshot_dir`].
 
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 pub mod admission;
 pub mod call_metadata;
 pub mod channels;
+pub mod clock;
 pub mod config;
 pub mod convert;
 pub mod epoch;

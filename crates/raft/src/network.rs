@@ -43,7 +43,7 @@ use super::request_stream::{RequestStream, send_or_reopen};
 use super::runtime::CALL_LIMIT;
 use super::state_machine::OpenraftSnapshot;
 use super::types::{Node, NodeId, TypeConfig, Vote};
-use super::{call_metadata, snapshot_transfer};
+use super::{call_metadata, clock, snapshot_transfer};
 
 /// How long a follower may take to answer entries. A new stream sends all unanswered ones again, which helps neither a slow disk
 /// nor a slow link. The connection notices a dead follower.
@@ -172,6 +172,7 @@ impl PeerClient {
         let mut request = Request::new(message);
         call_metadata::stamp(&self.network.identity, self.target, request.metadata_mut())
             .map_err(|e| self.unreachable(e))?;
+        clock::add_to(request.metadata_mut());
         let counters = self
             .network
             .state
@@ -192,7 +193,10 @@ impl PeerClient {
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> RpcResult<T> {
         match tokio::time::timeout(limit, call).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Ok(response)) => {
+                clock::record_from(self.target, response.metadata());
+                Ok(response.into_inner())
+            }
             Ok(Err(status)) => Err(self.refused(&status)),
             Err(_) => Err(self.timeout(action, limit)),
         }
@@ -374,7 +378,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         let (span, heartbeat) = (Span::of(&request), Sent::now(&request));
         let limit = option.hard_ttl() * HEARTBEAT_INTERVALS;
-        let (open, request) = (self.heartbeats.take(), request.to_proto());
+        let (open, mut request) = (self.heartbeats.take(), request.to_proto());
+        request.clock_ms = clock::own_ms();
         let sent = send_or_reopen(open, self.open_heartbeats(), request);
         let response = match tokio::time::timeout(limit, sent).await {
             Ok(Ok((response, stream))) => {
@@ -384,6 +389,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Ok(Err(status)) => return Err(self.refused(&status)),
             Err(_) => return Err(self.timeout(RPCTypes::AppendEntries, limit)),
         };
+        clock::record(self.target, response.clock_ms);
         let result = append_result(response, span).map_err(|e| self.malformed(&e))?;
         self.network.confirmations.record(self.target, heartbeat, &result);
         Ok(match result {

@@ -30,7 +30,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::call_metadata;
 use super::channels::MAX_MESSAGE_BYTES;
 use super::convert::{AppendOutcome, DecodeError, FromProto, ToProto, TransferOutcome, snapshot_from_meta};
 use super::identity::Identity;
@@ -39,6 +38,7 @@ use super::ports::{Snapshot, SnapshotData};
 use super::snapshot_transfer::{self, CHUNK_TIMEOUT, Incoming, ReceiveError};
 use super::state_machine::{OpenraftSnapshot, StateMachine};
 use super::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
+use super::{call_metadata, clock};
 
 /// How many terms a vote may be ahead of this node. No cluster holds so many elections.
 const MAX_TERM_JUMP: u64 = 1 << 32;
@@ -126,7 +126,8 @@ impl RaftServer {
 
     /// Checks that a call is for this node, and returns its message.
     fn checked<T>(&self, request: Request<T>) -> Result<T, Status> {
-        call_metadata::check(&self.identity, request.metadata().as_ref())?;
+        let caller = call_metadata::check(&self.identity, request.metadata().as_ref())?;
+        clock::record_from(caller, request.metadata());
         Ok(request.into_inner())
     }
 
@@ -295,7 +296,13 @@ impl RaftService for RaftServer {
                 .map(|result| result.map_err(stopped))
                 .boxed(),
         };
-        let responses = results.map(|result| Ok(AppendOutcome::from(result?).0));
+        let responses = results.map(move |result| {
+            let clock_ms = if has_only_heartbeats { clock::own_ms() } else { 0 };
+            Ok(pb::AppendResponse {
+                clock_ms,
+                ..AppendOutcome::from(result?).0
+            })
+        });
         let error = futures::stream::iter(std::iter::once_with(move || failure.take()).flatten().map(Err));
         let mut response = Response::new(responses.chain(error).boxed());
         let lease_ms = self.raft.config().election_timeout_max;
@@ -311,7 +318,10 @@ impl RaftService for RaftServer {
             sleep_until(self.votes_from).await;
         }
         let response = self.raft.vote(request).await.map_err(stopped)?;
-        Ok(Response::new(response.to_proto()))
+        // The candidate needs the clocks of its voters before its first command.
+        let mut response = Response::new(response.to_proto());
+        clock::add_to(response.metadata_mut());
+        Ok(response)
     }
 
     async fn pre_vote(
@@ -468,10 +478,14 @@ fn requests(
         (server, messages, failure),
         |(server, mut messages, failure)| async move {
             let request = match messages.message().await {
-                Ok(message) => AppendEntriesRequest::from_proto(message?)
-                    .map_err(malformed)
-                    .and_then(|request| server.check_append(request))
-                    .and_then(|request| server.space.check_entries(&request).map(|()| request)),
+                Ok(None) => return None,
+                Ok(Some(message @ pb::AppendRequest { clock_ms, .. })) => {
+                    AppendEntriesRequest::from_proto(message)
+                        .map_err(malformed)
+                        .and_then(|request| server.check_append(request))
+                        .inspect(|request| clock::record(request.vote.leader_id.node_id, clock_ms))
+                        .and_then(|request| server.space.check_entries(&request).map(|()| request))
+                }
                 Err(status) => Err(status),
             };
             match request {

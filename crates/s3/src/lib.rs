@@ -55,6 +55,7 @@ use self::http::gateway::Gateway;
 use self::http::guard::Guard;
 pub use self::settings::Settings;
 pub use self::store::attributes::Described;
+pub use self::store::delete::EVENTS;
 pub use self::store::known::KNOWN_FOR;
 use self::store::session::Store;
 

@@ -18,6 +18,10 @@ pub const NEEDS_TOKEN: &str = "this `minfs server` belongs to another account: s
      which its owner makes with `minfs user token NAME`. For old clients, the owner can set security.open_to_all: true in \
      its config.yaml";
 
+/// The refusal for a request that comes through the relay and shows no token.
+pub const NEEDS_INVITATION: &str = "this `minfs server` needs a token: its administrator makes an invitation with \
+     `minfs user invite NAME`, and you give that to `minfs connect`";
+
 /// The refusal on a port where no token counts.
 pub const OWNER_ONLY: &str = "this port of `minfs server` serves only its owner and root. The owner can set \
      security.open_to_all: true in its config.yaml";

@@ -73,6 +73,11 @@ impl Served {
             rustls::Error::InconsistentKeys(_) => {
                 invalid(key_file, format!("is not the key of {}", chain_file.display()))
             }
+            // rustls has this one error for all keys that it cannot use.
+            rustls::Error::General(_) => invalid(
+                key_file,
+                "the key is damaged, or of a kind that is not supported, such as P-521: use P-256, P-384 or RSA",
+            ),
             error => invalid(key_file, error),
         })?;
         Ok(Served {

@@ -125,6 +125,19 @@ async fn another_server_than_the_expected_one_is_refused() {
 }
 
 #[tokio::test]
+async fn the_error_about_an_expired_server_names_the_clock() {
+    let cluster = Cluster::new();
+    let expired = cluster
+        .authority
+        .issue(&identity(Role::MetaServer, "meta-1"), &[], Duration::ZERO)
+        .unwrap();
+    let client = cluster.tls(Mode::Required, Role::User, "ann");
+    let (seen, _) = connect(&client, meta("meta-1"), &open(Mode::Required, expired)).await;
+    let why = seen.unwrap_err();
+    assert!(why.contains("has expired, or the clock"), "{why}");
+}
+
+#[tokio::test]
 async fn clients_with_an_expired_or_foreign_certificate_are_refused() {
     let cluster = Cluster::new();
     let server = cluster.tls(Mode::Required, Role::MetaServer, "meta-1");

@@ -390,7 +390,7 @@ impl Tls {
                 Ok(Stream::Tls(Box::new(stream)))
             }
             Err(error) if mode == Mode::Optional && is_plaintext(&error) => dial().await.map(Stream::Plain),
-            Err(error) => Err(error),
+            Err(error) => Err(wrong_time(&error, &host).map_or(error, refused)),
         }
     }
 
@@ -602,6 +602,19 @@ fn check_server(expected: &Expected, host: &str, certificate: Option<&Certificat
         )));
     }
     Ok(())
+}
+
+/// Explains a certificate that is not valid at this time. rustls would show Unix times, and not suspect a clock.
+fn wrong_time(error: &io::Error, host: &str) -> Option<String> {
+    use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
+    let what = match error.get_ref()?.downcast_ref::<rustls::Error>()? {
+        rustls::Error::InvalidCertificate(ExpiredContext { .. }) => "has expired",
+        rustls::Error::InvalidCertificate(NotValidYetContext { .. }) => "is not valid yet",
+        _ => return None,
+    };
+    Some(format!(
+        "the certificate of the server at {host} {what}, or the clock of one of the two machines is wrong"
+    ))
 }
 
 /// Whether a handshake failed because the server does not know TLS: it closed the connection, or sent something else.

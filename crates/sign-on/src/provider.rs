@@ -174,7 +174,14 @@ impl Provider {
             .send()
             .await;
         let (mut answer, mut body) = (sent.map_err(outbound::cause).map_err(failed)?, Vec::new());
-        while let Some(piece) = answer.chunk().await.map_err(outbound::cause).map_err(failed)? {
+        loop {
+            let piece = match answer.chunk().await {
+                Ok(Some(piece)) => piece,
+                Ok(None) => break,
+                // Some providers end an answer by closing TLS without close_notify. An object that is cut off does not parse.
+                Err(_) if serde_json::from_slice::<Value>(&body).is_ok_and(|it| it.is_object()) => break,
+                Err(error) => return Err(failed(outbound::cause(error))),
+            };
             body.extend_from_slice(&piece);
             if body.len() > MAX_ANSWER {
                 return Err(failed("the answer is too long".to_owned()));
@@ -252,7 +259,20 @@ impl Provider {
 
     /// Its endpoints and keys. They are fetched if they are old, or lack the key `id`.
     pub(crate) async fn known(self: &Arc<Self>, id: Option<&str>) -> Result<Arc<Known>> {
-        let usable = || self.last().filter(|(_, known)| known.keys(id).next().is_some());
+        self.known_besides(id, None).await
+    }
+
+    /// The same, but those in `tried` count as lacking the key.
+    pub(crate) async fn known_besides(
+        self: &Arc<Self>,
+        id: Option<&str>,
+        tried: Option<Arc<Known>>,
+    ) -> Result<Arc<Known>> {
+        let usable = || {
+            self.last().filter(|(_, known)| {
+                known.keys(id).next().is_some() && tried.as_ref().is_none_or(|it| !Arc::ptr_eq(it, known))
+            })
+        };
         let fetches = match (usable(), self.fetches.clone().try_lock_owned()) {
             (Some((since, known)), _) if since.elapsed() < FRESH => return Ok(known),
             (Some((_, known)), Err(_)) => return Ok(known),

@@ -8,7 +8,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, Validation};
 use ring::signature::{self as schemes, RsaPublicKeyComponents, UnparsedPublicKey};
 
 use crate::contact::AHEAD;
-use crate::provider::Provider;
+use crate::provider::{Known, Provider};
 use crate::{Claims, Refusal, Result, text};
 
 /// Only those with a public key. With HS256, whoever knows the client's secret could make tokens.
@@ -80,6 +80,17 @@ fn refusal(error: Error) -> Refusal {
     })
 }
 
+/// Whether there are keys with this `id`, and none of them has made the signature.
+fn has_another_signer(token: &str, known: &Known, id: Option<&str>, validation: &Validation) -> bool {
+    let mut keys = known.keys(id).peekable();
+    keys.peek().is_some()
+        && keys.all(|jwk| {
+            DecodingKey::from_jwk(jwk)
+                .and_then(|key| jsonwebtoken::decode::<Claims>(token, &key, validation))
+                .is_err_and(|error| *error.kind() == ErrorKind::InvalidSignature)
+        })
+}
+
 /// Only chooses the provider that verifies it.
 pub(crate) fn claimed_issuer(token: &str) -> Result<String> {
     let claims: Claims = jsonwebtoken::dangerous::insecure_decode_claims(token).map_err(refusal)?;
@@ -113,7 +124,14 @@ impl Provider {
             validation.leeway,
             validation.reject_tokens_expiring_in_less_than,
         ) = (true, AHEAD, AHEAD);
-        let known = self.known(header.kid.as_deref()).await?;
+        let mut known = self.known(header.kid.as_deref()).await?;
+        // A provider may give a new key the id of an old one.
+        if has_another_signer(token, &known, header.kid.as_deref(), &validation) {
+            let fresh = self
+                .known_besides(header.kid.as_deref(), Some(known.clone()))
+                .await;
+            known = fresh.unwrap_or(known);
+        }
         let mut outcome = Err(Refusal::Invalid("the provider has no such key".to_owned()));
         for jwk in known.keys(header.kid.as_deref()) {
             let is_for_it = jwk

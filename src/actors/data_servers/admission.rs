@@ -3,6 +3,7 @@
 //! **One id, one address.** Two live DataServers with the same id (a copied data directory) or the same address are
 //! never merged. The registered one stays. The heartbeats of the other are refused, and [`Conflicts`] keeps the reason
 //! for operators. A DataServer that has left makes room for its successor, but not for an older directory: it may only restart.
+//! A directory that is known to lack acknowledged blocks never takes the place, until an operator forgets the DataServer.
 //!
 //! **Blocks of another cluster.** A DataServer may have blocks, and no proof that they belong to this cluster. This
 //! happens when the MetaServers have lost their data. Such a DataServer gets no new blocks until an operator admits
@@ -17,7 +18,7 @@ use minfs_daemon::copies::KEEP_DISK;
 use minfs_proto::heartbeat::{id_awaited, id_conflict};
 use minfs_proto::ids::{BlockId, ID_LIMIT};
 use minfs_state::domain::command::{Refusal, UpkeepOp};
-use minfs_state::domain::state::{ALL_OWN, DataServer};
+use minfs_state::domain::state::{ALL_OWN, DataServer, ServerMode};
 use minfs_state::domain::upkeep::block_set::BlockSet;
 
 use super::DataServersActor;
@@ -48,7 +49,10 @@ struct Conflict {
 
 /// The conflicts, by the registered DataServer and the other one.
 #[derive(Debug, Default)]
-pub struct Conflicts(BTreeMap<(Claim, Claim), Conflict>);
+pub struct Conflicts(BTreeMap<(Claim, Claim), Conflict>, OldDirectories);
+
+/// Why the old directory at each address is refused, and when it was last heard.
+type OldDirectories = BTreeMap<String, (String, Instant)>;
 
 impl Conflicts {
     /// Records that `other` was heard in the place of `known`, and whether it `waits` for that place. Returns why it is refused.
@@ -82,8 +86,18 @@ impl Conflicts {
         why
     }
 
+    /// Records that the old directory at `addr` is refused.
+    fn report_old_directory(&mut self, addr: &str, why: String, now: Instant, lasts: Duration) {
+        self.1
+            .retain(|_, (_, seen)| now.saturating_duration_since(*seen) < lasts);
+        if self.1.len() < MAX_CONFLICTS && self.1.insert(addr.to_owned(), (why.clone(), now)).is_none() {
+            log::error!("{why}");
+        }
+    }
+
     /// Records an accepted heartbeat. It ends the conflicts in which its sender waited, and proves those in which it is registered.
     pub fn accepted(&mut self, id: &str, addr: &str) {
+        self.1.remove(addr);
         let is_sender = |claim: &Claim| claim.0 == id && claim.1 == addr;
         self.0.retain(|claims, conflict| {
             if is_sender(&claims.0) && !std::mem::replace(&mut conflict.is_proven, true) {
@@ -95,11 +109,16 @@ impl Conflicts {
 
     /// The conflicts whose other DataServer was heard within `lasts`.
     pub fn current(&self, now: Instant, lasts: Duration) -> Vec<String> {
+        let old = self
+            .1
+            .values()
+            .filter(|(_, seen)| now.saturating_duration_since(*seen) < lasts);
         self.0
             .iter()
             .filter(|(_, conflict)| conflict.waits || conflict.is_proven)
             .filter(|(_, conflict)| now.saturating_duration_since(conflict.seen) < lasts)
             .map(|(claims, conflict)| describe(claims, conflict.is_proven))
+            .chain(old.map(|(why, _)| why.clone()))
             .collect()
     }
 }
@@ -139,12 +158,48 @@ pub fn check_unique(
     let rival = servers
         .iter()
         .find(|known| (known.id == *id) != (known.addr == *addr) && is_present(known));
-    let Some(known) = rival else { return Ok(()) };
+    let Some(known) = rival else {
+        return check_newest(received, servers, view, timeouts, now);
+    };
     let other = (id.clone(), addr.clone());
     let conflict = view
         .conflicts
         .report(known, other, true, now, timeouts.heartbeat_timeout);
     Err(Refusal::about_servers(conflict))
+}
+
+/// Refuses an old data directory of a DataServer that is off. If it took the place, the blocks that only the newer directory has would be
+/// lost, because that one would then count as the copy.
+fn check_newest(
+    received: &HeartbeatReceived,
+    servers: &[DataServer],
+    view: &mut LeaderView,
+    timeouts: HealthTimeouts,
+    now: Instant,
+) -> Result<(), Refusal> {
+    let HeartbeatReceived {
+        id, addr, known_at, ..
+    } = received;
+    let is_newer = |known: &&DataServer| {
+        let is_another =
+            received.lacks_acknowledged || !known_at.is_empty() && !known_at.contains(&known.addr);
+        known.id == *id && known.addr != *addr && known.mode != ServerMode::Forgotten && is_another
+    };
+    let Some(known) = servers
+        .iter()
+        .find(is_newer)
+        .filter(|_| !received.addr_is_derived)
+    else {
+        return Ok(());
+    };
+    let why = format!(
+        "the data directory at {addr} is an old one of DataServer {id}, and lacks the blocks that the one at {} has taken since. \
+         Start that one. If it is lost for good, run `minfs node forget {id}`, and the old one takes its place",
+        known.addr
+    );
+    view.conflicts
+        .report_old_directory(addr, why.clone(), now, timeouts.heartbeat_timeout);
+    Err(Refusal::about_servers(why))
 }
 
 /// The [`DataServer::own_from`] of a new DataServer, by its first block report. This cluster has allocated no block from

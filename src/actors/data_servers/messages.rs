@@ -56,6 +56,10 @@ pub struct HeartbeatReceived {
     pub addr_is_derived: bool,
     /// Whether its directory is older than one that has reported with this id.
     pub is_outdated: bool,
+    /// The addresses at which the cluster may know its directory. Empty: they are not known.
+    pub known_at: Vec<String>,
+    /// Whether its directory is a copy from before the last blocks of this id were written.
+    pub lacks_acknowledged: bool,
     /// The zone that it names; empty: none.
     pub zone: String,
     /// Whether it says that it assembles patched blocks.

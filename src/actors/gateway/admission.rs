@@ -69,6 +69,9 @@ const CLIENT_MEMORY: usize = 64 << 20;
 /// The part of [`CLIENT_MEMORY`] that the requests of one tenant may take.
 const TENANT_MEMORY: usize = 16 << 20;
 
+/// The reserve for when [`CLIENT_MEMORY`] is taken. Each tenant gets room for one request of it, so it serves 64 tenants at once.
+const RESERVED_MEMORY: usize = 64 * MAX_CLIENT_REQUEST_BYTES;
+
 /// The admission policy of one or more services, which share its limits.
 #[derive(Clone, Debug)]
 pub(super) struct ClientAdmission {
@@ -81,6 +84,8 @@ pub(super) struct ClientAdmission {
     heartbeat_memory: ByteBudget,
     client_memory: ByteBudget,
     tenant_memory: Arc<Keyed<Tenant, ByteBudget>>,
+    reserve: ByteBudget,
+    tenant_reserve: Arc<Keyed<Tenant, ByteBudget>>,
     request_timeout: Duration,
     whole_response: bool,
 }
@@ -98,6 +103,8 @@ impl ClientAdmission {
             heartbeat_memory: ByteBudget::new(HEARTBEAT_MEMORY),
             client_memory: ByteBudget::new(CLIENT_MEMORY),
             tenant_memory: Arc::default(),
+            reserve: ByteBudget::new(RESERVED_MEMORY),
+            tenant_reserve: Arc::default(),
             request_timeout,
             whole_response: false,
         }
@@ -136,6 +143,12 @@ impl ClientAdmission {
             memory: memory.clone(),
             // DataServers may share one address.
             own_memory: (path != HEARTBEAT).then(own),
+            reserve: (max_bytes == MAX_CLIENT_REQUEST_BYTES).then(|| {
+                let own = self
+                    .tenant_reserve
+                    .get(tenant, || ByteBudget::new(MAX_CLIENT_REQUEST_BYTES));
+                (own, self.reserve.clone())
+            }),
         };
         Ok((permit, limits))
     }

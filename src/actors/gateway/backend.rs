@@ -8,9 +8,11 @@ use minfs_daemon::connections::{Encoded, FairBudget, Share, UNCOUNTED};
 use minfs_raft::types::Node;
 use minfs_security::{Guesses, Secrets};
 use minfs_state::domain::command::{Op, Outcome, Refusal};
+use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StateReader;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::about::About;
@@ -20,6 +22,7 @@ use super::copies::Copies;
 use super::leadership::Leadership;
 use super::leases::Recaller;
 use super::neighbours::GatewayNeighbours;
+use super::operators::wrong_replicas::WrongReplicas;
 use super::outage::LeaderOutage;
 use super::record::{self, DONE, Trace};
 use super::rights::Rule;
@@ -49,6 +52,7 @@ pub(super) struct Backend {
     pub guesses: Guesses,
     pub copies: Copies,
     pub conditions: Conditions,
+    pub wrong_replicas: WrongReplicas,
     /// `None`: slow requests are not logged.
     slow: Option<Arc<SlowRequests>>,
     /// Becomes true when the server stops.
@@ -85,6 +89,7 @@ impl Backend {
             guesses: Guesses::default(),
             copies: Copies::default(),
             conditions: Conditions::default(),
+            wrong_replicas: WrongReplicas::default(),
             stopping,
         })
     }
@@ -131,7 +136,21 @@ impl Backend {
     /// Makes the response or the status of what a service returned.
     pub fn respond<T>(&self, call: &Call, result: Result<T, Failure>) -> Result<Response<T>, Status> {
         self.record(call, result.as_ref().err());
-        result.map(Response::new).map_err(|failure| self.status(failure))
+        result
+            .map(|answer| self.with_corrections(Response::new(answer)))
+            .map_err(|failure| self.status(failure))
+    }
+
+    /// Tells the client the real times of the stamps that were made after a clock was ahead. Most clusters have none.
+    fn with_corrections<T>(&self, mut response: Response<T>) -> Response<T> {
+        let corrections = self.scanner.state.read(|view| Ok(view.counters()?.corrections));
+        for correction in corrections.unwrap_or_default().all() {
+            let value = MetadataValue::from_bytes(&prost::Message::encode_to_vec(correction));
+            response
+                .metadata_mut()
+                .append_bin(minfs_proto::metadata::CORRECTION, value);
+        }
+        response
     }
 
     /// The same for an answer that is encoded already. It must be a `T`.
@@ -142,7 +161,7 @@ impl Backend {
     ) -> Result<Response<T>, Status> {
         self.record(call, result.as_ref().err());
         result
-            .map(Encoded::into_response)
+            .map(|answer| self.with_corrections(answer.into_response()))
             .map_err(|failure| self.status(failure))
     }
 

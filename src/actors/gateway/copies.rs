@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use minfs_daemon::copies::{Probe, probe};
 use minfs_daemon::logging::LogThrottle;
@@ -63,7 +64,14 @@ struct Sender {
     addr: String,
     /// The log index of the first position that it got at this address.
     since: u64,
+    /// The log index of a position that it has sent, and when.
+    sent: (u64, Instant),
+    /// The log index of an earlier such position, which is on its disk by now.
+    stored: u64,
 }
+
+/// A DataServer stores its position once a second. After so long, one that it has sent is on its disk.
+const STORED_AFTER: Duration = Duration::from_secs(3);
 
 /// What the checks remember.
 #[derive(Default)]
@@ -79,14 +87,41 @@ impl Copies {
         self.senders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a heartbeat that is answered with `position`. The next ones of this process need no question to its address.
-    pub fn accepted(&self, id: String, process: u64, addr: String, position: &str) {
-        let mut senders = self.senders();
-        let since = match senders.get(&id) {
-            Some(before) if before.addr == addr && before.since > 0 => before.since,
-            Some(_) | None => Position::parse(position).map_or(0, |position| position.applied),
+    /// Records a heartbeat that had the position `served`, and is answered with `position`. The next ones of this process need no
+    /// question to its address.
+    pub fn accepted(&self, id: String, process: u64, addr: String, [served, position]: [&str; 2]) {
+        let cluster = Position::parse(position).map(|position| position.cluster);
+        let index = |text| {
+            Position::parse(text)
+                .filter(|it| Some(it.cluster) == cluster)
+                .map_or(0, |it| it.applied)
         };
-        senders.insert(id, Sender { process, addr, since });
+        let mut senders = self.senders();
+        let mut sender = Sender {
+            process,
+            addr,
+            since: index(position),
+            sent: (index(served), Instant::now()),
+            stored: 0,
+        };
+        if let Some(before) = senders
+            .get(&id)
+            .filter(|before| before.addr == sender.addr && before.since > 0)
+        {
+            (sender.since, sender.stored) = (before.since, before.stored);
+            match before.sent.1.elapsed() >= STORED_AFTER {
+                // A disk that has failed meanwhile has stored nothing, and its heartbeats come without a position.
+                true => sender.stored = before.sent.0.min(sender.sent.0),
+                false => sender.sent = before.sent,
+            }
+        }
+        senders.insert(id, sender);
+    }
+
+    /// Whether a directory that has `served` was copied before the DataServer `id` stopped. It lacks the blocks since the copy.
+    pub fn lacks_acknowledged(&self, id: &str, cluster: &str, served: &str) -> bool {
+        let stored = self.senders().get(id).map_or(0, |sender| sender.stored);
+        Position::parse(served).is_some_and(|served| served.cluster == cluster && served.applied < stored)
     }
 
     /// Whether a directory that has `served` is older than the one that has last reported as `id`.

@@ -18,7 +18,7 @@ use minfs_daemon::logging::LogThrottle;
 use minfs_daemon::record::Author;
 use minfs_proto::{Rpc, metadata};
 use minfs_security::SecretsError;
-use minfs_security::accounts::{Account, NEEDS_TOKEN};
+use minfs_security::accounts::{Account, NEEDS_INVITATION, NEEDS_TOKEN};
 use minfs_security::old_clients::FromOldClient;
 use minfs_security::{Identity, Role, Token, TokenLimit, is_this_process};
 use minfs_state::domain::access::rights::{Access, user};
@@ -273,7 +273,8 @@ impl Backend {
         let mut asker = Asker::new(rule);
         match claim {
             Claim::Nothing | Claim::OtherAccount if rule == Rule::Anybody => {}
-            Claim::OtherAccount | Claim::OtherMachine => return Err(Failure::Unauthenticated(NEEDS_TOKEN)),
+            Claim::OtherAccount => return Err(Failure::Unauthenticated(NEEDS_TOKEN)),
+            Claim::OtherMachine => return Err(Failure::Unauthenticated(NEEDS_INVITATION)),
             Claim::Nothing if self.settings.security.required => {
                 let why = "this cluster needs to know who asks: show a certificate or a token";
                 return Err(Failure::Unauthenticated(why));

@@ -45,7 +45,7 @@ pub(super) async fn receive(
     let addr = checked_address(&request, call.client_ip())?;
     match backend.leadership.other_leader(call)? {
         Some(leader) => forward(backend, call, leader, request).await,
-        None => Ok(take(backend, call, (request, addr), None, None).await?.0),
+        None => Ok(take(backend, call, (request, addr), None).await?.0),
     }
 }
 
@@ -62,6 +62,7 @@ pub(super) async fn receive_changes(
         key_id: shortened(it.key_id, 32),
         problem: shortened(it.problem, MAX_DISK_FAILURE_CHARS),
     });
+    let known_at = std::mem::take(&mut report.known_at);
     let parts = report.into_parts().filter(|(request, _)| !request.leaving);
     let (mut request, changes) =
         parts.ok_or_else(|| Refusal::invalid_argument("the block report is malformed"))?;
@@ -70,12 +71,18 @@ pub(super) async fn receive_changes(
     if let Some(leader) = backend.leadership.other_leader(call)? {
         let report = ReportBlocksRequest {
             encryption,
+            known_at,
             ..ReportBlocksRequest::new(&request, &changes)
         };
         let send = |channel, report| async move { ReportsClient::new(channel).report_blocks(report).await };
         return backend.leadership.forward_on(call, leader, report, send).await;
     }
-    let (answer, mut response) = take(backend, call, (request, addr), Some(changes), encryption).await?;
+    let report = Report {
+        changes,
+        encryption,
+        known_at,
+    };
+    let (answer, mut response) = take(backend, call, (request, addr), Some(report)).await?;
     response.answer = answer.encode_to_vec();
     Ok(response)
 }
@@ -116,13 +123,19 @@ async fn admit(backend: &Arc<Backend>, call: &Call, request: &mut HeartbeatReque
     Ok(())
 }
 
+/// What a report of changes has beside its heartbeat.
+struct Report {
+    changes: BlockChanges,
+    encryption: Option<Encryption>,
+    known_at: Vec<String>,
+}
+
 /// Passes a heartbeat from `addr` to the registry of this leader.
 async fn take(
     backend: &Arc<Backend>,
     call: &Call,
     (request, addr): (HeartbeatRequest, String),
-    changes: Option<BlockChanges>,
-    encryption: Option<Encryption>,
+    report: Option<Report>,
 ) -> Result<(HeartbeatResponse, ReportBlocksResponse), Failure> {
     let cluster_id = backend.cluster_id(call).await;
     let of_this_cluster = is_of_cluster(&request, &cluster_id)?;
@@ -130,6 +143,17 @@ async fn take(
         copies::check_original(backend, call, &request, &addr).await?;
     }
     let (id, sender) = (request.data_server_id.clone(), addr.clone());
+    let (changes, encryption, mut known_at) = match report {
+        Some(report) => (Some(report.changes), report.encryption, report.known_at),
+        None => (None, None, Vec::new()),
+    };
+    // A restored state may have any earlier address. And the record of a DataServer that advertises no host has the one that a
+    // leader saw.
+    if request.cluster_id != cluster_id || known_at.iter().any(|addr| reachable_address(addr, None).is_err())
+    {
+        known_at.clear();
+    }
+    let works = request.disk_failure.is_empty();
     let heartbeat = HeartbeatReceived {
         id: request.data_server_id,
         blocks: request.block_ids_report,
@@ -142,6 +166,8 @@ async fn take(
         deadline: call.deadline.for_actors(),
         addr_is_derived: addr != request.data_server_addr,
         is_outdated: backend.copies.is_outdated(&id, &cluster_id, call.served()),
+        known_at,
+        lacks_acknowledged: backend.copies.lacks_acknowledged(&id, &cluster_id, call.served()),
         of_this_cluster,
         connection: request.connection,
         disk_failure: (!request.disk_failure.is_empty()).then(|| {
@@ -155,7 +181,8 @@ async fn take(
         encryption,
         addr,
     };
-    let orders = backend.neighbours.registry.heartbeat(call, heartbeat).await?;
+    let mut orders = backend.neighbours.registry.heartbeat(call, heartbeat).await?;
+    orders.extend(backend.wrong_replicas.orders_for(&id));
     let (mut response, mut for_changes) = response(cluster_id, orders);
     for_changes.coded_below = backend.scanner.state.read(|view| view.counters())?.coded_below;
     response.unregistered = request.blank;
@@ -163,7 +190,10 @@ async fn take(
     add_tickets(backend, &id, &mut response)?;
     let is_checked = of_this_cluster && !request.blank;
     let process = if is_checked { request.process } else { 0 };
-    backend.copies.accepted(id, process, sender, &response.position);
+    let served = if works { call.served() } else { "" };
+    backend
+        .copies
+        .accepted(id, process, sender, [served, &response.position]);
     Ok((response, for_changes))
 }
 

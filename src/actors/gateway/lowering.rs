@@ -3,12 +3,18 @@
 //! Apply keeps the first replicas of a record, and only the leader knows which ones can be read. So it puts these first.
 //! It knows them by reports. `minfs replicas --set` reads them before it asks.
 //!
-//! Invariant: a lower factor leaves a readable block readable.
+//! Invariants: a lower factor leaves a readable block readable. A version under object lock loses no replica, also not through a
+//! copy that shares its blocks.
 
+use std::collections::BTreeSet;
+
+use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::refusals;
 use minfs_state::domain::blocks::replication::runs_to_set;
-use minfs_state::domain::command::{ClientOp, UpkeepOp};
+use minfs_state::domain::command::{ClientOp, Refusal, UpkeepOp};
 use minfs_state::domain::state::{BlockRun, Piece, Right, Stamp};
 use minfs_state::domain::tables::ReadTables;
+use minfs_state::domain::tree::object_lock::{any_locked, now};
 use minfs_state::domain::tree::walk::{LastLink, place_of};
 use minfs_state::domain::upkeep::judge::judge;
 use minfs_state::domain::upkeep::replica_map::ReplicaMap;
@@ -59,12 +65,12 @@ pub(super) async fn prepare(
     let reports = backend.neighbours.registry.reports(call).await?;
     let replica_map = ReplicaMap::from(&reports);
     let scan = move |view: &StateView<'_>| {
-        let (mut lowers, mut placed) = (false, Vec::new());
+        let (mut lowered, mut placed) = (BTreeSet::new(), Vec::new());
         for (Piece { first, count }, replicas) in find(view)? {
             let Some(used) = view.run(first)?.filter(|used| used.run.replication > replicas) else {
                 continue;
             };
-            lowers = true;
+            lowered.insert(first);
             if !used.storage().is_stored() || used.run.scheme.is_some() {
                 continue;
             }
@@ -80,7 +86,8 @@ pub(super) async fn prepare(
                 }));
             }
         }
-        Ok((lowers, placed))
+        check_unlocked(view, &lowered)?;
+        Ok((!lowered.is_empty(), placed))
     };
     let (lowers, placed) = backend.scanner.scan_large(call, scan).await?;
     if lowers {
@@ -91,4 +98,23 @@ pub(super) async fn prepare(
         backend.propose(call, UpkeepOp::PlaceBlocks { runs }).await?;
     }
     Ok(())
+}
+
+/// Refuses to lower the factor of the runs that begin with these blocks if a locked version has one of them. A run does not know
+/// its files, so this reads all locked versions.
+fn check_unlocked(view: &StateView<'_>, lowered: &BTreeSet<BlockId>) -> Result<(), ScanError> {
+    let mut shared = None;
+    if !lowered.is_empty() {
+        any_locked(view, now(view, crate::unix_ms())?, InodeId::ROOT, |version| {
+            // No run has the factor 0, so these are all its runs.
+            let mut firsts = runs_to_set(view, version, 0, true)?
+                .into_iter()
+                .map(|run| run.first);
+            shared = firsts.find(|first| lowered.contains(first));
+            Ok(shared.is_some())
+        })?;
+    }
+    shared.map_or(Ok(()), |block| {
+        Err(Refusal::from(refusals::locked_blocks(block)).into())
+    })
 }

@@ -81,6 +81,7 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         | Rpc::EndMount
         | Rpc::ReadState
         | Rpc::PlaceLostBlocks
+        | Rpc::DiscardReplica
         | Rpc::AllowMassDelete
         | Rpc::SetErasureCoding
         | Rpc::RequireEncryption

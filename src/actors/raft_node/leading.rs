@@ -11,7 +11,7 @@ use minfs_state::domain::blocks::placement::MIN_CODED_BYTES;
 use minfs_state::domain::command::{
     AllocationPlan, ClientOp, Command, LeaseOp, MountOp, Op, Outcome, Refusal,
 };
-use minfs_state::domain::formats::{WITH_CODED_WRITES, WITH_LIMITS, WITH_OBJECT_LOCK};
+use minfs_state::domain::formats::{WITH_CODED_WRITES, WITH_FACTOR_OF_EDITS, WITH_LIMITS, WITH_OBJECT_LOCK};
 use minfs_state::domain::state::Tenure;
 use minfs_state::encoding::{drop_newer_fields, encode_batch, format_of};
 
@@ -98,9 +98,12 @@ impl RaftNodeActor {
                         } => {
                             let logged = Wishes {
                                 is_reserved: wishes.is_reserved && format >= WITH_CODED_WRITES,
+                                edits: wishes.edits && format >= WITH_FACTOR_OF_EDITS,
                                 ..Wishes::default()
                             };
                             let mut wishes = std::mem::replace(wishes, logged);
+                            // Apply finds the factor of the file, so this wish does not concern the plan.
+                            wishes.edits = false;
                             wishes.takes_shards &=
                                 is_staged && format >= WITH_CODED_WRITES && *size >= MIN_CODED_BYTES;
                             let mut new = || planner.plan_as((is_staged, &wishes), *size, term, now);

@@ -21,7 +21,9 @@ use futures::future::join_all;
 use minfs_raft::identity::{ClusterId, Identity};
 use minfs_raft::server::Raft;
 use minfs_raft::types::{Batch, Leaving, Node, NodeId, TypeConfig};
+use minfs_state::domain::blocks::epoch::skip_for_move;
 use minfs_state::domain::command::{Command, UpkeepOp};
+use minfs_state::domain::formats::WITH_SKIPPED_BLOCKS;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::encoding::{FORMAT, OLDEST_FORMAT, encode_batch};
 use minfs_state::storage::StateReader;
@@ -133,6 +135,24 @@ pub struct Membership {
     logged: BTreeMap<String, Instant>,
 }
 
+/// Returns when a node that has moved becomes the leader. It must record the move at once, because that skips block numbers which its
+/// first allocations would use otherwise.
+async fn until_leader_after_move(raft: &Raft, me: &Peer) {
+    let metrics = raft.metrics().borrow_watched().clone();
+    let recorded = metrics.membership_config.membership().get_node(&metrics.id);
+    let has_moved = recorded.is_some_and(|node| node.raft_addr != me.raft_addr);
+    let waits = has_moved && metrics.state != ServerState::Leader;
+    if !waits
+        || raft
+            .wait(None)
+            .state(ServerState::Leader, "a move")
+            .await
+            .is_err()
+    {
+        std::future::pending().await
+    }
+}
+
 impl Membership {
     /// Manages the cluster of `me`. A new cluster has the nodes `configured`, which include it.
     pub fn new(
@@ -167,7 +187,11 @@ impl Membership {
                 self.warn_of_lone_bootstrap();
             }
             let next_check = tokio::time::Instant::now() + CHECK_INTERVAL;
-            match timeout_at(next_check, self.ports.requests.recv()).await {
+            let request = tokio::select! {
+                request = timeout_at(next_check, self.ports.requests.recv()) => request,
+                () = until_leader_after_move(&self.raft, &self.me) => continue,
+            };
+            match request {
                 Ok(Some(request)) => self.answer(request).await,
                 // The gateway has stopped.
                 Ok(None) => tokio::time::sleep_until(next_check).await,
@@ -473,6 +497,20 @@ impl Membership {
                 self.raft.change_membership(change, true).await
             }
             Change::SetNodes(nodes) => {
+                let recorded = self.metrics().membership_config;
+                let moves = |(id, node): (&NodeId, &Node)| {
+                    recorded
+                        .membership()
+                        .get_node(id)
+                        .is_some_and(|old| old.raft_addr != node.raft_addr)
+                };
+                if nodes.iter().any(moves) && *self.ports.format.borrow() >= WITH_SKIPPED_BLOCKS {
+                    let skip = UpkeepOp::SkipBlocks {
+                        skip: skip_for_move(rand::random()),
+                    };
+                    let skip = Batch(encode_batch([&Command::upkeep(unix_ms(), skip)]));
+                    self.raft.client_write(skip).await.map_err(write_error)?;
+                }
                 let change = ChangeMembers::SetNodes(nodes);
                 self.raft.change_membership(change, true).await
             }

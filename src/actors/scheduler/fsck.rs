@@ -62,6 +62,8 @@ pub(super) struct FsckState {
     balanced: Option<(Instant, Duration)>,
     /// The reports of the last complete pass.
     checked: Option<Reports>,
+    /// How many replicas the DataServers had reported when the last early pass for lost blocks began.
+    replicas: usize,
     /// When the last complete pass ended, and how long it took.
     ended: Option<(Instant, Duration)>,
     /// The counts that were logged last, and when.
@@ -95,6 +97,21 @@ impl FsckState {
         let is_urgent = || has_rested(self.ended, pause, 0) && !self.ledger.knows_states(&reports.into());
         self.checked != Some((reports.generation, reports.complete))
             && (self.has_rested(pause) || is_urgent())
+    }
+
+    /// Makes a pass due if the last one has found lost blocks, and DataServers have got replicas since. A restore from a backup writes
+    /// those as any client does, which calls for no pass by itself.
+    pub fn notice_replicas(&mut self, reports: &DataServerReports) {
+        if !self.is_running()
+            && self
+                .summary
+                .is_some_and(|summary| summary.counts.unrepairable > 0)
+        {
+            let replicas = reports.servers.iter().map(|report| report.blocks.len()).sum();
+            if std::mem::replace(&mut self.replicas, replicas) != replicas {
+                self.checked = None;
+            }
+        }
     }
 
     /// Makes a pass due if the last one had another setting.

@@ -183,6 +183,7 @@ impl SchedulerActor {
             actor.checking_reports = false;
             match reports {
                 Ok(reports) => {
+                    actor.fsck.notice_replicas(&reports);
                     let has_epochs = passes::has_epochs(&actor.state);
                     let pause = actor.settings.poll_interval;
                     if (reports.complete || has_epochs) && actor.fsck.is_due_for(&reports, pause) {

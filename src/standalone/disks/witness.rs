@@ -85,15 +85,8 @@ async fn remove(path: PathBuf) -> io::Result<()> {
 
 /// Where the file may be, the best place first: where the labels say, and in the directories for the state of services and users.
 fn places(state: &State) -> Vec<PathBuf> {
-    let variable = |name| std::env::var_os(name).map(PathBuf::from);
-    let dirs = [
-        variable("STATE_DIRECTORY"),
-        variable("XDG_STATE_HOME").map(|dir| dir.join("minfs")),
-        std::env::home_dir().map(|home| home.join(".local/state/minfs")),
-    ];
-    let is_outside =
-        |dir: &PathBuf| dir.is_absolute() && state.slots.iter().all(|slot| !dir.starts_with(&slot.path));
-    let new = dirs.into_iter().flatten().filter(is_outside);
+    let is_outside = |dir: &PathBuf| state.slots.iter().all(|slot| !dir.starts_with(&slot.path));
+    let new = minfs_daemon::private::state_directories().filter(is_outside);
     let new = new.map(|dir| dir.join(format!("witness-{:016x}", state.set.id)));
     state.set.witness.iter().map(PathBuf::from).chain(new).collect()
 }

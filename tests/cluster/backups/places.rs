@@ -112,7 +112,7 @@ async fn a_deleted_backup_frees_what_no_other_needs_also_in_s3() {
         operator.says(2, "--keep-last", &["backup", "prune", place]);
         operator.says(
             0,
-            "1 backups would be deleted",
+            "1 backup would be deleted",
             &["backup", "prune", "--keep-daily", "0", "-n", place],
         );
         assert!(

@@ -2,8 +2,10 @@
 
 use std::fs;
 
-use minfs_client::proto::dfs::DeleteBlockRequest;
-use minfs_dataserver::testing::{declared, peer, write};
+use minfs_client::proto::dfs::{
+    DeleteBlockRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
+};
+use minfs_dataserver::testing::{declared, peer, read, write};
 use serde_json::Value;
 
 use super::restored::restore;
@@ -33,6 +35,40 @@ async fn put_file(cluster: &Cluster, path: &str, seed: u64) -> u64 {
     fs::write(&local, content(seed, SIZE)).unwrap();
     put(&cluster.servers(), &local, path);
     cluster.any_client().await.locate(path).await.unwrap().blocks[0].id
+}
+
+/// Like [`put_file`], by the calls of the Java SDK.
+async fn put_without_checksum(cluster: &Cluster, path: &str, seed: u64) -> u64 {
+    cluster
+        .any_client()
+        .await
+        .create(path, FileType::File)
+        .await
+        .unwrap();
+    let (path, size) = (path.to_owned(), SIZE as i64);
+    let request = GetBlockLocationsRequest {
+        path: path.clone(),
+        size,
+        ..Default::default()
+    };
+    let allocated = cluster
+        .raw(0)
+        .get_block_locations(request)
+        .await
+        .unwrap()
+        .into_inner();
+    let block = &allocated.block_locations[0];
+    for addr in &block.locations {
+        write_replica(addr, block.block_id, content(seed, SIZE)).await;
+    }
+    let request = FinalizeWriteRequest {
+        path,
+        inode: allocated.inode,
+        size,
+        ..Default::default()
+    };
+    cluster.raw(0).finalize_write(request).await.unwrap();
+    block.block_id
 }
 
 /// The exit code and the output.
@@ -99,9 +135,8 @@ async fn fsck_names_the_files_of_snapshots_and_deep_finds_one_wrong_replica() {
     let (exit, said) = fsck(&cluster, &["--deep"]);
     assert_eq!(exit, 10, "{said}");
     for line in [
-        "DATA DAMAGED: 2 files",
-        "AT RISK: 3 files are damaged or cannot be read.",
-        "/b: damaged: the replicas of block",
+        "DATA DAMAGED: 1 file",
+        "AT RISK: 2 files are damaged or cannot be read.",
         "/b (in snapshot monday): damaged: CRC-32C",
         "/dir/sub/a (in snapshot monday): block",
     ] {
@@ -119,6 +154,55 @@ async fn fsck_names_the_files_of_snapshots_and_deep_finds_one_wrong_replica() {
         said.starts_with("DATA MISSING") && said.contains("/dir/sub/a (in snapshot monday): missing"),
         "{said}"
     );
+}
+
+/// The content of a replica, if its DataServer has one.
+async fn replica(addr: &str, block_id: u64) -> Option<Vec<u8>> {
+    read(&peer(addr), block_id).await.ok()
+}
+
+#[tokio::test]
+async fn deep_has_a_replica_replaced_that_the_checksum_or_a_majority_shows_wrong() {
+    let _turn = shared_turn();
+    let mut cluster = Cluster::new(Setup {
+        nodes: 1,
+        ..Setup::default()
+    });
+    cluster.bootstrap(0);
+    let (servers, mut data) = (cluster.servers(), DataServers::started(&cluster, 3).await);
+    let client = cluster.any_client().await;
+    // The checksum overrules a majority.
+    let summed = put_file(&cluster, "/summed", 1).await;
+    let unsummed = put_without_checksum(&cluster, "/unsummed", 2).await;
+    data.healthy(&client, EVENTUALLY).await;
+    for (n, block) in [(0, summed), (1, summed), (2, unsummed)] {
+        write_replica(&data.addr(n), block, content(9, SIZE)).await;
+    }
+    let (exit, said) = fsck(&cluster, &["--deep"]);
+    assert!(exit != 10 && !said.contains("DAMAGED"), "{said}");
+    for (n, (block, seed)) in (0..3).flat_map(|n| [(n, (summed, 1)), (n, (unsummed, 2))]) {
+        let repaired = until("the replica is back", EVENTUALLY, async || {
+            replica(&data.addr(n), block).await
+        });
+        assert!(
+            repaired.await == content(seed, SIZE),
+            "block {block} on DataServer {n}"
+        );
+    }
+
+    // Three versions without a checksum: nothing says which is right, so none is deleted.
+    for (n, seed) in [(0, 8), (1, 9)] {
+        write_replica(&data.addr(n), unsummed, content(seed, SIZE)).await;
+    }
+    let (exit, said) = fsck(&cluster, &["--deep"]);
+    assert!(
+        exit == 10 && said.contains("/unsummed: damaged: the replicas of block"),
+        "{said}"
+    );
+    for (n, seed) in [(0, 8), (1, 9), (2, 2)] {
+        assert!(replica(&data.addr(n), unsummed).await == Some(content(seed, SIZE)));
+    }
+    assert!(got(&servers, "/summed") == content(1, SIZE));
 }
 
 #[tokio::test]

@@ -366,3 +366,19 @@ async fn a_file_gives_way_to_a_directory_only_if_asked_and_if_that_comes_back_wh
     assert_eq!(scene.minfs(&restore).await.0, Exit::Mistake);
     assert_eq!(scene.cat("/t/b").await, "new");
 }
+
+#[tokio::test]
+async fn a_restore_names_the_directories_above_it_that_get_no_quota() {
+    let scene = TestEnv::unused();
+    let then = tree(&scene).await;
+    assert_eq!(scene.minfs(&["rm", "-r", "/t"]).await.0, Exit::Ok);
+    for options in [&["--dry-run"][..], &[]] {
+        let (exit, document) = scene
+            .json(&[&["restore", "--at", &then, "/t/b/c"], options].concat())
+            .await;
+        assert_eq!(
+            (exit, &document["without_quota"]),
+            (Exit::Ok, &json!(["/t", "/t/b"]))
+        );
+    }
+}

@@ -39,7 +39,7 @@ async fn only_what_differs_is_copied() {
     let (_, shown) = scene.minfs(&["sync", "-n", "--delete", &local, "minfs:/t"]).await;
     assert_eq!(
         shown,
-        "delete minfs:/t/b/d\ncopy minfs:/t/a\ncopy minfs:/t/b/c\ncopy minfs:/t/b/new\n1 files are the same\n"
+        "delete minfs:/t/b/d\ncopy minfs:/t/a\ncopy minfs:/t/b/c\ncopy minfs:/t/b/new\n1 file is the same\n"
     );
     assert_eq!(
         sync(&["--delete", "--checksum"], &local, "minfs:/t").await,

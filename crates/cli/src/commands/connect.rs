@@ -117,6 +117,17 @@ impl Connect {
         self.advice(&file, &dir, &entrance)
             .iter()
             .for_each(|line| out.summary(printable(line)));
+        let variables = [
+            ("MINFS_SERVER", &environment.server),
+            ("MINFS_ETCD", &environment.etcd),
+            ("MINFS_PROFILE", &environment.profile),
+        ];
+        // Only the default profile gives way to them: another one is named with --profile.
+        for (name, value) in variables {
+            if self.name == DEFAULT && value.is_some() {
+                out.remark(format!("warning: {name} overrides this profile: unset it"));
+            }
+        }
         Ok(Exit::Ok)
     }
 
@@ -141,7 +152,14 @@ impl Connect {
             DEFAULT => "minfs".to_owned(),
             name => format!("minfs --profile {name}"),
         };
-        let in_fstab = file.display().to_string().replace(' ', r"\040");
+        let mut in_fstab = file.display().to_string().replace(' ', r"\040");
+        let mut heading = "In /etc/fstab:".to_owned();
+        // A comma ends an option of mount(8), also if it is escaped.
+        if in_fstab.contains(',') {
+            in_fstab = format!("/etc/minfs-{}.yaml", self.name);
+            let file = quoted(file.to_owned());
+            heading = format!("In /etc/fstab, after `sudo ln -s {file} {in_fstab}`:");
+        }
         // With sudo, the person is not root.
         let uid = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
         let uid = uid.unwrap_or(rustix::process::getuid().as_raw());
@@ -150,7 +168,7 @@ impl Connect {
             format!("  {minfs} ls /"),
             format!("  mkdir -p ~/minfs && {minfs} mount --daemon -o map_root ~/minfs"),
             String::new(),
-            "In /etc/fstab:".to_owned(),
+            heading,
             format!(
                 "  minfs:/  /mnt/minfs  minfs  profile={in_fstab},map_root={uid},allow_other,_netdev,nofail  0 0"
             ),

@@ -57,7 +57,12 @@ impl Restore {
             }
         };
         let (mut exposure, mut changes) = (Exposure::default(), Vec::new());
+        let mut without_quota = Vec::new();
         let observe = |step: &Step| {
+            // A missing directory above the path comes back as a copy. The history does not say whether it had a quota.
+            if step.effect() == Action::Create && to.starts_with(&format!("{}/", step.to.path)) {
+                without_quota.push(step.to.path.clone());
+            }
             if from == to {
                 exposure.add(&root, step);
             }
@@ -108,6 +113,7 @@ impl Restore {
             "failed": Vec::from_iter(failures.iter().map(|(path, failure)| Problem::new(path.to_string(), failure))),
             "brought_back": created, "reverted": replaced, "deleted": deleted, "skipped": summary.skipped,
             "public": Vec::from_iter(public), "more_public": exposure.others, "without_versions": summary.without_versions,
+            "without_quota": without_quota,
             "with_grants": exposure.grants, "with_other_access": summary.with_other_access,
         });
         if self.dry_run {
@@ -119,6 +125,7 @@ impl Restore {
                 .iter()
                 .map(|(path, public)| format!("{path} becomes {public}")))
             .chain((exposure.others > 0).then(|| format!("{} more become public", exposure.others)))
+            .chain(without_quota.iter().map(|path| format!("{path} is made anew, and has no quota")))
             .chain(
                 summary
                     .without_versions

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chrono::Utc;
 use clap::Args;
-use minfs_client::proto::object_keys::key_of;
+use minfs_client::proto::object_keys::{ATTRIBUTES, is_sealed, key_of};
 use minfs_client::{Client, Error};
 use minfs_daemon::addresses;
 use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
@@ -62,7 +62,11 @@ impl Share {
         out: &mut Output,
     ) -> Result<Exit, Failure> {
         let (path, root) = (clean(&self.path)?, clean(&self.root)?);
-        content::files(client, 1).stat_file(&path).await?;
+        let node = content::files(client, 1).stat_file(&path).await?;
+        if node.extended.get(ATTRIBUTES).is_some_and(|it| is_sealed(it)) {
+            let why = format!("{path} is encrypted with a customer's key (SSE-C), which a link cannot carry");
+            return Err(Error::FailedPrecondition(why).into());
+        }
         let object = object_of(&path, &root)?;
         let (endpoint, key) = self.gateway(client, profile).await?;
         let ((scheme, host), now) = (endpoint.parts(), Utc::now());

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use minfs_client::Client;
+use minfs_client::keys::{AccessKey, VARIABLES};
 use minfs_daemon::problems::Problems;
 use minfs_s3::Webhooks;
 use minfs_security::Https;
@@ -33,6 +34,8 @@ pub struct Startup {
     pub webhooks: Arc<Webhooks>,
     /// What is not done.
     pub problems: Problems,
+    /// The id of the gateway's own key. It hides a user's key with the same id.
+    pub own_key: Option<String>,
     files: GatewayFiles,
     root: String,
     /// Those that are not made yet.
@@ -57,6 +60,9 @@ impl Startup {
                     .unwrap_or_default(),
             ),
             problems: Problems::default(),
+            own_key: AccessKey::from_variables(VARIABLES)
+                .unwrap_or_default()
+                .map(|key| key.id),
             files: files.clone(),
             root: root.to_owned(),
             buckets: buckets.names().into_iter().map(str::to_owned).collect(),
@@ -96,7 +102,16 @@ impl Startup {
             }
             // An operator may have corrected the file, or a secret may have come.
             let pending = match Setup::of_gateway(&self.files, &self.root).map_err(Failure::Usage)? {
-                Some(setup) => setup.apply(client, &self.webhooks, self.pending.as_ref()).await?,
+                Some(setup) => {
+                    let hidden = self.own_key.as_deref().and_then(|id| {
+                        let user = setup.holder_of(id)?;
+                        Some(format!(
+                            "the key {id} of {user} does not work, because the server's own key has this id (--apply)"
+                        ))
+                    });
+                    set("keys", Vec::from_iter(hidden));
+                    setup.apply(client, &self.webhooks, self.pending.as_ref()).await?
+                }
                 None => Vec::new(),
             };
             set(

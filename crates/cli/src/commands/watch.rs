@@ -7,7 +7,7 @@ use clap::Args;
 use futures::{StreamExt, stream};
 use minfs_client::proto::object_keys::UPLOADS;
 use minfs_client::{Client, Error, Kind, Moment, Node};
-use minfs_s3::may_be_partial;
+use minfs_s3::{EVENTS, may_be_partial};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -77,7 +77,7 @@ impl Watch {
                 Ok(Some(Ok(changes))) => {
                     for changed in changes
                         .iter()
-                        .filter(|it| !it.path.split('/').any(|name| name == UPLOADS))
+                        .filter(|it| !it.path.split('/').any(|name| name == UPLOADS || name == EVENTS))
                     {
                         waiting.remove(&changed.path);
                         match changed.node.as_ref().is_some_and(may_be_partial) && waiting.len() < MAX_WAITING

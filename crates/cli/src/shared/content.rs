@@ -86,7 +86,7 @@ pub(crate) async fn download(
 pub(crate) fn remark_on_replicas(out: &Output, under_replicated_blocks: u64) {
     if under_replicated_blocks > 0 {
         out.note(format!(
-            "{under_replicated_blocks} blocks have fewer replicas than wanted; the cluster will create the others"
+            "{under_replicated_blocks} blocks have fewer replicas or shards than wanted; the cluster will create the others"
         ));
     }
 }

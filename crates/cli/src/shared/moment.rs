@@ -46,14 +46,21 @@ impl At {
 async fn find(client: &Client, typed: &str) -> Result<Moment, Failure> {
     let now = Local::now();
     let time = parse_time(typed, now).map_err(Failure::Usage);
-    if !is_never_a_name(typed) {
-        let snapshots = match client.snapshots().await {
-            Err(Error::Denied(_)) if !matches!(time, Ok(None)) => Vec::new(),
-            answer => answer?.snapshots,
+    let may_be_a_name = !is_never_a_name(typed);
+    let is_past = matches!(time, Ok(Some(time)) if time <= now);
+    let mut history = minfs_proto::v1::ListSnapshotsResponse::default();
+    if may_be_a_name || is_past {
+        history = match client.snapshots().await {
+            Err(Error::Denied(_)) if !matches!(time, Ok(None)) => history,
+            answer => answer?,
         };
-        if let Some(snapshot) = snapshots.iter().find(|snapshot| snapshot.name == typed) {
-            return Ok(Moment::of_change(snapshot.at));
-        }
+    }
+    if let Some(snapshot) = history
+        .snapshots
+        .iter()
+        .find(|snapshot| may_be_a_name && snapshot.name == typed)
+    {
+        return Ok(Moment::of_change(snapshot.at));
     }
     let time =
         time?.ok_or_else(|| Error::NotFound(format!("no snapshot or time: {typed} (possible: {FORMS})")))?;
@@ -61,7 +68,7 @@ async fn find(client: &Client, typed: &str) -> Result<Moment, Failure> {
         let message = format!("{typed} is in the future: {}", time.to_rfc3339());
         return Err(Failure::Usage(message));
     }
-    let moment = Moment::time(time.timestamp_millis());
+    let moment = Moment::corrected(time.timestamp_millis(), &history);
     // The servers refuse the root before the cluster existed. For another path they would only say "not found".
     match client.at(moment).stat("/").await {
         Ok(_) | Err(Error::Denied(_)) => Ok(moment),

@@ -230,6 +230,12 @@ pub(crate) fn print_error(message: &str) {
     let _ = writeln!(io::stderr(), "minfs: {message}");
 }
 
+/// A number with the words that fit it: `1 file`, or `2 files`.
+pub(crate) fn counted(number: impl ToString, one: &str, several: &str) -> String {
+    let number = number.to_string();
+    format!("{number} {}", if number == "1" { one } else { several })
+}
+
 pub(crate) fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Directory => "directory",

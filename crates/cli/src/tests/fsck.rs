@@ -108,7 +108,7 @@ async fn the_text_output_names_problems_and_what_to_do() {
     let (exit, printed) = minfs(&server, &["fsck"]).await;
     assert_eq!(exit, Exit::Differences);
     let expected = "\
-DATA MISSING: 1 files cannot be read completely
+DATA MISSING: 1 file cannot be read completely
 
 13 files, 24 blocks, 1024 bytes
          9 healthy

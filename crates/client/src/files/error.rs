@@ -8,6 +8,9 @@ use crate::{Error, Reason};
 /// How the message of a read ends if each DataServer has answered that it lacks the block, or has a damaged one.
 pub(super) const NO_REPLICA: &str = "; no replica is left";
 
+/// The same for a coded block.
+pub(super) const NO_SHARDS: &str = "; too few good shards are left";
+
 /// Why a transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
@@ -69,7 +72,9 @@ impl TransferError {
         match self {
             TransferError::Meta(Error::Unavailable(_) | Error::OutcomeUnknown(_)) => true,
             TransferError::Meta(error) => error.reason() == Some(Reason::TooFewDataServers),
-            TransferError::DataServers(message) => !message.ends_with(NO_REPLICA),
+            TransferError::DataServers(message) => {
+                !message.ends_with(NO_REPLICA) && !message.ends_with(NO_SHARDS)
+            }
             TransferError::Local { .. } | TransferError::Changed(_) | TransferError::Damaged(_) => false,
         }
     }

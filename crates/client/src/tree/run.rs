@@ -6,7 +6,6 @@ mod finish;
 mod preview;
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures::StreamExt;
 use futures::future::{BoxFuture, FutureExt, join_all, try_join};
@@ -116,23 +115,19 @@ pub(super) async fn run(plan: &Plan<'_>, is_preview: bool, observe: impl FnMut(&
     Ok(run.summary)
 }
 
-/// After a clock that was ahead, changes have times of the future. A restore to a time would take them all back.
+/// Refuses to restore a time whose changes have stamps of the future, because a clock was ahead. The restore would take all of
+/// them back. That happens before state format 16, and with a moment that does not come from [`Client::moment_at`].
 async fn check_times(present: &Client, path: &str, at: Moment) -> Result<()> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let latest = i64::try_from(now.as_millis()).unwrap_or(0) + MAX_CLOCK_SKEW_MS;
-    if at == Moment::time(at.unix_ms())
-        && at.unix_ms() < latest
-        && present
-            .present_moment(path)
-            .await
-            .is_ok_and(|last| last.unix_ms() > latest)
-        && !present
-            .snapshots()
-            .await?
-            .snapshots
-            .iter()
-            .any(|it| it.at == at.number() && !it.name.starts_with(TEMPORARY_SNAPSHOT))
-    {
+    let latest = crate::moment::now_ms().saturating_add(MAX_CLOCK_SKEW_MS);
+    if at != Moment::time(at.unix_ms()) || at.unix_ms() >= latest {
+        return Ok(());
+    }
+    let Ok((last, history)) = tokio::try_join!(present.present_moment(path), present.snapshots()) else {
+        return Ok(());
+    };
+    let is_ahead = last.unix_ms() > latest || Moment::corrected(at.unix_ms(), &history) != at;
+    let mut snapshots = history.snapshots.iter();
+    if is_ahead && !snapshots.any(|it| it.at == at.number() && !it.name.starts_with(TEMPORARY_SNAPSHOT)) {
         let why =
             "a clock is or was wrong: the last changes have times of the future. Restore from a snapshot";
         return Err(Error::FailedPrecondition(why.into()));

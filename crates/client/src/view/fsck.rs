@@ -161,9 +161,11 @@ impl std::fmt::Display for Verdict {
         match self {
             Verdict::Healthy => f.write_str("HEALTHY: every file has all its replicas"),
             Verdict::Unreported => f.write_str("HEALTHY: no replica is known to be missing"),
-            Verdict::Degraded => {
-                f.write_str("NOT HEALTHY: every file can be read, but some replicas are missing or damaged")
-            }
+            Verdict::Degraded => f.write_str(
+                "NOT HEALTHY: every file can be read, but some replicas or shards are missing or damaged",
+            ),
+            Verdict::Missing(1) => f.write_str("DATA MISSING: 1 file cannot be read completely"),
+            Verdict::Damaged(1) => f.write_str("DATA DAMAGED: 1 file does not match its checksum"),
             Verdict::Missing(files) => write!(f, "DATA MISSING: {files} files cannot be read completely"),
             Verdict::Damaged(files) => write!(f, "DATA DAMAGED: {files} files do not match their checksums"),
         }

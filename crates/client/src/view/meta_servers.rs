@@ -125,6 +125,10 @@ impl Statuses {
             if let Ok(info) = &info {
                 named.extend(info.master_meta_server.iter().map(host_port));
                 named.extend(info.slave_meta_server.iter().map(host_port));
+                // A server tells only an administrator who it is. To others, its second address would look like one more server.
+                statuses.0.retain(|addr, answer| {
+                    named.is_empty() || named.contains(addr) || !matches!(answer, Err(Error::Denied(_)))
+                });
             }
             statuses.ask(client, named).await;
             (statuses, info.map(drop))

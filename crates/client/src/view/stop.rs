@@ -27,12 +27,36 @@ pub enum StopRisk {
     Unreadable { blocks: u64, servers: usize },
     /// So many blocks would have one replica left, and should have more.
     SingleReplica { blocks: u64 },
+    /// Too few DataServers would be left to take new blocks. Reads would go on.
+    WritesStop { description: String },
+    /// So many healthy blocks would have no spare replica or shard, as always with two replicas or one parity shard.
+    WithoutRedundancy { blocks: u64 },
+}
+
+impl StopRisk {
+    /// Whether files could not be read.
+    pub fn stops_reads(&self) -> bool {
+        matches!(self, StopRisk::Reported { .. } | StopRisk::Unreadable { .. })
+    }
+
+    /// Whether it is only a warning. It would be the same at any other time, so it is no reason to wait.
+    pub fn is_warning(&self) -> bool {
+        matches!(self, StopRisk::WithoutRedundancy { .. })
+    }
 }
 
 impl fmt::Display for StopRisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            StopRisk::Reported { description } => f.write_str(description),
+            StopRisk::Reported { description } | StopRisk::WritesStop { description } => {
+                f.write_str(description)
+            }
+            StopRisk::WithoutRedundancy { blocks } => {
+                write!(
+                    f,
+                    "{blocks} blocks stay readable, but have no spare replica or shard meanwhile"
+                )
+            }
             StopRisk::Unreadable { blocks, servers: 1 } => {
                 write!(
                     f,
@@ -55,7 +79,7 @@ impl fmt::Display for StopRisk {
     }
 }
 
-/// What would follow if these servers stopped together. Empty: they can be stopped. `names` are names of MetaServers, and
+/// What would follow if these servers stopped together. They can be stopped if it has only warnings. `names` are names of MetaServers, and
 /// ids or addresses of DataServers.
 ///
 /// # Errors
@@ -63,11 +87,18 @@ impl fmt::Display for StopRisk {
 pub fn check_stop<'a>(client: &'a Client, names: &'a [String]) -> BoxFuture<'a, Result<Vec<StopRisk>>> {
     Box::pin(async move {
         let (mut risks, mut blocks, mut single, mut from) = (Vec::new(), 0, 0, 0);
+        let mut unspared = 0;
         loop {
             let node = names.join(",");
             let page = client.check_stop(CheckStopRequest { node, from }).await?;
             let reported = page.problems.into_iter();
-            risks.extend(reported.map(|description| StopRisk::Reported { description }));
+            risks.extend(
+                reported.map(|description| match description == page.stops_writes {
+                    true => StopRisk::WritesStop { description },
+                    false => StopRisk::Reported { description },
+                }),
+            );
+            unspared += page.without_redundancy;
             blocks += page.last_replicas;
             single += page.single_replicas;
             from = page.next;
@@ -78,6 +109,7 @@ pub fn check_stop<'a>(client: &'a Client, names: &'a [String]) -> BoxFuture<'a, 
         let servers = names.len();
         risks.extend((blocks > 0).then_some(StopRisk::Unreadable { blocks, servers }));
         risks.extend((single > 0).then_some(StopRisk::SingleReplica { blocks: single }));
+        risks.extend((unspared > 0).then_some(StopRisk::WithoutRedundancy { blocks: unspared }));
         Ok(risks)
     })
 }

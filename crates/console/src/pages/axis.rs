@@ -114,7 +114,7 @@ pub(crate) async fn axis(visit: &Visit) -> Result<Response> {
     let grid = GRID
         .iter()
         .filter(|_| !is_complete)
-        .map(|minutes| Moment::time(now - minutes * 60_000).number());
+        .map(|minutes| Moment::corrected(now - minutes * 60_000, &past).number());
     for at in before.chain(grid.filter(|at| *at > past.horizon)) {
         stops.entry(at).or_default();
     }

@@ -149,6 +149,7 @@ struct Stop<'a> {
     ends: bool,
     /// The answer of `safe-to-stop`.
     risks: Vec<String>,
+    warnings: Vec<String>,
 }
 
 pub(crate) async fn form(visit: &Visit) -> Result<Response> {
@@ -170,7 +171,16 @@ pub(crate) async fn form(visit: &Visit) -> Result<Response> {
         server,
         is_drain,
         ends,
-        risks: risks.iter().map(ToString::to_string).collect(),
+        risks: risks
+            .iter()
+            .filter(|it| !it.is_warning())
+            .map(ToString::to_string)
+            .collect(),
+        warnings: risks
+            .iter()
+            .filter(|it| it.is_warning())
+            .map(ToString::to_string)
+            .collect(),
     };
     visit.page("cluster", title, &page)
 }

@@ -24,7 +24,7 @@ pub(super) enum Kind {
 const FOR_FORMER_RELEASES: &str = "this-DataServer-has-packs-and-needs-a-newer-release";
 
 /// What a data directory has.
-pub(super) const ENTRIES: [&str; 12] = [
+pub(super) const ENTRIES: [&str; 13] = [
     "lock",
     "id",
     "cluster",
@@ -32,6 +32,7 @@ pub(super) const ENTRIES: [&str; 12] = [
     minfs_daemon::copies::MARK,
     "metaservers",
     "served",
+    "known-at",
     "scrub",
     super::disk::PROBE,
     "blocks",

@@ -38,6 +38,7 @@ impl ToProto for AppendEntriesRequest<TypeConfig> {
 
     fn to_proto(self) -> pb::AppendRequest {
         pb::AppendRequest {
+            clock_ms: 0,
             vote: Some(self.vote.to_proto()),
             prev_log_id: self.prev_log_id.map(ToProto::to_proto),
             entries: self.entries.into_iter().map(ToProto::to_proto).collect(),
@@ -90,6 +91,7 @@ impl From<StreamAppendResult<TypeConfig>> for AppendOutcome {
             }
         };
         AppendOutcome(pb::AppendResponse {
+            clock_ms: 0,
             outcome: Some(outcome),
         })
     }

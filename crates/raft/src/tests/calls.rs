@@ -243,6 +243,7 @@ async fn invalid_requests_are_refused() {
     let mut caller = Caller::of(&node, cluster).await;
 
     let good = pb::AppendRequest {
+        clock_ms: 0,
         vote: leader_vote(2),
         entries: vec![entry(1, 0)],
         ..Default::default()
@@ -319,6 +320,7 @@ async fn terms_far_ahead_and_contradicting_logs_are_refused() {
     let node = TestNode::start("meta-1", Some(cluster)).await;
     let mut caller = Caller::of(&node, cluster).await;
     let append = |term, prev: Option<LogId>, entries| pb::AppendRequest {
+        clock_ms: 0,
         vote: leader_vote(term),
         prev_log_id: prev.map(ToProto::to_proto),
         entries,
@@ -396,6 +398,7 @@ async fn invalid_snapshots_are_refused_and_leave_no_files() {
     let node = TestNode::start("meta-1", Some(cluster)).await;
     let mut caller = Caller::of(&node, cluster).await;
     let append = pb::AppendRequest {
+        clock_ms: 0,
         vote: leader_vote(2),
         entries: vec![entry(1, 0), entry(1, 1), entry(1, 2)],
         leader_commit: Some(log_id(1, 1, 1).to_proto()),

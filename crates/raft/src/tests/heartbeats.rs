@@ -46,6 +46,7 @@ impl RaftService for Follower {
             let mut requests = requests?;
             let request = requests.message().await.ok()??;
             let answer = Ok(pb::AppendResponse {
+                clock_ms: 0,
                 outcome: Some(pb::append_response::Outcome::Success(true)),
             });
             match request.leader_commit.unwrap().index {

@@ -133,6 +133,7 @@ fn request(index: u64, bytes: usize) -> AppendEntriesRequest<TypeConfig> {
 fn matching(index: u64) -> Result<pb::AppendResponse, Status> {
     let outcome = pb::append_response::Outcome::PartialSuccess(log_id(1, 1, index).to_proto());
     Ok(pb::AppendResponse {
+        clock_ms: 0,
         outcome: Some(outcome),
     })
 }

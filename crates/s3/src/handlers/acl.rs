@@ -11,6 +11,7 @@ use crate::handlers::fields::{owner, text_of};
 use crate::policy::access::Stored;
 use crate::policy::acl::{self, Acl, ObjectAcl};
 use crate::policy::actions::Action;
+use crate::store::error::StoreError;
 use crate::store::{access, buckets, fields};
 
 /// The most grants of a list, as in AWS.
@@ -189,18 +190,29 @@ fn check_allowed(bucket: &Stored, acl: &Acl) -> S3Result<()> {
 }
 
 /// What an object stores for this list.
-pub(crate) fn for_object(bucket: &Stored, object: (&str, &str), acl: Acl) -> S3Result<Option<ObjectAcl>> {
+pub(crate) async fn for_object(
+    call: &Call,
+    bucket: &Stored,
+    object: (&str, &str),
+    acl: Acl,
+) -> S3Result<Option<ObjectAcl>> {
     check_allowed(bucket, &acl)?;
     let lets_change = |(grantee, permission): &(acl::Grantee, _)| {
         *grantee == acl::Grantee::Everybody
             && [acl::Permission::WriteAcp, acl::Permission::FullControl].contains(permission)
     };
-    match acl.0.iter().any(lets_change) {
-        true => Err(not_implemented(
+    if acl.0.iter().any(lets_change) {
+        return Err(not_implemented(
             "WRITE_ACP or FULL_CONTROL of an object for AllUsers",
-        )),
-        false => Ok(bucket.for_object(object.0, object.1, acl)),
+        ));
     }
+    let mut stored = bucket.for_object(object.0, object.1, acl);
+    if let Some(stored) = &mut stored {
+        let own = call.session.store.own_session();
+        let last = own.client().lagging().last_change(own.store.root.as_str()).await;
+        stored.since = Some(last.map_err(StoreError::from)?.number());
+    }
+    Ok(stored)
 }
 
 /// A bucket is its own bucket: the canned lists that name the owner of that mean nothing.
@@ -329,7 +341,7 @@ pub(crate) async fn put_object_acl(
     .await?;
     let settings = call.session.bucket(at.0).await?;
     check_has_acls(&settings.access.stored)?;
-    let acl = for_object(&settings.access.stored, at, acl)?;
+    let acl = for_object(&call, &settings.access.stored, at, acl).await?;
     if acl != object.attributes.acl {
         fields::set_field(&call.session, at, &object, ("acl", fields::json_of(acl))).await?;
     }

@@ -54,7 +54,7 @@ pub(crate) fn seconds(time: Timestamp) -> i64 {
     OffsetDateTime::from(time).unix_timestamp()
 }
 
-/// Whether `Last-Modified` is in the future. After a clock was ahead, all changes have the same date until it has come.
+/// Whether `Last-Modified` is in the future. The object was then stored while a clock was ahead, and later versions have earlier dates.
 fn is_ahead(object: &Object) -> bool {
     seconds(last_modified(&object.node)) > now_ms() / 1000
 }

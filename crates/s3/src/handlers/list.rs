@@ -95,6 +95,7 @@ pub(crate) async fn list_objects(
         prefix: input.prefix.clone().unwrap_or_default(),
         delimiter: input.delimiter.clone().unwrap_or_default(),
         limit: limit(input.max_keys)?,
+        time_limit: Some(list::TIME_LIMIT),
         ..Wanted::default()
     };
     wanted.begin_behind(key_of_marker(input.marker.as_ref()).as_ref());
@@ -127,6 +128,7 @@ pub(crate) async fn list_objects_v2(
         prefix: input.prefix.clone().unwrap_or_default(),
         delimiter: input.delimiter.clone().unwrap_or_default(),
         limit: limit(input.max_keys)?,
+        time_limit: Some(list::TIME_LIMIT),
         ..Wanted::default()
     };
     let token = input.continuation_token.as_ref();

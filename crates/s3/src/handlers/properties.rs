@@ -82,7 +82,7 @@ pub(crate) async fn new_object(
     if stored.ownership == Some(Ownership::BucketOwnerPreferred) && is_for_owner {
         (owner, acl) = (call.owners(bucket).await?.of_bucket(), Acl::default());
     }
-    attributes.acl = for_object(stored, (bucket, key), resolved(&call, acl, &owner).await?)?;
+    attributes.acl = for_object(&call, stored, (bucket, key), resolved(&call, acl, &owner).await?).await?;
     // A file keeps its uid when another user overwrites it.
     if call.user().is_none() || call.session.store.users().await?.are_several() {
         attributes.owner = Some(owner);

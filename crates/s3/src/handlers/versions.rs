@@ -7,7 +7,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::call::Call;
 use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner, time_of_change};
 use crate::store::attributes::{Attributes, etag_of};
-use crate::store::list::Wanted;
+use crate::store::list::{self, Wanted};
 use crate::store::objects::size_of_object;
 use crate::store::versions;
 
@@ -21,6 +21,7 @@ pub(crate) async fn list_object_versions(
         prefix: input.prefix.clone().unwrap_or_default(),
         delimiter: input.delimiter.clone().unwrap_or_default(),
         limit: limit(input.max_keys)?,
+        time_limit: Some(list::TIME_LIMIT),
         ..Wanted::default()
     };
     wanted.begin_behind(key_of_marker(input.key_marker.as_ref()).as_ref());
@@ -34,19 +35,25 @@ pub(crate) async fn list_object_versions(
     let (page, next) =
         versions::page_of_versions(&call.session, &input.bucket, wanted.clone(), behind).await?;
     let owners = call.owners(&input.bucket).await?;
-    let last = page.last().filter(|_| next.is_some());
+    // A page that has run out of time goes on behind the keys that it has skipped. A full one goes on behind its last entry.
+    let last = page.last().filter(|last| {
+        next.as_ref()
+            .is_some_and(|next| page.len() == wanted.limit as usize || next.key == last.key)
+    });
+    let marker = last.map(|last| (last.key.clone(), if last.id.is_empty() { 0 } else { last.stored }));
+    let marker = marker.or(next.map(|next| (next.key, next.version)));
     let mut output = ListObjectVersionsOutput {
         name: Some(input.bucket.clone()),
-        is_truncated: Some(last.is_some()),
+        is_truncated: Some(marker.is_some()),
         max_keys: Some(wanted.limit),
         prefix: Some(encoding.of(wanted.prefix)),
         key_marker: Some(encoding.of(input.key_marker.unwrap_or_default())),
         version_id_marker: input.version_id_marker,
-        next_key_marker: last.map(|last| encoding.marker(last.key.clone())),
+        next_key_marker: marker.as_ref().map(|(key, _)| encoding.marker(key.clone())),
         // This id never means another version. `null` does, when that version is deleted.
-        next_version_id_marker: last
-            .filter(|last| !last.id.is_empty())
-            .map(|last| version_id(last.stored)),
+        next_version_id_marker: marker
+            .filter(|(_, stored)| *stored > 0)
+            .map(|(_, stored)| version_id(stored)),
         delimiter: input
             .delimiter
             .filter(|text| !text.is_empty())

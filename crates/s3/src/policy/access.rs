@@ -112,6 +112,7 @@ impl Stored {
             grants,
             of: self.name_of(bucket, key),
             epoch: self.epoch(),
+            since: None,
         })
     }
 

@@ -132,4 +132,8 @@ pub(crate) struct ObjectAcl {
     pub(super) of: String,
     /// See [`Stored::closed`](super::access::Stored::closed).
     pub(super) epoch: u64,
+    /// The stamp of the cluster's last change when it was set. A later rename of a folder above the object ends it, so the object
+    /// does not become public again when that folder returns. Release 0.5.0 has stored none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) since: Option<u64>,
 }

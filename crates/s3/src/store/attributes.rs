@@ -214,6 +214,9 @@ impl Attributes {
         attributes.content.iter_mut().for_each(OfContent::remove_invalid);
         attributes.version.take_if(|id| !is_token(id));
         attributes
+            .acl
+            .take_if(|acl| acl.since.unwrap_or(0) < node.renamed);
+        attributes
             .owner
             .take_if(|name| name.len() > MAX_OWNER || name.contains(char::is_control));
         attributes

@@ -254,7 +254,7 @@ async fn delete_version(session: &Session, bucket: &str, deletion: &Deletion, id
 }
 
 /// The directory beside the buckets with what events need. No bucket can have this name.
-pub(crate) const EVENTS: &str = ".minfs-events";
+pub const EVENTS: &str = ".minfs-events";
 
 /// A name in it whose history has the keys that have lost a version, each as `BUCKET/KEY` in the attribute of this name.
 pub(crate) const ERASED: &str = ".erased";

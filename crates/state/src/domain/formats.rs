@@ -142,3 +142,13 @@ pub const WITH_SOFT_RECALLS: u32 = 16;
 pub const WITH_SESSION_LIMITS: u32 = 16;
 /// The state records when something was last deleted forever.
 pub const WITH_ERASURE_STAMP: u32 = 16;
+/// Stamps measure the real time again after a clock was ahead.
+pub const WITH_CLOCK_CORRECTIONS: u32 = 16;
+/// A directory with content cannot be moved into a bucket that has a default retention.
+pub const WITH_RETENTION_ON_MOVES: u32 = 16;
+/// A directory records when it was last renamed, so that the S3 ACLs below it end.
+pub const WITH_RENAME_STAMPS: u32 = 16;
+/// The blocks that an append or another edit writes get the replication factor of their file.
+pub const WITH_FACTOR_OF_EDITS: u32 = 16;
+/// The leader skips block numbers when a MetaServer moves.
+pub const WITH_SKIPPED_BLOCKS: u32 = 16;

@@ -72,6 +72,7 @@ fn format_of_upkeep_op(op: &UpkeepOp) -> u32 {
         UpkeepOp::SetErasure(_) | UpkeepOp::SetStorage { .. } => WITH_SHARDS,
         UpkeepOp::MoveReplica { block, .. } if block.shard().is_some() => WITH_SHARDS,
         UpkeepOp::RequireEncryption(_) | UpkeepOp::SetDataServerEncryption { .. } => WITH_ENCRYPTION,
+        UpkeepOp::SkipBlocks { .. } => WITH_SKIPPED_BLOCKS,
         UpkeepOp::SetReplication { .. } => WITH_SET_REPLICATION,
         UpkeepOp::SetDataServerAssembles { wide: true, .. } => WITH_WIDE_BLOCKS,
         UpkeepOp::SetDataServerAssembles { wide: false, .. } => WITH_PATCHED_BLOCKS,

@@ -239,6 +239,7 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
         }),
         UpkeepOp::AddServedTime { ms } => P::AddServedTime(*ms),
         UpkeepOp::BeginEpoch { skip } => P::BeginEpoch(*skip),
+        UpkeepOp::SkipBlocks { skip } => P::SkipBlocks(*skip),
         UpkeepOp::RaiseFormat { format } => P::RaiseFormat(*format),
     }
 }
@@ -388,6 +389,7 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
             ends,
         })),
         P::AddServedTime(ms) => Op::Upkeep(UpkeepOp::AddServedTime { ms }),
+        P::SkipBlocks(skip) => Op::Upkeep(UpkeepOp::SkipBlocks { skip }),
         P::BeginEpoch(skip) => Op::Upkeep(UpkeepOp::BeginEpoch { skip }),
         P::RaiseFormat(format) => Op::Upkeep(UpkeepOp::RaiseFormat { format }),
         P::ChangeUser(change) => Op::User(user_op_from_proto(change)?),

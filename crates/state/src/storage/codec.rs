@@ -190,6 +190,8 @@ struct CountersRecord {
     /// Since format 16.
     #[prost(fixed64, tag = "29")]
     last_erased: u64,
+    #[prost(message, repeated, tag = "30")]
+    corrections: Vec<minfs_proto::v1::ClockCorrection>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -457,6 +459,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         coded_below,
         encryption_required,
         last_erased,
+        corrections,
     } = counters;
     encode(&CountersRecord {
         next_inode,
@@ -482,6 +485,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         coded_below,
         encryption_required,
         last_erased: last_erased.0,
+        corrections: corrections.all().to_vec(),
     })
 }
 
@@ -510,6 +514,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         coded_below,
         encryption_required,
         last_erased,
+        corrections,
     } = decode("counters", bytes)?;
     Ok(Counters {
         next_inode,
@@ -542,6 +547,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         coded_below,
         encryption_required,
         last_erased: Stamp(last_erased),
+        corrections: corrections.into_iter().collect(),
     })
 }
 

@@ -156,6 +156,8 @@ fn registration_of(n: u32) -> Op {
 
 fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
     HeartbeatReceived {
+        known_at: Vec::new(),
+        lacks_acknowledged: false,
         id: format!("ds-{n}"),
         addr: format!("host-{n}:800{n}"),
         corrupt: vec![],

@@ -45,6 +45,7 @@ pub(super) async fn snapshots(backend: &Backend, call: &Call) -> Result<v1::List
         horizon: counters.horizon.0,
         latest_horizon: counters.latest_horizon.0,
         last_erased: counters.last_erased.0,
+        corrections: counters.corrections.all().to_vec(),
         holding_space,
         keep_ms: backend.settings.history_keep.as_millis().try_into().ok(),
     })

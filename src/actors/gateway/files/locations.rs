@@ -111,7 +111,7 @@ async fn locate_now(
     let (contents, extents) = (request.contents, request.extents);
     let scan = backend.scanner.scan(call, move |view| {
         let look = reader.look(view)?;
-        let (name, entry, arrived) = by_name_or_inode(
+        let (name, entry, arrival) = by_name_or_inode(
             view,
             look.demand(),
             (&target, request.inode),
@@ -163,7 +163,8 @@ async fn locate_now(
             }
         }
         located.node = Some(v1::Node {
-            arrived,
+            arrived: arrival.arrived.0,
+            renamed: arrival.renamed.0,
             ..node(view, name, entry, at)?
         });
         answer.merge(&located)?;

@@ -197,14 +197,19 @@ fn version_to_proto(
     let node = version
         .entry()
         .map(|entry| node(view, String::new(), entry.clone(), version.stored));
-    let arrived = version
-        .present_in()
-        .map_or(Ok(Stamp::default()), |directory| arrival(view, directory))?
-        .0;
+    let moves = arrival(view, version.directory())?;
+    let (arrived, renamed) = (
+        version.present_in().map_or(0, |_| moves.arrived.0),
+        moves.renamed.0,
+    );
     Ok(v1::ObjectVersion {
         key,
         id: version.id.clone(),
-        node: node.transpose()?.map(|node| v1::Node { arrived, ..node }),
+        node: node.transpose()?.map(|node| v1::Node {
+            arrived,
+            renamed,
+            ..node
+        }),
         stored: version.stored.0,
         is_latest: version.is_latest,
     })
@@ -224,7 +229,7 @@ fn to_proto(
         });
     };
     if at == Stamp::PRESENT && last.0 != version.directory {
-        *last = (version.directory, arrival(view, version.directory)?);
+        *last = (version.directory, arrival(view, version.directory)?.arrived);
     }
     let arrived = if version.entry.is_file() { last.1.0 } else { 0 };
     Ok(v1::FoundObject {

@@ -17,7 +17,7 @@ use minfs_state::domain::history::read_versions::place_at;
 use minfs_state::domain::names::inodes::{Found, resolve};
 use minfs_state::domain::state::{Entry, EntryKind, Stamp};
 use minfs_state::domain::tables::ReadTables;
-use minfs_state::domain::tree::buckets::arrival;
+use minfs_state::domain::tree::buckets::{Arrival, arrival};
 use minfs_state::domain::tree::object_lock::now;
 use minfs_state::domain::tree::walk::{Dentry, LastLink, entry_before_rename};
 use minfs_state::encoding::{
@@ -54,7 +54,7 @@ pub(super) async fn stat(
     let (reader, since_ms) = (call.reader(), backend.settings.member_since_ms);
     let stat = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
-        let (name, entry, arrived) =
+        let (name, entry, arrival) =
             by_name_or_inode(view, look.demand(), (&target, request.inode), at, last_link)?;
         check_existed(since_ms, view, entry.inode, at)?;
         let sight = look.access.sight_of(view, &entry)?;
@@ -71,7 +71,8 @@ pub(super) async fn stat(
         };
         let node = node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?;
         Ok(v1::Node {
-            arrived,
+            arrived: arrival.arrived.0,
+            renamed: arrival.renamed.0,
             is_being_written: is_being_written && (has_writer || node.md5.is_empty()),
             encryption_required,
             ..node
@@ -182,14 +183,14 @@ fn existing(
     })
 }
 
-/// The same for a request that may have an inode. Then it names a [`Handle`]. Returns the name, the entry, and `Node::arrived`.
+/// The same for a request that may have an inode. Then it names a [`Handle`]. Returns the name, the entry, and when its key came to its place.
 pub(super) fn by_name_or_inode(
     view: &StateView<'_>,
     demand: Demand<'_>,
     (target, inode): (&Target, u64),
     at: Stamp,
     last_link: LastLink,
-) -> Result<(String, Entry, u64), ScanError> {
+) -> Result<(String, Entry, Arrival), ScanError> {
     if inode == 0 {
         let Found {
             directory,
@@ -197,11 +198,19 @@ pub(super) fn by_name_or_inode(
             entry,
         } = existing(view, demand, target, at, last_link)?;
         let has_key = at == Stamp::PRESENT && entry.is_file();
-        return Ok((name, entry, if has_key { arrival(view, directory)?.0 } else { 0 }));
+        return Ok((
+            name,
+            entry,
+            if has_key {
+                arrival(view, directory)?
+            } else {
+                Arrival::default()
+            },
+        ));
     }
     let (target, inode) = (target.clone(), InodeId(inode));
     let found = resolve(view, demand, &Handle { target, inode }, at)??;
-    Ok((found.name, found.entry, 0))
+    Ok((found.name, found.entry, Arrival::default()))
 }
 
 pub(super) fn directory_at(

@@ -66,6 +66,7 @@ pub(super) async fn check_files(
     super::check_complete(&reports)?;
     let page = Page {
         describes_all: request.describe_all,
+        with_history: request.with_history,
         ..Page::new(&reports, request.max_problems, call.deadline.halfway())
     };
     let scan = backend.scanner.scan_large(call, move |view| match kept {
@@ -104,6 +105,7 @@ struct Page {
     addresses: HashMap<ServerId, String>,
     max_problems: usize,
     describes_all: bool,
+    with_history: bool,
     /// When the page must end, full or not.
     until: Instant,
     problem_bytes: usize,
@@ -121,6 +123,7 @@ impl Page {
                 .collect(),
             max_problems: max_problems as usize,
             describes_all: false,
+            with_history: false,
             until,
             problem_bytes: 0,
             answer: CheckFilesResponse::default(),
@@ -152,7 +155,7 @@ impl Page {
         } else if after.is_none() {
             self.add(view, path, &entry, None)?;
         }
-        if self.answer.next.is_empty() && kept_files::may_exist(view)? {
+        if self.answer.next.is_empty() && (self.with_history || kept_files::may_exist(view)?) {
             self.answer.next_kept = Position::before(InodeId::ROOT).to_string();
         }
         self.answer.counts = Some(self.counts);
@@ -173,6 +176,9 @@ impl Page {
             .and_then(Result::ok);
         let scope = real.as_ref().unwrap_or(path);
         let mut walk = Walk::new(view, after)?;
+        if self.with_history {
+            walk = walk.with_history();
+        }
         for _ in 0..PAGE_RECORDS {
             if let Some(file) = walk.step()?
                 && let Some(Ok(path)) =

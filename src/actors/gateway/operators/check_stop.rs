@@ -7,9 +7,10 @@ use std::time::Instant;
 
 use minfs_proto::admin::{CheckStopRequest, CheckStopResponse};
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_state::domain::blocks::failure_domains::spread;
 use minfs_state::domain::command::{Refusal, RefusalKind};
 use minfs_state::domain::state::Storage;
-use minfs_state::domain::upkeep::judge::judge;
+use minfs_state::domain::upkeep::judge::{Health, judge};
 use minfs_state::domain::upkeep::replica_map::{ReplicaMap, Views};
 use minfs_state::domain::upkeep::slices::{RunSlice, SliceBounds, read_runs};
 use minfs_state::storage::tables::StateView;
@@ -110,9 +111,9 @@ async fn check_data_servers(
     let needed = backend.settings.min_write_replicas as usize;
     let mut answer = CheckStopResponse::default();
     if writable < needed && from == 0 {
-        answer.problems.push(format!(
-            "writes need {needed} DataServers that take blocks, and {writable} would be left"
-        ));
+        answer.stops_writes =
+            format!("writes need {needed} DataServers that take blocks, and {writable} would be left");
+        answer.problems.push(answer.stops_writes.clone());
     }
     let replica_map = ReplicaMap::from(reports);
     let until = call.deadline.halfway();
@@ -142,17 +143,33 @@ fn count(
     slice: &RunSlice,
     stopped: &BTreeSet<ServerId>,
 ) -> u64 {
-    let mut open = 0;
+    let (mut open, places) = (0, spread(replica_map.places(stopped.iter().copied())));
+    let has_zones = spread(replica_map.servers().iter().map(|server| server.place)).zones > 1;
+    let has_hosts = spread(replica_map.servers().iter().map(|server| server.place)).hosts > 1;
+    // A block is made to survive the loss of one DataServer, host or zone, and an upgrade cannot stop less at a time.
+    let is_one_domain =
+        stopped.len() == 1 || has_hosts && places.hosts == 1 || has_zones && places.zones == 1;
     for part in &slice.parts {
         let storage = part.used.storage();
         let (run, blocks) = (&part.used.run, part.blocks.clone());
         let moved = slice.moved_from(blocks.start);
         let mut blocks = Views::new(replica_map.sweep(blocks.clone()), run, blocks, moved);
         while let Some(block) = blocks.next() {
-            match judge(replica_map, block, storage).left_without(|server| stopped.contains(&server)) {
+            let judged = judge(replica_map, block, storage);
+            let lost = block
+                .expected
+                .iter()
+                .filter(|server| stopped.contains(server))
+                .count();
+            let is_unavoidable = judged.health < Health::UnderReplicated
+                && (lost == 1 || block.scheme.is_some() && is_one_domain);
+            match judged.left_without(|server| stopped.contains(&server)) {
                 // The client may have sent it already, and then its write is acknowledged without these DataServers.
                 left if storage == Storage::Allocated => open += u64::from(left == Some(0)),
                 Some(0) => answer.last_replicas += 1,
+                Some(1) if is_unavoidable && block.wanted == block.needed() + lost => {
+                    answer.without_redundancy += 1
+                }
                 Some(1) if block.wanted > 1 => answer.single_replicas += 1,
                 Some(_) | None => {}
             }

@@ -11,6 +11,7 @@ use minfs_proto::shards::CODED_BELOW;
 use minfs_state::domain::blocks::failure_domains::DISK_ZONE;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::{Erasure, ServerMode, ServerStatus};
+use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::upkeep::replica_map::ReplicaMap;
 use minfs_state::space::mebibytes;
 
@@ -80,7 +81,15 @@ async fn decide(
             check_drain(server, reports, &upkeep, backend.settings.replication)?;
             ServerMode::Draining
         }
-        Change::Drain(false) if server.mode == ServerMode::Draining => ServerMode::Normal,
+        Change::Drain(false) if server.mode == ServerMode::Draining => {
+            let counters = backend.scanner.state.read(|view| view.counters())?;
+            if counters.encryption_required && server.encryption.is_none() {
+                let id = &server.id;
+                let why = format!("{id} stays drained: this cluster requires encryption, and it has none");
+                return Err(Refusal::about_servers(why).into());
+            }
+            ServerMode::Normal
+        }
         Change::MaintenanceMs(0) if matches!(server.mode, ServerMode::Maintenance { .. }) => {
             ServerMode::Normal
         }

@@ -43,6 +43,7 @@ mod past_replicas;
 mod read_state;
 mod upkeep;
 mod users;
+pub(super) mod wrong_replicas;
 
 /// The service for operators.
 #[derive(Clone)]
@@ -175,6 +176,13 @@ impl AdminService for OperatorService {
             .respond(&call, upkeep::fault_tolerance(&self.0, &call).await)
     }
 
+    async fn discard_replica(
+        &self,
+        request: Request<admin::DiscardReplicaRequest>,
+    ) -> Result<Response<admin::DiscardReplicaResponse>, Status> {
+        self.0.dispatch(request, wrong_replicas::discard_replica).await
+    }
+
     async fn set_past_replicas(
         &self,
         request: Request<admin::SetPastReplicasRequest>,
@@ -304,7 +312,10 @@ async fn node_status(backend: &Backend, call: &Call) -> Result<GetNodeStatusResp
     let old = backend.settings.security.old_clients.clone().unwrap_or_default();
     let mut condition = backend.conditions.all(Instant::now());
     condition.problems.extend(backend.settings.at_rest.problems());
+    let if_backups = |id: u32| backend.settings.backup_to.as_ref().map_or(0, |_| id);
     Ok(GetNodeStatusResponse {
+        uid: if_backups(rustix::process::geteuid().as_raw()),
+        gid: if_backups(rustix::process::getegid().as_raw()),
         condition: Some(condition).filter(|it| *it != admin::Condition::default()),
         name: status.name,
         incarnation: raft.incarnation,

@@ -13,6 +13,7 @@ use minfs_state::domain::blocks::replication::{check_factor, runs_to_set};
 use minfs_state::domain::command::{Refusal, UpkeepOp};
 use minfs_state::domain::history::kept_files::{Position, Walk};
 use minfs_state::domain::state::{Piece, Right, Stamp};
+use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::walk::{LastLink, place_of};
 use minfs_state::storage::tables::StateView;
 
@@ -93,12 +94,12 @@ fn page(
         } else if let Some(file) = walk.step()?
             && is_inside(file.directory, &file.name)?
         {
-            runs.extend(runs_to_set(
-                view,
-                &file.entry,
-                request.replicas,
-                scope.is_empty(),
-            )?);
+            for run in runs_to_set(view, &file.entry, request.replicas, scope.is_empty())? {
+                let is_raised = view
+                    .run(run.first)?
+                    .is_some_and(|used| used.run.replication < request.replicas);
+                runs.extend((is_raised || !request.only_raises).then_some(run));
+            }
         }
         if runs.len() >= RUNS || Instant::now() >= until {
             break;

@@ -142,7 +142,7 @@ fn summary(
     let Progress { applied, format, .. } = view.progress()?;
     Ok(StateSummary {
         snapshot,
-        time_ms: at.ms(),
+        time_ms: view.counters()?.corrections.time_of(at),
         node: status.name,
         cluster_id: status.cluster_id.unwrap_or_default(),
         log_index: applied.unwrap_or_default().index,

@@ -14,6 +14,7 @@ use crate::testing::{allocate, finalize, mkdir};
 impl Rig {
     async fn check(&self, path: &str, after: &str, max_problems: u32) -> Result<CheckFilesResponse, Status> {
         let request = CheckFilesRequest {
+            with_history: false,
             path: path.into(),
             after: after.into(),
             max_problems,

@@ -151,6 +151,8 @@ async fn a_heartbeat_goes_to_the_registry_and_its_orders_come_back() {
     assert_eq!(commands[1].targets, ["ds-2:8000"]);
     let beats = rig.with(|neighbour, _| neighbour.beats.clone()).await;
     let beat = HeartbeatReceived {
+        known_at: Vec::new(),
+        lacks_acknowledged: false,
         id: "ds-1".into(),
         addr: "127.0.0.1:8001".into(),
         blocks: vec![1, 5].into(),

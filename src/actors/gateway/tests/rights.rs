@@ -279,6 +279,9 @@ impl Secured {
             Rpc::PlaceLostBlocks => {
                 ask!(admin.place_lost_blocks(minfs_proto::admin::PlaceLostBlocksRequest::default()))
             }
+            Rpc::DiscardReplica => {
+                ask!(admin.discard_replica(minfs_proto::admin::DiscardReplicaRequest::default()))
+            }
             Rpc::ListMounts => ask!(admin.list_mounts(minfs_proto::admin::ListMountsRequest {})),
             Rpc::EndMount => ask!(admin.end_mount(minfs_proto::admin::EndMountRequest { id: 1 })),
             Rpc::ListBackups => ask!(admin.list_backups(minfs_proto::admin::ListBackupsRequest {})),
@@ -304,6 +307,7 @@ impl Secured {
             }
             Rpc::SetPastReplicas => ask!(admin.set_past_replicas(
                 minfs_proto::admin::SetPastReplicasRequest {
+                    only_raises: false,
                     path,
                     replicas: 1,
                     after: String::new()

@@ -132,6 +132,12 @@ impl Apply {
 pub(crate) type Pending = Vec<(String, Failure)>;
 
 impl Setup {
+    /// The user to whom it gives a key with this id.
+    pub(crate) fn holder_of(&self, id: &str) -> Option<&str> {
+        let mut users = self.users.iter();
+        Some(&users.find(|user| user.keys.iter().any(|key| key.id == id))?.name)
+    }
+
     /// Applies what it can for a server, and logs each change. With `only`, it leaves the other entries alone: they were applied,
     /// and an operator or a later file may have changed them since.
     ///

@@ -106,6 +106,11 @@ pub(super) async fn plan(
         let found = present.iter().find(|user| user.name == wanted.name);
         let mut own = of_user(client, wanted, found, &mut is_lost).await?;
         let mut checked = check(client, wanted, found, &mut own, setup.prune);
+        // A sign-in takes the next free uid, which the author of the file cannot foresee. Both would own the same files.
+        let has_its_uid = |it: &&User| wanted.uid == Some(it.uid) && minfs_sign_on::is_person(it);
+        if let Some(User { name, uid, .. }) = present.iter().find(has_its_uid).filter(|_| found.is_none()) {
+            checked = checked.and(Err(format!("{name} has the uid {uid}, too: choose another one")));
+        }
         for NewKey { id, .. } in &wanted.keys {
             let mut in_file = setup.users.iter().filter(|it| it.name != wanted.name);
             let twin = in_file.find(|it| it.keys.iter().any(|key| key.id == *id));

@@ -22,7 +22,7 @@ use self::arguments::BackupCommand;
 use self::report::{description, outcome};
 use crate::shared::content;
 use crate::shared::failure::{Exit, Failure, local_failure};
-use crate::shared::output::{Output, human, printable};
+use crate::shared::output::{Output, counted, human, printable};
 use crate::shared::paths::cluster_path;
 use crate::shared::progress::Progress;
 
@@ -77,7 +77,7 @@ impl Backups<'_> {
                 bandwidth,
                 place,
             } => {
-                let place = self.only_place(place).await?;
+                let place = self.place_to_write(out, place).await?;
                 if with_content {
                     return self
                         .create(out, &place, bandwidth.limit(content::files(self.client, JOBS)))
@@ -267,10 +267,10 @@ impl Backups<'_> {
         let done = if dry_run { "would be deleted" } else { "is deleted" };
         names.iter().for_each(|name| out.line(format!("{name} {done}")));
         match dry_run {
-            true => out.summary(format!("{} backups would be deleted", names.len())),
+            true => out.summary(counted(names.len(), "backup", "backups") + " would be deleted"),
             false => out.summary(format!(
-                "{} backups are deleted; {} are freed",
-                names.len(),
+                "{} deleted; {} are freed",
+                counted(names.len(), "backup is", "backups are"),
                 human(freed)
             )),
         }
@@ -289,6 +289,36 @@ impl Backups<'_> {
         };
         let (place, name) = Place::open(&text)?;
         Ok((place.with_key_file(self.key_file.as_deref())?, name))
+    }
+
+    /// Opens the place of a new backup. Its disk must be mounted, and the account that makes backups there must keep its access.
+    async fn place_to_write(&self, out: &Output, typed: Option<String>) -> Result<Place, Failure> {
+        let mut place = self.only_place(typed).await?;
+        let Ok(path) = std::fs::canonicalize(place.to_string()) else {
+            return Ok(place);
+        };
+        let name = format!(
+            "backup-place-{}",
+            minfs_security::tickets::fingerprint(&path.to_string_lossy())
+        );
+        let state = minfs_daemon::private::state_directories()
+            .next()
+            .unwrap_or_else(std::env::temp_dir);
+        place.check_mounted(&state.join(name)).await?;
+        if rustix::process::geteuid().is_root() {
+            let mut answers = Statuses::default();
+            answers.ask(self.client, self.client.addresses()).await;
+            let is_here = |to: &str| std::fs::canonicalize(to).is_ok_and(|to| to == path);
+            if let Some(status) = answers.answered().find(|status| is_here(&status.backup_to)) {
+                place = place.for_account(status.uid, status.gid);
+            }
+        }
+        if let given @ 1.. = place.hand_over() {
+            out.note(format!(
+                "{given} files and folders of root now belong to the account that makes backups in {place}"
+            ));
+        }
+        Ok(place)
     }
 
     async fn only_place(&self, typed: Option<String>) -> Result<Place, Failure> {

@@ -7,7 +7,7 @@ use crate::shared::batch::Problem;
 use crate::shared::content::{self, UNVERIFIED};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::local::{Kind, Skipped};
-use crate::shared::output::{Output, printable};
+use crate::shared::output::{Output, counted, printable};
 use crate::shared::progress::Rate;
 
 /// The result for one file or directory, or for a tree that was copied as a whole.
@@ -124,7 +124,8 @@ impl Report {
         }
         content::remark_on_replicas(out, self.under_replicated_blocks);
         if self.unverified_files > 0 {
-            out.note(format!("{} files: {UNVERIFIED}", self.unverified_files));
+            let files = counted(self.unverified_files, "file", "files");
+            out.note(format!("{files}: {UNVERIFIED}"));
         }
         let Report {
             files,
@@ -132,16 +133,17 @@ impl Report {
             bytes,
             ..
         } = self;
-        out.summary(format!(
-            "{files} files, {directories} directories, {bytes} bytes {rate}"
-        ));
+        let files = counted(files, "file", "files");
+        let directories = counted(directories, "directory", "directories");
+        out.summary(format!("{files}, {directories}, {bytes} bytes {rate}"));
         if self.already_there > 0 {
-            out.summary(format!("{} files existed already", self.already_there));
+            let files = counted(self.already_there, "file", "files");
+            out.summary(format!("{files} existed already"));
         }
         if let (Some(unchanged), Some(deleted)) = (self.unchanged, self.deleted) {
-            out.summary(format!(
-                "{unchanged} files were the same, {deleted} entries were deleted"
-            ));
+            let unchanged = counted(unchanged, "file was", "files were");
+            let deleted = counted(deleted, "entry was", "entries were");
+            out.summary(format!("{unchanged} the same, {deleted} deleted"));
         }
         if let Some(skipped) = self.skipped.sentence() {
             out.summary(skipped);

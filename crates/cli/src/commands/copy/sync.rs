@@ -18,7 +18,7 @@ use super::{AtOnce, Copying, Existing, Location, PathArgument, Patterns, Report,
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::local::Kind;
 use crate::shared::moment::At;
-use crate::shared::output::{Output, join, printable};
+use crate::shared::output::{Output, counted, join, printable};
 use crate::shared::paths::REMOTE;
 use crate::shared::progress::Progress;
 
@@ -182,7 +182,8 @@ fn show(out: &mut Output, plan: Plan) -> Exit {
     for (_, failure) in &failed {
         out.remark(printable(&failure.to_string()));
     }
-    out.summary(format!("{} files are the same", plan.unchanged));
+    let unchanged = counted(plan.unchanged, "file is", "files are");
+    out.summary(format!("{unchanged} the same"));
     exit
 }
 

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::label;
 use crate::shared::failure::Failure;
-use crate::shared::output::{Output, name_of, printable};
+use crate::shared::output::{Output, counted, name_of, printable};
 use crate::shared::progress::Progress;
 
 /// The files that are read at once.
@@ -83,7 +83,7 @@ pub(super) async fn read_all(
     rate: u64,
     max_problems: u32,
 ) -> Result<Content, Failure> {
-    let verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default()));
+    let verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default())).repairing();
     let throttle = Throttle {
         rate,
         paid_at: Cell::new(Instant::now()),
@@ -216,12 +216,14 @@ impl Content {
         if lost > 0 {
             (tolerance.zones, tolerance.hosts, tolerance.disks) = (0, 0, 0);
             tolerance.at_risk = true;
-            tolerance.summary = format!("AT RISK: {lost} files are damaged or cannot be read.");
+            let lost = counted(lost, "file is", "files are");
+            tolerance.summary = format!("AT RISK: {lost} damaged or cannot be read.");
         }
     }
 
     pub(super) fn print(&self, out: &mut Output) {
-        out.line(format!("content: {} files, {} bytes", self.files, self.bytes));
+        let files = counted(self.files, "file", "files");
+        out.line(format!("content: {files}, {} bytes", self.bytes));
         for (count, what) in [
             (
                 self.damaged,

@@ -11,7 +11,7 @@ use minfs_proto::admin::{BlockProblem, DataServerUpkeep, GetUpkeepResponse};
 use serde_json::{Value, json};
 
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::{Output, fields, printable, word};
+use crate::shared::output::{Output, counted, fields, printable, word};
 use crate::shared::size_change;
 
 async fn allow_mass_delete(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
@@ -36,7 +36,7 @@ pub(crate) struct Fsck {
     /// Instead of a check, allow the deletes that the cluster holds back now
     #[arg(long, conflicts_with_all = ["path", "max_problems", "deep"])]
     allow_mass_delete: bool,
-    /// Also read every replica, and compare the content with the files' checksums
+    /// Also read every replica, compare the content with the files' checksums, and have replicas with wrong bytes replaced
     #[arg(long)]
     deep: bool,
     /// With --deep, the most bytes to read in a second, like 20M; 0: no limit
@@ -69,7 +69,7 @@ impl Fsck {
             .iter()
             .map(deep::Content::verdict)
             .fold(result.verdict(), Verdict::max);
-        let upkeep = client.upkeep().await?;
+        let upkeep = upkeep(client, begun, result.all().missing == 0).await?;
         if out.json() {
             let mut document = document(path, &result, verdict, &upkeep);
             content
@@ -91,6 +91,12 @@ impl Fsck {
             }
             print_data_servers(out, &upkeep.data_servers);
             print_upkeep(out, &upkeep);
+            if upkeep.unrepairable > 0 && result.all().missing == 0 {
+                out.line(match below.trim_matches('/') {
+                    "" => "no file, snapshot or version has these blocks: only the history has lost them",
+                    _ => "no file at this path has these blocks",
+                });
+            }
             if let Some(coded) = crate::commands::erasure::coded(client).await {
                 let (bytes, shards) = (coded.coded_bytes, coded.shard_bytes);
                 out.line(format!(
@@ -103,6 +109,22 @@ impl Fsck {
             Verdict::Degraded | Verdict::Missing(_) => Exit::Differences,
             Verdict::Damaged(_) => Exit::Damaged,
         })
+    }
+}
+
+/// The leader's last pass over all blocks. If that pass has found lost blocks although all files `are_whole`, a restore may have just
+/// brought them back. Then this waits a moment for a pass that is newer than the check of the files, which has `begun`.
+async fn upkeep(client: &Client, begun: Instant, are_whole: bool) -> Result<GetUpkeepResponse, Failure> {
+    let asked = Instant::now();
+    loop {
+        let (age, upkeep) = (begun.elapsed(), client.upkeep().await?);
+        let is_new = upkeep
+            .fsck_ms_ago
+            .is_none_or(|ms| Duration::from_millis(ms) < age);
+        if upkeep.unrepairable == 0 || !are_whole || is_new || asked.elapsed() > Duration::from_secs(4) {
+            return Ok(upkeep);
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
@@ -133,8 +155,9 @@ pub(super) fn label(file: &FileReport) -> String {
 fn print_files(out: &mut Output, result: &FileCheck) {
     let counts = &result.counts;
     out.line("");
-    let (files, blocks, bytes) = (counts.files, counts.blocks, counts.bytes);
-    out.line(format!("{files} files, {blocks} blocks, {bytes} bytes"));
+    let files = counted(counts.files, "file", "files");
+    let blocks = counted(counts.blocks, "block", "blocks");
+    out.line(format!("{files}, {blocks}, {} bytes", counts.bytes));
     for (count, what) in [
         (counts.healthy, "healthy"),
         (

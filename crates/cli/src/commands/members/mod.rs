@@ -101,8 +101,12 @@ pub(crate) enum NodeCommand {
     },
     /// Say what would be unavailable or less safe without some servers, a host or a zone
     ///
-    /// All servers are judged together. The exit code is 0 if they can be stopped, otherwise 1.
+    /// All servers are judged together. The exit code is 0 if they can be stopped, otherwise 1. With two replicas or one parity
+    /// shard, every stop leaves blocks without redundancy. That is only a warning, as long as those blocks are healthy now.
     SafeToStop {
+        /// Refuse only if files could not be read; accept that writes stop, or that blocks lose their last spare replica
+        #[arg(long)]
+        allow_degraded: bool,
         #[command(flatten)]
         selection: Selection,
     },
@@ -132,7 +136,10 @@ pub(crate) async fn run(client: &Client, out: &mut Output, command: NodeCommand)
             selection,
         } => stop::maintenance(client, out, lasts, selection).await,
         NodeCommand::Forget { lose_blocks, name } => drain::forget(client, out, lose_blocks, &name).await,
-        NodeCommand::SafeToStop { selection } => stop::safe_to_stop(client, out, selection).await,
+        NodeCommand::SafeToStop {
+            selection,
+            allow_degraded,
+        } => stop::safe_to_stop(client, out, selection, allow_degraded).await,
     }
 }
 

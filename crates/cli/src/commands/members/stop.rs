@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use minfs_client::view::{FailureDomain, ServerGroup, check_stop};
+use minfs_client::view::{FailureDomain, ServerGroup, StopRisk, check_stop};
 use minfs_client::{Client, Error};
 use minfs_proto::admin::change_data_server_request::Change;
 use serde_json::json;
@@ -41,6 +41,7 @@ pub(crate) async fn safe_to_stop(
     client: &Client,
     out: &mut Output,
     selection: Selection,
+    allow_degraded: bool,
 ) -> Result<Exit, Failure> {
     let node = selection.names.join(", ");
     let (servers, shown) = match selection.group(client).await? {
@@ -48,17 +49,31 @@ pub(crate) async fn safe_to_stop(
         None => (selection.names, node.clone()),
     };
     let risks = check_stop(client, &servers).await?;
-    let problems: Vec<_> = risks.iter().map(ToString::to_string).collect();
+    let readable = !risks.iter().any(StopRisk::stops_reads);
+    let is_warning = |risk: &&StopRisk| risk.is_warning() || allow_degraded && !risk.stops_reads();
+    let warnings = Vec::from_iter(risks.iter().filter(is_warning).map(ToString::to_string));
+    let problems = Vec::from_iter(
+        risks
+            .iter()
+            .filter(|risk| !is_warning(risk))
+            .map(ToString::to_string),
+    );
     let safe = problems.is_empty();
     if out.json() {
-        out.document(&json!({"node": node, "servers": servers, "safe": safe, "problems": problems}));
-    } else if safe {
-        out.line(printable(&format!("{shown} can be stopped")));
+        out.document(&json!({
+            "node": node, "servers": servers, "safe": safe, "readable": readable, "problems": problems, "warnings": warnings,
+        }));
     } else {
-        out.line(printable(&format!("do not stop {shown}:")));
-        for problem in problems {
-            out.line(printable(&format!("  {problem}")));
-        }
+        out.line(printable(&match safe {
+            true => format!("{shown} can be stopped"),
+            false => format!("do not stop {shown}:"),
+        }));
+        problems
+            .iter()
+            .for_each(|problem| out.line(printable(&format!("  {problem}"))));
+        warnings
+            .iter()
+            .for_each(|warning| out.line(printable(&format!("  warning: {warning}"))));
     }
     Ok(if safe { Exit::Ok } else { Exit::Differences })
 }

@@ -7,8 +7,8 @@
 use futures::{StreamExt, stream};
 use minfs_client::files::{Files, TransferError, TransferOptions, Verifier};
 use minfs_client::view::{CheckPages, FileReport};
-use minfs_client::{Client, Error};
-use minfs_proto::admin::{BlockProblem, CheckFilesRequest, FileProblem};
+use minfs_client::{Client, Error, Reason};
+use minfs_proto::admin::{BlockProblem, CheckFilesRequest, FileProblem, FileState};
 use minfs_proto::dfs::{BlockReplicationInfo, ReplicationStatus};
 
 use crate::commands::fsck::deep::{FILES_AT_ONCE, place_of};
@@ -17,8 +17,14 @@ use crate::shared::failure::Failure;
 use crate::shared::output::{Output, printable};
 use crate::shared::progress::Progress;
 
-/// Reads all replicas of the files at or below `path` that have a factor above `replicas`.
-pub(super) async fn verify(client: &Client, out: &Output, path: &str, replicas: u32) -> Result<(), Failure> {
+/// Reads all replicas of the files at or below `path` that have a factor above `replicas`. Returns whether that
+/// included their versions, snapshots and history.
+pub(super) async fn verify(
+    client: &Client,
+    out: &Output,
+    path: &str,
+    replicas: u32,
+) -> Result<bool, Failure> {
     let verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default()));
     let progress = Progress::new(out);
     let read = async |size: u64, _: u64| progress.moved(i64::try_from(size).unwrap_or(i64::MAX));
@@ -26,6 +32,7 @@ pub(super) async fn verify(client: &Client, out: &Output, path: &str, replicas: 
         path: path.to_owned(),
         max_problems: u32::MAX,
         describe_all: true,
+        with_history: true,
         ..CheckFilesRequest::default()
     });
     let (mut refusal, mut is_last) = (None, false);
@@ -48,7 +55,11 @@ pub(super) async fn verify(client: &Client, out: &Output, path: &str, replicas: 
             Err(error) => return Err(error.into()),
         };
         let is_dead = |addr: &String| servers.iter().any(|it| it.addr == *addr && !it.alive);
-        let lowered = files.iter().filter(|file| file.expected_replicas > replicas);
+        // A restore can leave history whose blocks are gone. It cannot lose more.
+        let is_lost = |file: &FileProblem| file.kept.is_some() && file.state() == FileState::FileMissing;
+        let lowered = files
+            .iter()
+            .filter(|file| file.expected_replicas > replicas && !is_lost(file));
         let verified = lowered.map(async |file| {
             let ((target, at), name) = (place_of(file), label(&FileReport::from(file)));
             progress.expect(u64::try_from(file.size).unwrap_or(0));
@@ -66,8 +77,9 @@ pub(super) async fn verify(client: &Client, out: &Output, path: &str, replicas: 
                     bad.map(|(block, addr)| format!("{name}: block {block} cannot be read on {addr}"))
                 }
                 Err(TransferError::Damaged(why) | TransferError::DataServers(why)) => Some(why),
-                // It was deleted or replaced meanwhile.
+                // It was deleted or replaced meanwhile, or has expired.
                 Err(TransferError::Changed(_) | TransferError::Meta(Error::NotFound(_))) => None,
+                Err(error) if error.reason() == Some(Reason::PastExpired) => None,
                 Err(error) => return Err(error.into()),
             };
             refusal = refusal.or(why);
@@ -78,7 +90,7 @@ pub(super) async fn verify(client: &Client, out: &Output, path: &str, replicas: 
         Some(why) => Err(Failure::NotMoved(format!(
             "{why}; no factor was changed: try again when `minfs fsck` shows the problem or the repair is done"
         ))),
-        None => Ok(()),
+        None => Ok(!is_last),
     }
 }
 

@@ -91,9 +91,7 @@ impl Replicas {
 async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Result<Exit, Failure> {
     let kind = client.stat(path).await?.kind();
     // The servers refuse a factor of 0.
-    if replicas > 0 {
-        lowering::verify(client, out, path, replicas).await?;
-    }
+    let has_read_past = replicas == 0 || lowering::verify(client, out, path, replicas).await?;
     // Only for the root does the leader know how much the history has.
     if clean(path)? == "/"
         && let Ok(upkeep) = client.upkeep().await
@@ -129,7 +127,14 @@ async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Re
     }
     // The past comes last, because a file that is replaced meanwhile goes there.
     batch.send().await?;
-    match client.set_past_replicas(path, replicas).await {
+    let past = match has_read_past {
+        true => client.set_past_replicas(path, replicas).await,
+        false => {
+            out.note("versions, snapshots and the history get no lower factor: only an administrator of / can check them first");
+            client.raise_past_replicas(path, replicas).await
+        }
+    };
+    match past {
         Err(Error::Server {
             code: tonic::Code::Unimplemented,
             ..

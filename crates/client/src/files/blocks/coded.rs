@@ -18,7 +18,7 @@ use minfs_security::link::Movement;
 use super::codec;
 use super::read::{ROUNDS, StoredRead};
 use crate::files::data_servers::ReadFailure;
-use crate::files::error::NO_REPLICA;
+use crate::files::error::NO_SHARDS;
 use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
 
@@ -157,7 +157,7 @@ impl Stripe {
             why += &format!("; shard {index} on {}: {failure}", self.locations[*index]);
         }
         let end = if lost > scheme.parity() || lost == failures.len() {
-            NO_REPLICA
+            NO_SHARDS
         } else {
             ""
         };

@@ -7,6 +7,7 @@
 //! - `verify`: reads all replicas of a file
 
 mod cursor;
+mod disputes;
 mod get;
 mod located;
 mod pieces;

@@ -2,13 +2,20 @@
 //!
 //! A reader takes any one replica of a block. So a file is whole only if none of its replicas has other bytes. Of a patched block,
 //! the stored blocks are compared, each once. Of an erasure-coded block, each shard must be what the block encodes to.
+//!
+//! If replicas differ, `disputes` decides which ones are wrong. A [`Verifier::repairing`] then has the cluster replace those.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures::future::join_all;
+use minfs_proto::admin::DiscardReplicaRequest;
+use minfs_proto::ids::BlockId;
 use minfs_proto::v1::{Block, Target};
+use tokio::time::{Instant, sleep};
 
+use super::disputes::{Disputes, Wrong};
 use super::get::{hash_for, verified};
 use super::located::{Located, Placed, changed};
 use crate::Moment;
@@ -18,13 +25,16 @@ use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
 use crate::namespace::{Extent, Wanted, by_name};
 
+/// How long a DataServer may take to delete a wrong replica. It gets the order with the answer to its next heartbeat.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// A file whose content can be read, and matches its checksums.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verified {
     /// Whether the cluster has a checksum of the file. Otherwise only its length and its replicas were compared.
     pub has_checksum: bool,
-    /// The replicas that their DataServers refuse as damaged: the block's id, and the address.
+    /// The replicas that their DataServers refuse as damaged, or that had wrong bytes and are discarded: the block's id, and the address.
     pub damaged_replicas: Vec<(u64, String)>,
     /// The number of replicas that are missing, or on DataServers that do not answer.
     pub unread_replicas: u64,
@@ -37,6 +47,7 @@ pub struct Verified {
 pub struct Verifier {
     files: Arc<Files>,
     unavailable: Mutex<HashSet<String>>,
+    repairs: bool,
 }
 
 impl Verifier {
@@ -45,6 +56,17 @@ impl Verifier {
         Verifier {
             files: Arc::new(files),
             unavailable: Mutex::default(),
+            repairs: false,
+        }
+    }
+
+    /// Lets the verifier have wrong replicas replaced, if the file's checksum or a majority shows which ones are wrong. It then counts
+    /// them among the [`Verified::damaged_replicas`], and does not fail. This needs the right to administer `/`.
+    #[must_use]
+    pub fn repairing(self) -> Self {
+        Verifier {
+            repairs: true,
+            ..self
         }
     }
 
@@ -65,13 +87,79 @@ impl Verifier {
         let locate = || client.locate_one(Wanted::to_read(file.clone(), None), Extent::FirstPage);
         let origin = Some((client.clone(), file.clone()));
         let file = Located::new(name.to_owned(), locate().await?, origin)?;
-        match self.compare(&file, read).await {
+        match self.settle(&file, read).await {
             Err(_) if locate().await?.node != Some(file.node) => Err(changed(name)),
             compared => compared,
         }
     }
 
-    async fn compare(&self, file: &Located, read: impl AsyncFn(u64, u64)) -> Result<Verified, TransferError> {
+    /// Reads the file until no replicas differ, or it is clear that they cannot be repaired.
+    async fn settle(&self, file: &Located, read: impl AsyncFn(u64, u64)) -> Result<Verified, TransferError> {
+        let (mut discarded, mut deadline) = (Vec::<Wrong>::new(), None);
+        loop {
+            let (mut disputes, mut attempts) = (Disputes::default(), 1..);
+            let mut compared = self.compare(file, &read, &mut disputes).await;
+            while matches!(compared, Err(TransferError::Damaged(_)))
+                && self.repairs
+                && let Some(next) = attempts.next().and_then(|attempt| disputes.for_attempt(attempt))
+            {
+                disputes = next;
+                compared = self.compare(file, &read, &mut disputes).await;
+            }
+            let Some(dispute) = disputes.first else {
+                let mut found = compared?;
+                let discarded = discarded
+                    .into_iter()
+                    .map(|it| (BlockId(it.id).whole().0, it.address));
+                found.damaged_replicas.extend(discarded);
+                return Ok(found);
+            };
+            let damaged =
+                |why: &str| TransferError::Damaged(format!("{}: damaged: {dispute}{why}", file.name));
+            if !self.repairs || !compared.is_ok_and(|found| found.has_checksum || !disputes.needs_checksum) {
+                return Err(damaged(""));
+            }
+            if *deadline.get_or_insert(Instant::now() + DISCARD_TIMEOUT) < Instant::now() {
+                return Err(damaged("; the wrong one was not deleted in time"));
+            }
+            for wrong in &disputes.wrong {
+                let request = DiscardReplicaRequest {
+                    block_id: wrong.id,
+                    data_server: wrong.address.clone(),
+                };
+                let answer = crate::rpc::discard_replica(&self.files.client, request).await;
+                answer.map_err(|error| damaged(&format!("; it cannot be replaced: {error}")))?;
+            }
+            discarded.extend(disputes.wrong);
+            // The file is read again, because the repair may have copied a wrong replica meanwhile.
+            self.await_heartbeats(&discarded).await?;
+        }
+    }
+
+    /// Waits until the DataServers of these replicas have had a heartbeat answered, and a moment for them to carry out its orders.
+    async fn await_heartbeats(&self, replicas: &[Wrong]) -> Result<(), TransferError> {
+        let (begun, mut is_heard) = (Instant::now(), false);
+        while !is_heard && begun.elapsed() < DISCARD_TIMEOUT {
+            let (waited, servers) = (begun.elapsed(), self.files.client.upkeep().await?.data_servers);
+            let mut awaited = servers
+                .iter()
+                .filter(|server| replicas.iter().any(|it| it.address == server.addr));
+            is_heard = awaited.all(|server| {
+                server
+                    .silent_ms
+                    .is_some_and(|ms| Duration::from_millis(ms) < waited)
+            });
+            sleep(Duration::from_millis(200)).await;
+        }
+        Ok(())
+    }
+
+    async fn compare(
+        &self,
+        file: &Located,
+        read: &impl AsyncFn(u64, u64),
+        disputes: &mut Disputes,
+    ) -> Result<Verified, TransferError> {
         let (name, size) = (&file.name, file.node.size);
         let has_checksum = file.node.crc32c.is_some() || !file.node.md5.is_empty();
         let (mut found, mut hash) = (Verified::default(), hash_for(&file.node, false));
@@ -92,7 +180,7 @@ impl Verifier {
                 false => vec![block],
             };
             for stored in stored {
-                let count = match self.compare_replicas(name, stored, &mut found).await {
+                let count = match self.compare_replicas(name, stored, &mut found, disputes).await {
                     Ok((data, count)) => {
                         if !is_patched {
                             hash.add_block(&data);
@@ -109,6 +197,10 @@ impl Verifier {
                 read(stored.size, count).await;
             }
             if is_patched && has_checksum && lost.is_none() {
+                // This read takes any replica, so the checksum cannot confirm a choice.
+                if disputes.needs_checksum {
+                    return Err(file.damaged("its replicas differ"));
+                }
                 let mut whole = BlockRead::new(self.files.clone(), block, 0..block.size);
                 hash.add_block(&whole.rest().await.map_err(|error| error.of_file(name))?.data);
             }
@@ -123,33 +215,26 @@ impl Verifier {
         Ok(found)
     }
 
-    /// The bytes that all replicas of a stored block have, and the number of replicas that were read.
+    /// The bytes of a stored block, and the number of replicas that were read.
     async fn compare_replicas(
         &self,
         name: &str,
         block: &Block,
         found: &mut Verified,
+        disputes: &mut Disputes,
     ) -> Result<(BlockData, u64), TransferError> {
         if let Some(stripe) = Stripe::of(&self.files, block) {
             // The shards together are less than two replicas.
-            return Ok((self.compare_shards(name, block, &stripe, found).await?, 2));
+            return Ok((
+                self.compare_shards(name, block, &stripe, found, disputes).await?,
+                2,
+            ));
         }
-        let mut replicas = self.replicas(block, found).await;
+        let replicas = self.replicas(block, found).await;
         let count = replicas.len().max(1) as u64;
-        if replicas
-            .windows(2)
-            .any(|pair| pair[0].1.crc32c != pair[1].1.crc32c)
-        {
-            let each = replicas
-                .iter()
-                .map(|(addr, data)| format!("{:08x} on {addr}", data.crc32c));
-            let (id, each) = (block.id, each.collect::<Vec<_>>().join(", "));
-            let why = format!("{name}: damaged: the replicas of block {id} differ: CRC-32C {each}");
-            return Err(TransferError::Damaged(why));
-        }
-        match replicas.pop() {
-            Some((_, data)) => Ok((data, count)),
-            None => match self.read(block).rest().await {
+        match replicas.is_empty() {
+            false => Ok((disputes.choose(block.id, replicas), count)),
+            true => match self.read(block).rest().await {
                 Ok(piece) => Ok((piece.data, count)),
                 Err(error) if found.damaged_replicas.iter().any(|(id, _)| *id == block.id) => {
                     Err(TransferError::Damaged(format!("{name}: damaged: {error}")))
@@ -166,6 +251,7 @@ impl Verifier {
         block: &Block,
         stripe: &Stripe,
         found: &mut Verified,
+        disputes: &mut Disputes,
     ) -> Result<BlockData, TransferError> {
         let reads = stripe.locations.iter().enumerate().map(async |(index, addr)| {
             let is_unavailable = self.unavailable().contains(addr);
@@ -182,15 +268,19 @@ impl Verifier {
         };
         let expected =
             encode_all(stripe.scheme, &data.chunks.concat().into(), data.crc32c).unwrap_or_default();
+        let (read, mut wrong) = (shards.iter().flatten().count(), 0);
         for (index, shard) in shards.into_iter().enumerate() {
             if shard.is_some() && shard != expected.get(index).map(|expected| expected.bytes()) {
-                let (id, addr) = (block.id, &stripe.locations[index]);
-                let why = format!(
-                    "{name}: damaged: shard {index} of block {id} on {addr} does not match the others"
-                );
-                return Err(TransferError::Damaged(why));
+                let (id, address) = (block.id, stripe.locations[index].clone());
+                (disputes.first).get_or_insert(format!(
+                    "shard {index} of block {id} on {address} does not match the others"
+                ));
+                let id = stripe.scheme.shard(BlockId(id), index).0;
+                disputes.wrong.push(Wrong { id, address });
+                wrong += 1;
             }
         }
+        disputes.needs_checksum |= wrong > 0 && 2 * wrong >= read;
         Ok(data)
     }
 

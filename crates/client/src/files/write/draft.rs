@@ -58,6 +58,7 @@ impl<'p> Draft<'p> {
     /// The file as it is. Unless `commit` has a condition, it must stay so until the commit.
     pub(super) fn edit(files: &Files, commit: Commit, progress: Progress<'p>) -> Work<'p, Self> {
         let mut draft = Self::new(files, commit, progress);
+        draft.log.edits = true;
         Box::pin(async move {
             // With shared permits, reads and the blocks that wait for them could block each other.
             let (files, target) = (draft.log.files.with_own_permits(), draft.commit.to.target.clone());

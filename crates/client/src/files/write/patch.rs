@@ -175,7 +175,7 @@ impl Files {
             let wishes = Wishes {
                 takes_shards: begins_block && avoid.is_none(),
                 avoid: avoid.clone().unwrap_or_default(),
-                is_reserved: false,
+                ..Wishes::default()
             };
             (spans.iter().map(Span::len).sum(), wishes)
         });

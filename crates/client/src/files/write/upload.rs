@@ -173,6 +173,8 @@ pub(super) struct Upload<'p> {
     pub(super) expected: Option<u64>,
     /// The bytes of other uploads for the same version.
     pub(super) before: u64,
+    /// The bytes change a part of the file, and do not replace it.
+    pub(super) edits: bool,
     /// The most blocks in transfer at once.
     pub(super) ahead: usize,
     /// What was not sent yet, and the permit for it if [`Self::reserve`] has taken one.
@@ -201,6 +203,7 @@ impl<'p> Upload<'p> {
             progress,
             expected: None,
             before: 0,
+            edits: false,
             held: BytesMut::new(),
             permit: None,
             used: 0,
@@ -222,7 +225,8 @@ impl<'p> Upload<'p> {
 
     /// An empty upload of the same kind for the same file.
     pub(super) fn another(&self) -> Self {
-        let another = Self::new(self.files.clone(), self.target.clone(), self.progress);
+        let mut another = Self::new(self.files.clone(), self.target.clone(), self.progress);
+        another.edits = self.edits;
         match self.md5 {
             Hashing::Off => another,
             Hashing::Here(_) | Hashing::There(_) => another.with_md5(),
@@ -283,6 +287,7 @@ impl<'p> Upload<'p> {
                 takes_shards,
                 avoid: self.avoided.clone(),
                 is_reserved,
+                edits: self.edits,
             };
             let allocated =
                 files

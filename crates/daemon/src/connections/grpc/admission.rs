@@ -64,6 +64,9 @@ pub struct MessageLimits {
     pub memory: ByteBudget,
     /// The part of it that the messages of its tenant may take. `None`: all.
     pub own_memory: Option<Arc<ByteBudget>>,
+    /// More memory, for when a few tenants hold all of `memory`: the tenant's small part of it, and the whole. So tenants that
+    /// announce messages and do not send them cannot hold up the others.
+    pub reserve: Option<(Arc<ByteBudget>, ByteBudget)>,
 }
 
 /// A gRPC service whose calls an [`AdmissionPolicy`] admits.

@@ -35,12 +35,25 @@ type Taken = (
 type TakingShare = Pin<Box<dyn Future<Output = Option<Taken>> + Send>>;
 
 /// The tenant's own budget comes first: so its messages do not fill the queue of the common one.
-async fn take_share(limits: MessageLimits, bytes: usize) -> Option<Taken> {
-    let own = match limits.own_memory {
+async fn take_from(own: Option<Arc<ByteBudget>>, common: ByteBudget, bytes: usize) -> Option<Taken> {
+    let own = match own {
         Some(own) => Some((ByteBudget::clone(&own).take(bytes).await?, own)),
         None => None,
     };
-    Some((own, limits.memory.take(bytes).await?))
+    Some((own, common.take(bytes).await?))
+}
+
+/// Takes the share from the common memory or from the reserve, whichever has room first.
+async fn take_share(limits: MessageLimits, bytes: usize) -> Option<Taken> {
+    let usual = take_from(limits.own_memory, limits.memory, bytes);
+    let Some((own, reserve)) = limits.reserve else {
+        return usual.await;
+    };
+    tokio::select! {
+        biased;
+        taken = usual => taken,
+        taken = take_from(Some(own), reserve, bytes) => taken,
+    }
 }
 
 /// The body of a unary call. It fails with `INVALID_ARGUMENT` when it has more than one message, or a message beyond
@@ -191,6 +204,7 @@ mod tests {
                 max_bytes,
                 memory,
                 own_memory: None,
+                reserve: None,
             },
             share.clone(),
         )
@@ -230,6 +244,27 @@ mod tests {
             assert_eq!(status.code(), Code::InvalidArgument);
             assert_eq!(status.message(), "request of 101 bytes, the limit is 100");
         }
+    }
+
+    #[test]
+    fn tenants_that_hold_all_memory_do_not_hold_up_another_one() {
+        let (memory, reserve) = (ByteBudget::new(400 << 10), ByteBudget::new(400 << 10));
+        let tenant = || MessageLimits {
+            max_bytes: 50 << 10,
+            memory: memory.clone(),
+            own_memory: Some(Arc::new(ByteBudget::new(100 << 10))),
+            reserve: Some((Arc::new(ByteBudget::new(50 << 10)), reserve.clone())),
+        };
+        let take = |limits: &MessageLimits| take_share(limits.clone(), 50 << 10).now_or_never().flatten();
+        let silent = [(); 4].map(|()| tenant());
+        let held = Vec::from_iter(
+            silent
+                .iter()
+                .flat_map(|limits| std::iter::from_fn(|| take(limits))),
+        );
+        assert_eq!((held.len(), memory.free_kib()), (12, 0));
+        let other = tenant();
+        assert!((0..3).all(|_| take(&other).is_some()));
     }
 
     #[test]

@@ -64,6 +64,7 @@ pub(super) fn perform_client_op<T: Tables>(
                 plan: plan.as_ref(),
                 staged: *staged,
                 is_reserved: wishes.is_reserved,
+                edits: wishes.edits,
             };
             allocations::allocate(tables, cause, target, request)
         }
@@ -272,6 +273,7 @@ pub(super) fn perform_upkeep_op<T: Tables>(
             sessions::end_all(tables)?;
             Ok(Ok(Outcome::Changed))
         }
+        UpkeepOp::SkipBlocks { skip } => epoch::skip_blocks(tables, *skip),
         UpkeepOp::RaiseFormat { format } => format::raise(tables, *format),
     }
 }

@@ -29,7 +29,7 @@ use self::work::{MAX_WORK, Metered, Stop, allowance};
 use crate::domain::access::rights::Access;
 use crate::domain::access::users;
 use crate::domain::command::{Applied, ClientOp, Command, Condition, Expected, Group, Op, Outcome, Refusal};
-use crate::domain::formats::{WITH_LEASES, WITH_LIMITS};
+use crate::domain::formats::{WITH_CLOCK_CORRECTIONS, WITH_LEASES, WITH_LIMITS};
 use crate::domain::history::past::Cause;
 use crate::domain::mounts::claims::Leases;
 use crate::domain::mounts::{bookings, leases, sessions};
@@ -47,6 +47,7 @@ use crate::domain::tree::walk::{LastLink, allowed, place_of};
 pub fn apply<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> Result<Applied, T::Error> {
     date_root(tables, command.time_ms)?;
     object_lock::tick(tables, command.tenure)?;
+    read_clock(tables, command)?;
     if let Op::Session(group) = &command.op {
         let perform = |tables: &mut T| perform_bounded(tables, command, spent);
         return sessions::once(tables, command, group, perform);
@@ -62,6 +63,20 @@ pub fn apply<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> R
         requests::record(tables, id, command, &applied)?;
     }
     Ok(applied)
+}
+
+/// Compares the stamps with the time of a command. Only a leader's command counts, which has a tenure: a restore also writes
+/// commands into the log, by the clock of a single machine.
+fn read_clock<T: Tables>(tables: &mut T, command: &Command) -> Result<(), T::Error> {
+    let before = tables.counters()?;
+    let mut counters = before;
+    if counters.format >= WITH_CLOCK_CORRECTIONS && command.tenure.is_some() {
+        counters.read_clock(command.time_ms);
+    }
+    match counters.corrections == before.corrections {
+        true => Ok(()),
+        false => tables.put_counters(counters),
+    }
 }
 
 fn perform_bounded<T: Tables>(
@@ -124,15 +139,16 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
         Ok(access) => access,
         Err(refusal) => return Ok(Err(refusal)),
     };
-    let (began, now) = (tables.counters()?.last_stamp, command.time_ms);
+    let (counters, now) = (tables.counters()?, command.time_ms);
+    let (began, first) = (counters.last_stamp, counters.next_stamp(now, 0));
     match &command.op {
         Op::Client(op) => guarded(tables, now, |tables| {
-            perform_with_stamp(tables, command, &access, (began, now, None), op)
+            perform_with_stamp(tables, command, &access, (began, first, None), op)
         }),
         Op::Group(Group { ops, atomic }) => {
-            let time_ms = began.ms_for_group(command.time_ms, ops.len() as u64);
+            let first = counters.next_stamp(now, ops.len() as u64);
             let change = |tables: &mut Metered<'_, T>, op: &ClientOp| {
-                perform_with_stamp(tables, command, &access, (began, time_ms, None), op)
+                perform_with_stamp(tables, command, &access, (began, first, None), op)
             };
             match atomic {
                 true => {
@@ -159,7 +175,7 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
                     group.returned.contains(&n),
                     group.expected.get(&n),
                 ));
-                perform_with_stamp(tables, command, &access, (began, now, step), &group.ops[n])
+                perform_with_stamp(tables, command, &access, (began, first, step), &group.ops[n])
             };
             let is_last = |n, answer: &Applied| {
                 group.returned.contains(&n)
@@ -193,13 +209,13 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
 
 type Step<'s> = (Time, bool, Option<&'s Expected>);
 
-/// Carries out one change of a command. If it is not refused, it gets the next stamp after `time_ms`. `step`: the time of a
+/// Carries out one change of a command. If it is not refused, it gets the next stamp from `first` on. `step`: the time of a
 /// step of a session, whether it has returned, and what it expects.
 fn perform_with_stamp<T: Tables>(
     tables: &mut Metered<'_, T>,
     command: &Command,
     access: &Access,
-    (began, time_ms, step): (Stamp, i64, Option<Step<'_>>),
+    (began, first, step): (Stamp, Stamp, Option<Step<'_>>),
     op: &ClientOp,
 ) -> Result<Applied, Stop<T::Error>> {
     tables.begin_change(op.size_hint())?;
@@ -211,7 +227,7 @@ fn perform_with_stamp<T: Tables>(
     let Counters {
         last_stamp, format, ..
     } = tables.counters()?;
-    let stamp = last_stamp.next(time_ms);
+    let stamp = last_stamp.next(0).max(first);
     let (time, has_returned, expects) = step.unwrap_or((Time::of_ms(command.time_ms), false, None));
     if tables.claims.are_possible {
         tables.claims.counted = leases::counted(op, has_returned);
@@ -243,11 +259,9 @@ fn perform_with_stamp<T: Tables>(
         false => perform_client_op(tables, cause, op, command)?,
     };
     if applied.is_ok() {
-        let counters = tables.counters()?;
-        tables.put_counters(Counters {
-            last_stamp: stamp,
-            ..counters
-        })?;
+        let mut counters = tables.counters()?;
+        counters.record_stamp(stamp, command.time_ms);
+        tables.put_counters(counters)?;
     }
     Ok(applied)
 }

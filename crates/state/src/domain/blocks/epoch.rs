@@ -5,6 +5,9 @@
 //! epochs that began from the same state. Nothing records those epochs: the clock may be wrong, and DataServers may be off. So
 //! an epoch begins at a random number ([`skip`]). When a DataServer reports blocks above that number, the leader skips them,
 //! too ([`skip_past`]). Garbage collection deletes no block from before the epoch that no file has, unless an operator allows it.
+//!
+//! The move of a MetaServer skips block numbers, too ([`skip_for_move`]). Its old data directory may start again with those of other
+//! members, and form a second cluster. The clients of that cluster then write no block whose number this one uses.
 
 use minfs_proto::ids::{BlockId, ID_LIMIT, PATCHED_FROM};
 
@@ -29,6 +32,23 @@ pub fn skip(counters: &Counters, random: u64) -> Option<u64> {
     let left = PATCHED_FROM.saturating_sub(counters.next_inode.max(counters.next_block));
     let spread = (left / SPREAD_SHARE).max(SKIPPED);
     (left >= 4 * SKIPPED).then(|| SKIPPED + random % spread)
+}
+
+/// How many block numbers the move of a MetaServer skips. `random` must be uniform. A second cluster gets no heartbeats, so it
+/// allocates only for some seconds after each election, and never reaches the end of these numbers.
+pub fn skip_for_move(random: u64) -> u64 {
+    (1 << 32) + random % SKIPPED
+}
+
+/// Skips block numbers. Blocks in the gap count as those of an earlier epoch, so only an operator lets them be deleted.
+pub(crate) fn skip_blocks<T: Tables>(tables: &mut T, skip: u64) -> Result<Applied, T::Error> {
+    let mut counters = tables.counters()?;
+    let next = counters.next_block.saturating_add(skip);
+    if next < stored_limit(&counters) {
+        (counters.next_block, counters.epoch_from) = (next, next);
+        tables.put_counters(counters)?;
+    }
+    Ok(Ok(Outcome::Changed))
 }
 
 /// The limit for the numbers of stored blocks (exclusive).

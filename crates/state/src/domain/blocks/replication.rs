@@ -2,7 +2,7 @@
 
 use super::extents::stored_runs;
 use super::pieces::{runs_in, runs_of};
-use crate::domain::command::{Applied, MAX_REPLICAS, Outcome, Refusal};
+use crate::domain::command::{AllocationPlan, Applied, MAX_REPLICAS, Outcome, Refusal};
 use crate::domain::formats::WITH_INHERITED_REPLICATION;
 use crate::domain::state::{Entry, Piece, Storage, UsedRun, WriteState};
 use crate::domain::tables::{ReadTables, Tables};
@@ -63,6 +63,21 @@ pub(crate) fn inherited<T: ReadTables>(tables: &T, file: &Entry) -> Result<Optio
         }
         Some(_) | None => None,
     })
+}
+
+/// Gives the plan for new blocks of `file` the factor of that file, if it is lower. The plan may have too few DataServers for a
+/// higher factor, so the end of the write calls [`raise`].
+pub(crate) fn fit_plan<T: ReadTables>(
+    tables: &T,
+    plan: &mut AllocationPlan,
+    file: &Entry,
+) -> Result<(), T::Error> {
+    if let Some(factor) = inherited(tables, file)? {
+        // Only files with the default factor are coded.
+        plan.scheme = plan.scheme.filter(|_| factor == plan.replication);
+        plan.replication = plan.replication.min(factor);
+    }
+    Ok(())
 }
 
 /// Raises the factor of blocks that a client has just written. It is never lowered: the first replica may be one that failed.

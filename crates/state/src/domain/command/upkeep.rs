@@ -163,6 +163,11 @@ pub enum UpkeepOp {
         /// How many numbers of inodes and of blocks are skipped.
         skip: u64,
     },
+    /// Skips block numbers, because a MetaServer moves. See [`epoch`](crate::domain::blocks::epoch).
+    SkipBlocks {
+        /// How many numbers are skipped.
+        skip: u64,
+    },
     /// Ends sessions, and clears a part of what they have held and of the forwards that nobody needs.
     TidySessions {
         /// These are silent, or have ended already.
@@ -230,6 +235,7 @@ impl UpkeepOp {
             | UpkeepOp::Reclaim { .. }
             | UpkeepOp::AddServedTime { .. }
             | UpkeepOp::BeginEpoch { .. }
+            | UpkeepOp::SkipBlocks { .. }
             | UpkeepOp::RaiseFormat { .. } => 0,
         }
     }

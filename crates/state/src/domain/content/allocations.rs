@@ -17,6 +17,7 @@ use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES};
 use crate::domain::blocks::epoch::{is_earlier, stored_limit};
 use crate::domain::blocks::placement::blocks_in;
 use crate::domain::blocks::replicas::discard_run;
+use crate::domain::blocks::replication;
 use crate::domain::command::{AllocationPlan, Applied, AttributeChange, Outcome, Refusal, Target};
 use crate::domain::formats::{
     WITH_LIMITS, WITH_NO_REUSE_ACROSS_EPOCHS, WITH_QUOTA_RESERVATIONS, WITH_SOFT_RECALLS,
@@ -45,6 +46,8 @@ pub(crate) struct Request<'a> {
     pub(crate) staged: bool,
     /// Another allocation has reserved its room. If that is not true, the quota refuses the file at the end.
     pub(crate) is_reserved: bool,
+    /// The blocks will change a part of the file, and do not replace it.
+    pub(crate) edits: bool,
 }
 
 /// The place of a file that shall get new content. The file may be missing.
@@ -86,6 +89,10 @@ pub(crate) fn allocate<T: Tables>(
         ))));
     };
     let place = allowed!(place_to_write(tables, cause, target)?);
+    let mut plan = plan.clone();
+    if let Some(file) = place.entry.as_ref().filter(|_| request.edits) {
+        replication::fit_plan(tables, &mut plan, file)?;
+    }
     if let Some(file) = place.entry.as_ref().filter(|_| !staged) {
         let open = open_runs(tables, file)?;
         // A lost epoch may have finalized an earlier allocation, and a newer backup may have that file.
@@ -126,7 +133,7 @@ pub(crate) fn allocate<T: Tables>(
     if staged && tables.counters()?.format >= WITH_LIMITS {
         size = size.min(MAX_ALLOCATED_BLOCKS.saturating_mul(plan.block_size));
     }
-    let (run, mut write) = allowed!(begin(tables, cause, place, (size, staged), plan)?);
+    let (run, mut write) = allowed!(begin(tables, cause, place, (size, staged), &plan)?);
     if let Some(credit) = growth {
         let mut growth = credit.map(|credit| credit.growth(size)).unwrap_or_default();
         // A guess at a size is no reason to take booked room from a mount. The end of the write checks the exact size.

@@ -17,10 +17,12 @@ use super::finalize::{
 };
 use crate::domain::blocks::pieces::{add_references_in, split_before};
 use crate::domain::blocks::placement::blocks_in;
+use crate::domain::blocks::replication;
 use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Part, Refusal, Target};
-use crate::domain::formats::WITH_MANY_PIECES;
+use crate::domain::formats::{WITH_FACTOR_OF_EDITS, WITH_MANY_PIECES};
 use crate::domain::history::past::{Cause, has_versions};
 use crate::domain::history::read_versions::place_at;
+use crate::domain::names::carry::Operation;
 use crate::domain::names::inodes::check_other_names;
 use crate::domain::state::{Checksums, Entry, Piece, Right, Stamp, UsedRun, WriteState};
 use crate::domain::tables::{ReadTables, Tables};
@@ -74,7 +76,7 @@ fn is_uneven(slices: &[Slice]) -> bool {
 }
 
 /// Blocks that follow each other are one piece.
-fn pieces_of(slices: &[Slice]) -> Vec<Piece> {
+fn pieces_of<'s>(slices: impl IntoIterator<Item = &'s Slice>) -> Vec<Piece> {
     let mut pieces: Vec<Piece> = Vec::new();
     for slice in slices {
         match pieces.last_mut() {
@@ -184,6 +186,15 @@ pub(crate) fn compose<T: Tables>(
     };
     take_over(tables, cause.now_ms, &slices)?;
     slices.retain(|slice| slice.bytes > 0);
+    if let (Some(old), Successor::New(_, Operation::Edit)) = (old, successor)
+        && cause.format >= WITH_FACTOR_OF_EDITS
+    {
+        let written = slices
+            .iter()
+            .filter(|slice| matches!(slice.used.write, WriteState::Open(_)));
+        let factor = replication::inherited(tables, old)?;
+        replication::raise(tables, &pieces_of(written), factor)?;
+    }
     entry.set_content(pieces_of(&slices), is_uneven(&slices));
     put_version(tables, cause, place, entry, None, successor)?;
     Ok(Ok(Outcome::Finalized { since: cause.stamp }))

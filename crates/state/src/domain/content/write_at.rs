@@ -57,13 +57,7 @@ pub(crate) fn stage<T: Tables>(
         false => {
             let found = allowed!(regular_file(tables, cause.to_write(), file, Stamp::PRESENT)?);
             plan.block_size = block_size_of(tables, &found.entry)?.unwrap_or(plan.block_size);
-            // The plan may have too few DataServers for a higher factor. The Write raises it.
-            let factor = replication::inherited(tables, &found.entry)?;
-            // Only files with the default factor are coded.
-            plan.scheme = plan
-                .scheme
-                .filter(|_| factor.is_none_or(|factor| factor == plan.replication));
-            plan.replication = plan.replication.min(factor.unwrap_or(u32::MAX));
+            replication::fit_plan(tables, &mut plan, &found.entry)?;
             (found.clone().into(), Some(found))
         }
     };

@@ -239,6 +239,11 @@ impl Version {
         (!self.is_marker).then(|| self.record.entry())
     }
 
+    /// The directory that has it.
+    pub fn directory(&self) -> InodeId {
+        self.record.directory
+    }
+
     /// Its directory, if it is the present file of its key.
     pub fn present_in(&self) -> Option<InodeId> {
         (self.record.is_present() && self.record.entry().is_file()).then_some(self.record.directory)

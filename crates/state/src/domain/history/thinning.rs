@@ -9,12 +9,9 @@
 use minfs_proto::ids::InodeId;
 
 use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_INTERIM_VERSIONS};
-use crate::domain::state::{Change, Entry, PastEntry, Stamp};
+use crate::domain::state::{CLOCK_TOLERANCE_MS, Change, Entry, PastEntry, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::versioning_at;
-
-/// Stamps are so far ahead of the clock only if a clock was wrong. Milliseconds.
-const AHEAD_MS: i64 = 2000;
 
 /// The past entry directly before `past`, if it can go now that `past` has ended, too.
 pub(crate) fn unseen_before<T: ReadTables>(
@@ -71,11 +68,11 @@ pub(crate) fn is_promised<T: ReadTables>(
     let (since, counters) = (entry.first(), tables.counters()?);
     // The version before it may have expired already. So this one must show what was there since the horizon.
     let stood_at_horizon = (since..until).contains(&counters.horizon);
-    // Stamps that are ahead of the clock measure no time. Only a mount's versions have another date.
-    let is_ahead =
-        counters.format >= WITH_CLOCK_GUARDS && counters.last_stamp.ms() > now_ms.saturating_add(AHEAD_MS);
+    // Stamps that are ahead of the clock measure no time without a correction. Only a mount's versions have another date.
+    let is_ahead = counters.format >= WITH_CLOCK_GUARDS
+        && counters.corrections.time_of(counters.last_stamp) > now_ms.saturating_add(CLOCK_TOLERANCE_MS);
     let is_of_this_minute = (entry.origin.ctime).is_some_and(|ctime| ctime.ms / 60_000 == now_ms / 60_000);
-    Ok(Stamp::minute_in(since, until)
+    Ok(counters.corrections.minute_in(since, until)
         || is_ahead && !is_of_this_minute
         || stood_at_horizon
         || tables.snapshot_in(since, until)?)

@@ -16,7 +16,7 @@ use crate::domain::history::past::{Cause, keep_as_it_was, replace};
 use crate::domain::state::{Change, Entry, EntryKind, Origin, Role};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::depth::{check_move, put_in};
-use crate::domain::tree::object_lock::check_none_below;
+use crate::domain::tree::object_lock::{check_may_enter, check_none_below};
 use crate::domain::tree::quotas::check_quotas;
 use crate::domain::tree::totals::{Growth, add_totals, weight};
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, with_those_above};
@@ -48,10 +48,24 @@ pub(crate) fn rename<T: Tables>(
     allowed!(replacement);
     allowed!(check_may_leave(tables, cause, &source, from)?);
     allowed!(check_move(tables, &source, place.directory)?);
+    allowed!(check_may_enter(
+        tables,
+        &source,
+        directory,
+        (place.directory, &place.name),
+        to
+    )?);
     if let Some(old) = &place.entry {
         allowed!(check_may_leave(tables, cause, old, to)?);
         if mode == Replace::Exchange {
             allowed!(check_move(tables, old, directory)?);
+            allowed!(check_may_enter(
+                tables,
+                old,
+                place.directory,
+                (directory, &name),
+                from
+            )?);
         }
     }
     let weight_moved = weight(tables, &source)?;

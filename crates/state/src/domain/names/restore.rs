@@ -23,7 +23,7 @@ use crate::domain::state::{Attributes, Change, Directory, Entry, Origin, Right, 
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{changes_setting, versioning_at};
 use crate::domain::tree::depth::{check_move, check_new, place_new_directory, put_in};
-use crate::domain::tree::object_lock::check_none_below;
+use crate::domain::tree::object_lock::{check_may_enter, check_none_below};
 use crate::domain::tree::quotas::check_quotas;
 use crate::domain::tree::totals::{Growth, add_totals, weight};
 use crate::domain::tree::walk::{
@@ -422,6 +422,14 @@ fn put_back<T: Tables>(
             tables,
             cause.now_ms,
             &entry,
+            &Target::from(inode)
+        )?);
+        let to = (place.directory, place.name.as_str());
+        allowed!(check_may_enter(
+            tables,
+            &entry,
+            record.parent,
+            to,
             &Target::from(inode)
         )?);
     }

@@ -6,6 +6,7 @@ use std::ops::Range;
 use minfs_proto::ids::{BlockId, InodeId};
 
 mod blocks;
+mod corrections;
 mod data_server;
 mod limits;
 mod mounts;
@@ -18,6 +19,7 @@ mod user;
 mod version;
 
 pub use blocks::{BlockRun, Erasure, Extent, Garbage, GarbageReason, OpenWrite, UsedRun, WriteState};
+pub use corrections::{CLOCK_TOLERANCE_MS, Corrections};
 pub use data_server::{ALL_OWN, DataServer, ServerMode, ServerStatus};
 pub use limits::{Reservation, Reserved};
 pub use mounts::{HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, Writer};
@@ -279,6 +281,8 @@ pub struct Directory {
     pub locked_until: LockTime,
     /// When it was renamed or restored to its place. The keys below it have had their content since then at most.
     pub arrived: Stamp,
+    /// When it last got another name or parent. The S3 ACLs that were set below it before then have ended.
+    pub renamed: Stamp,
 }
 
 impl Directory {
@@ -304,6 +308,7 @@ impl Directory {
             object_lock: None,
             locked_until: LockTime::default(),
             arrived: Stamp::default(),
+            renamed: Stamp::default(),
         }
     }
 
@@ -445,6 +450,8 @@ pub struct Counters {
     pub encryption_required: bool,
     /// When something was last deleted forever. The history has no trace of that.
     pub last_erased: Stamp,
+    /// The real times of the stamps that were made while stamps were ahead of the clock.
+    pub corrections: Corrections,
 }
 
 impl Default for Counters {
@@ -455,6 +462,7 @@ impl Default for Counters {
             coded_below: 0,
             encryption_required: false,
             last_erased: Stamp::default(),
+            corrections: Corrections::default(),
             next_inode: 2,
             next_block: 1,
             next_server: 1,

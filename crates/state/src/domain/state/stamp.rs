@@ -6,7 +6,7 @@ use chrono::{DateTime, SecondsFormat};
 
 /// A position in the order of all changes, which is also a time: milliseconds since 1970 in the upper 48 bits, a number
 /// within the millisecond in the lower 16. Every change gets a later one than the change before, also when the leader's
-/// clock goes back.
+/// clock goes back. [`Corrections`](super::Corrections) then has the real times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(pub u64);
 
@@ -15,7 +15,7 @@ impl Stamp {
     pub const PRESENT: Stamp = Stamp(u64::MAX);
 
     /// The stamps in a millisecond.
-    const PER_MS: u64 = 1 << 16;
+    const PER_MS: u64 = minfs_proto::clock::STAMPS_PER_MS;
 
     /// Later clock readings count as this one (the year 6429), so that there are always later stamps.
     const MAX_MS: u64 = 1 << 47;

@@ -145,16 +145,25 @@ pub(crate) fn is_null(entry: &Entry) -> bool {
     !entry.origin.has_id && id_of_gateway(entry).is_none()
 }
 
-/// When the keys in `directory` came to their places: the last rename or restore of it, or of a directory above it. Those in the
-/// root are buckets, and do not count.
-pub fn arrival<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<Stamp, T::Error> {
-    let mut latest = Stamp::default();
+/// When the keys in a directory came to their places, by the moves of that directory and of those above it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Arrival {
+    /// The last rename or restore. Directories in the root are buckets, and do not count.
+    pub arrived: Stamp,
+    /// The last rename, also that of a bucket.
+    pub renamed: Stamp,
+}
+
+/// The [`Arrival`] of the keys in `directory`.
+pub fn arrival<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<Arrival, T::Error> {
+    let mut latest = Arrival::default();
     while directory != InodeId::ROOT
-        && let Some(record) = tables
-            .directory(directory)?
-            .filter(|it| it.parent != InodeId::ROOT)
+        && let Some(record) = tables.directory(directory)?
     {
-        (latest, directory) = (latest.max(record.arrived), record.parent);
+        if record.parent != InodeId::ROOT {
+            latest.arrived = latest.arrived.max(record.arrived);
+        }
+        (latest.renamed, directory) = (latest.renamed.max(record.renamed), record.parent);
     }
     Ok(latest)
 }

@@ -10,7 +10,9 @@ use minfs_proto::refusals;
 
 use super::walk::{continued, with_those_above};
 use crate::domain::command::{Refusal, Target};
-use crate::domain::formats::{WITH_ARRIVAL_STAMPS, WITH_LIMITS, WITH_SUBDIRECTORY_COUNTS};
+use crate::domain::formats::{
+    WITH_ARRIVAL_STAMPS, WITH_LIMITS, WITH_RENAME_STAMPS, WITH_SUBDIRECTORY_COUNTS,
+};
 use crate::domain::state::{Directory, Entry, Origin, Stamp, Time};
 use crate::domain::tables::{ReadTables, Tables};
 
@@ -125,11 +127,15 @@ pub(crate) fn put_in<T: Tables>(
     entry: Entry,
 ) -> Result<(), T::Error> {
     if let Some(record) = tables.directory(entry.inode)? {
+        let format = tables.counters()?.format;
+        let is_renamed =
+            format >= WITH_RENAME_STAMPS && (record.parent, record.name.as_str()) != (directory, name);
         let record = Directory {
+            renamed: if is_renamed { stamp } else { record.renamed },
             parent: directory,
             name: name.to_owned(),
             deleted: None,
-            arrived: if tables.counters()?.format >= WITH_ARRIVAL_STAMPS {
+            arrived: if format >= WITH_ARRIVAL_STAMPS {
                 stamp
             } else {
                 record.arrived

@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 
 use super::buckets::bucket_of;
 use crate::domain::command::{Refusal, Target};
-use crate::domain::formats::WITH_DELETES_IN_LOCKED_BUCKETS;
+use crate::domain::formats::{WITH_DELETES_IN_LOCKED_BUCKETS, WITH_RETENTION_ON_MOVES};
 use crate::domain::state::{
     Attributes, BucketLock, Counters, Directory, Entry, LockClock, LockTime, ObjectLock, Period, Stamp,
     Tenure,
@@ -131,6 +131,30 @@ pub(crate) fn check_none_below<T: ReadTables>(
     )
 }
 
+/// Checks that `entry` may move from the directory `from` to a name in another one. A move touches nothing below a directory, so
+/// it cannot give the files there the default retention of their new bucket.
+pub(crate) fn check_may_enter<T: ReadTables>(
+    tables: &T,
+    entry: &Entry,
+    from: InodeId,
+    (directory, name): (InodeId, &str),
+    target: &Target,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let counters = tables.counters()?;
+    if entry.is_directory()
+        && counters.lock_clock.is_some()
+        && counters.format >= WITH_RETENTION_ON_MOVES
+        && let Some(bucket) = bucket_of(tables, directory, name)?
+        && bucket.object_lock.is_some_and(|lock| lock.default.is_some())
+        && let Some(record) = tables.directory(entry.inode)?
+        && record.totals.files > 0
+        && bucket_of(tables, from, &record.name)?.is_none_or(|left| left.inode != bucket.inode)
+    {
+        return Ok(Err(refusals::moved_into_retention(target).into()));
+    }
+    Ok(Ok(()))
+}
+
 /// Checks that `entry` may be deleted, if it is a directory. In a bucket with object lock its versions stay, so only a further
 /// such bucket in it is in the way.
 pub(crate) fn check_may_delete<T: ReadTables>(
@@ -213,7 +237,20 @@ fn was_deleted_at<T: ReadTables>(tables: &T, directory: InodeId, until: Stamp) -
 
 /// Whether a version below a directory is locked. A search that needs too much work refuses the change, too.
 fn has_locked<T: ReadTables>(tables: &T, now: LockTime, top: InodeId) -> Result<bool, T::Error> {
-    let is_locked = |entry: &Entry| entry.origin.lock.holds(now);
+    any_locked(tables, now, top, |_| Ok(true))
+}
+
+/// Whether a locked version below the directory `top` `matches`. The search enters only directories that may have a lock.
+///
+/// # Errors
+/// The tables cannot be read, or `matches` fails.
+pub fn any_locked<T: ReadTables>(
+    tables: &T,
+    now: LockTime,
+    top: InodeId,
+    mut matches: impl FnMut(&Entry) -> Result<bool, T::Error>,
+) -> Result<bool, T::Error> {
+    let mut is_locked = |entry: &Entry| Ok(entry.origin.lock.holds(now) && matches(entry)?);
     let mut waiting = vec![top];
     while let Some(directory) = waiting.pop() {
         if !may_have_locked(tables, now, directory)? {
@@ -226,7 +263,7 @@ fn has_locked<T: ReadTables>(tables: &T, now: LockTime, top: InodeId) -> Result<
                 from = children.pop().map(|(next, _)| next);
             }
             for (_, child) in children {
-                if is_locked(&child) {
+                if is_locked(&child)? {
                     return Ok(true);
                 }
                 waiting.extend(child.is_directory().then_some(child.inode));
@@ -234,7 +271,7 @@ fn has_locked<T: ReadTables>(tables: &T, now: LockTime, top: InodeId) -> Result<
         }
         let mut next = tables.next_past(directory, "", Stamp::default())?;
         while let Some((name, past)) = next {
-            if past.is_version() && is_locked(&past.entry) {
+            if past.is_version() && is_locked(&past.entry)? {
                 return Ok(true);
             }
             if past.entry.is_directory() && was_deleted_at(tables, past.entry.inode, past.until)? {

@@ -213,6 +213,9 @@ struct DirectoryRecord {
     /// Since format 15.
     #[prost(fixed64, tag = "25")]
     arrived: u64,
+    /// Since format 16.
+    #[prost(fixed64, tag = "26")]
+    renamed: u64,
 }
 
 fn decoded<T>(what: &str, part: Result<T, DecodeError>) -> Result<T, StorageError> {
@@ -476,6 +479,7 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         object_lock,
         locked_until,
         arrived,
+        renamed,
     } = directory;
     encode(&DirectoryRecord {
         parent: parent.0,
@@ -503,6 +507,7 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         object_lock: object_lock.map(bucket_lock_to_proto),
         locked_until: LockRecord::of_time(*locked_until),
         arrived: arrived.0,
+        renamed: renamed.0,
     })
 }
 
@@ -549,5 +554,6 @@ pub fn decode_directory(bytes: &[u8]) -> Result<Directory, StorageError> {
         )?,
         locked_until: record.locked_until.unwrap_or_default().time(),
         arrived: Stamp(record.arrived),
+        renamed: Stamp(record.renamed),
     })
 }

@@ -277,6 +277,32 @@ fn the_encoding_of_versions_does_not_change() {
 }
 
 #[test]
+fn the_encoding_of_renames_and_clock_corrections_does_not_change() {
+    let directory = Directory {
+        renamed: Stamp(3),
+        ..Directory::new(InodeId(1), "", 0)
+    };
+    // 26 renamed
+    let golden = b"\x08\x01\xd1\x01\x03\0\0\0\0\0\0\0";
+    assert_eq!(codec::encode_directory(&directory), golden, "{BUMP}");
+    assert_eq!(codec::decode_directory(golden).unwrap(), directory);
+
+    let correction = minfs_proto::v1::ClockCorrection {
+        from_ms: 5,
+        first: 6,
+        last: 7,
+    };
+    let counters = Counters {
+        corrections: [correction].into_iter().collect(),
+        ..Counters::default()
+    };
+    // 30 corrections { 1 from_ms, 2 first, 3 last }
+    let golden = b"\x08\x02\x10\x01\x18\x01\xf2\x01\x14\x08\x05\x11\x06\0\0\0\0\0\0\0\x19\x07\0\0\0\0\0\0\0";
+    assert_eq!(codec::encode_counters(counters), golden, "{BUMP}");
+    assert_eq!(codec::decode_counters(golden).unwrap(), counters);
+}
+
+#[test]
 fn the_encoding_of_limits_does_not_change() {
     let totals = |bytes, files| Totals { bytes, files };
     let directory = Directory {

@@ -532,6 +532,8 @@ fn upkeep() -> Vec<(UpkeepOp, Vec<u8>)> {
         (UpkeepOp::AddServedTime { ms: 300 }, b"\x70\xac\x02".to_vec()),
         // 18 begin_epoch
         (UpkeepOp::BeginEpoch { skip: 300 }, b"\x90\x01\xac\x02".to_vec()),
+        // 75 skip_blocks
+        (UpkeepOp::SkipBlocks { skip: 300 }, b"\xd8\x04\xac\x02".to_vec()),
         // 73 require_encryption
         (UpkeepOp::RequireEncryption(true), b"\xc8\x04\x01".to_vec()),
         (

@@ -530,7 +530,11 @@ fn a_setgid_directory_gives_its_group_and_a_renamed_one_its_time() {
     rig.all([rename("/b", "/c", Replace::No)]);
     let inner = rig.entry("/c/live/e").inode;
     assert_eq!(
-        rig.storage.reader().read(|view| arrival(view, inner)).unwrap(),
+        rig.storage
+            .reader()
+            .read(|view| arrival(view, inner))
+            .unwrap()
+            .arrived,
         moved
     );
 }

@@ -134,6 +134,10 @@ impl Model {
                 self.present.next_block += skip;
                 Ok(Outcome::Changed)
             }
+            UpkeepOp::SkipBlocks { skip } => {
+                self.present.next_block += skip;
+                Ok(Outcome::Changed)
+            }
             UpkeepOp::RaiseFormat { .. } => Ok(Outcome::Changed),
         }
     }

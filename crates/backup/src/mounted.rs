@@ -1,0 +1,59 @@
+//! Notices that the disk of a backup directory is not mounted. The schedule and `minfs backup create` ask here before they write.
+//!
+//! A bare mount point looks like an empty place. A backup would fill the disk below it, and vanish when the right disk is mounted.
+//! So the caller keeps a small *record* outside the place: where its disk was mounted, and a backup that it had.
+
+use std::path::Path;
+
+use minfs_daemon::{durable, mounts};
+
+use crate::{Error, Place, Result};
+
+impl Place {
+    /// Checks that this is not the bare mount point of a backup disk, and updates the file `record` for the next check.
+    ///
+    /// # Errors
+    /// [`Error::Place`]: the disk that `record` or `/etc/fstab` names is not mounted, or the place cannot be listed.
+    pub async fn check_mounted(&self, record: &Path) -> Result<()> {
+        let Some(mount_point) = self.mount_point() else {
+            return Ok(());
+        };
+        let (names, last) = (
+            self.names().await?,
+            std::fs::read_to_string(record).unwrap_or_default(),
+        );
+        let path = Path::new(&self.to_string()).canonicalize().unwrap_or_default();
+        if names.is_empty() {
+            mounts::check_mounted(&path).map_err(|why| Error::local(&path, why))?;
+        }
+        if let [mounted, backup] = last.lines().collect::<Vec<_>>()[..]
+            && path.starts_with(mounted)
+            && Path::new(mounted)
+                .ancestors()
+                .skip(1)
+                .any(|above| above == mount_point)
+            && !names.iter().any(|name| name == backup)
+        {
+            let why = format!(
+                "the disk of the backups is not mounted at {mounted}. To go on without it, delete {}",
+                record.display()
+            );
+            return Err(Error::local(&path, why));
+        }
+        let newest = names.last().map_or("-", String::as_str);
+        let text = format!("{}\n{newest}\n", mount_point.display());
+        // Nothing can be missing at the root, so most places need no record.
+        let is_needed = mount_point.parent().is_some() || !last.is_empty();
+        let store = || {
+            record.parent().map_or(Ok(()), durable::create_dir_all)?;
+            durable::replace_file(record, text.as_bytes())
+        };
+        if is_needed
+            && text != last
+            && let Err(error) = store()
+        {
+            log::warn!("a backup disk that is not mounted may go unnoticed: {error}");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! Decides which replicas of a file are wrong when they differ. `verify` calls this while it reads the file.
+//!
+//! A *dispute* is a block whose replicas have different bytes. The file's checksum decides it if there is one: the verifier
+//! reads the file with one choice of replicas after the other, until the checksum matches. Otherwise the majority decides.
+
+use crate::files::hash::BlockData;
+
+/// The most times that a file is read to find the replicas that match its checksum.
+const MAX_ATTEMPTS: usize = 16;
+
+/// A replica or a shard that differs from the chosen one.
+#[derive(Debug, Clone)]
+pub(super) struct Wrong {
+    /// The number under which its DataServer stores it.
+    pub(super) id: u64,
+    pub(super) address: String,
+}
+
+/// The disputes of one attempt to read a file.
+#[derive(Debug, Default)]
+pub(super) struct Disputes {
+    /// Which version is chosen in each dispute. The version with the most replicas is number 0.
+    choices: Vec<usize>,
+    /// How many versions each dispute has.
+    versions: Vec<usize>,
+    pub(super) wrong: Vec<Wrong>,
+    /// The description of the first dispute.
+    pub(super) first: Option<String>,
+    /// Some choice has no majority.
+    pub(super) needs_checksum: bool,
+}
+
+impl Disputes {
+    /// Chooses among the `replicas` of the block `id`, which are not empty.
+    pub(super) fn choose(&mut self, id: u64, mut replicas: Vec<(&String, BlockData)>) -> BlockData {
+        replicas.sort_by_key(|(address, _)| *address);
+        let mut versions: Vec<(u32, usize)> = Vec::new();
+        for (_, data) in &replicas {
+            match versions.iter_mut().find(|(crc32c, _)| *crc32c == data.crc32c) {
+                Some((_, count)) => *count += 1,
+                None => versions.push((data.crc32c, 1)),
+            }
+        }
+        if versions.len() > 1 {
+            let each = replicas
+                .iter()
+                .map(|(address, data)| format!("{:08x} on {address}", data.crc32c));
+            let each = Vec::from_iter(each).join(", ");
+            self.first
+                .get_or_insert(format!("the replicas of block {id} differ: CRC-32C {each}"));
+            versions.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+            let choice = self
+                .choices
+                .get(self.versions.len())
+                .map_or(0, |choice| choice % versions.len());
+            self.versions.push(versions.len());
+            let (crc32c, count) = versions[choice];
+            self.needs_checksum |= 2 * count <= replicas.len();
+            let wrong = replicas.extract_if(.., |(_, data)| data.crc32c != crc32c);
+            self.wrong.extend(wrong.map(|(address, _)| Wrong {
+                id,
+                address: address.clone(),
+            }));
+        }
+        replicas.swap_remove(0).1
+    }
+
+    /// The disputes for attempt number `attempt`, which counts from 1. `None`: there is nothing more to try.
+    ///
+    /// One DataServer usually has all the wrong replicas. So the first attempts choose alike in all disputes, and later ones
+    /// count through the combinations.
+    pub(super) fn for_attempt(&self, attempt: usize) -> Option<Disputes> {
+        let alike = self
+            .versions
+            .iter()
+            .copied()
+            .max()
+            .filter(|_| attempt < MAX_ATTEMPTS)?;
+        let choices = match attempt.checked_sub(alike) {
+            None => vec![attempt; self.versions.len()],
+            Some(_) if self.versions.len() == 1 => return None,
+            Some(combination) => {
+                let mut rest = combination + 1;
+                let digit = |versions: &usize| {
+                    let digit = rest % versions;
+                    rest /= versions;
+                    digit
+                };
+                Some(Vec::from_iter(self.versions.iter().map(digit))).filter(|_| rest == 0)?
+            }
+        };
+        Some(Disputes {
+            choices,
+            ..Disputes::default()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_combination_of_few_disputes_is_tried() {
+        let disputes = Disputes {
+            versions: vec![2, 2],
+            ..Disputes::default()
+        };
+        let tried = Vec::from_iter((1..).map_while(|attempt| Some(disputes.for_attempt(attempt)?.choices)));
+        assert_eq!(tried[..3], [[1, 1], [1, 0], [0, 1]]);
+        assert!(tried.len() <= 4 && Disputes::default().for_attempt(1).is_none());
+    }
+}

@@ -1,0 +1,59 @@
+"""A move, a rename or a lower replication factor neither opens an object nor gets around its lock."""
+
+import errno
+import os
+import subprocess
+import unittest
+
+import sites
+from sites import servers
+
+
+class Moves(unittest.TestCase):
+    def setUp(self):
+        self.site = sites.Server("--bucket", "files")
+        self.addCleanup(self.site.kill)
+        self.s3, self.stranger = self.site.s3, sites.client("s3", self.site.endpoint)
+
+    def is_public(self, key):
+        return sites.code_of(self.stranger.get_object, Bucket="files", Key=key) is None
+
+    def test_an_acl_does_not_return_with_its_folder_or_its_bucket(self):
+        for folder in ("/files/a/b", "/files/a", "/files"):
+            self.s3.put_object(Bucket="files", Key="a/b/c", Body=b"text", ACL="public-read")
+            self.assertTrue(self.is_public("a/b/c"), folder)
+            self.site.minfs("mv", folder, f"{folder}-away")
+            self.site.minfs("mv", f"{folder}-away", folder)
+            self.assertFalse(self.is_public("a/b/c"), folder)
+            self.assertNotIn("AllUsers", str(self.s3.get_object_acl(Bucket="files", Key="a/b/c")["Grants"]))
+        self.s3.put_object_acl(Bucket="files", Key="a/b/c", ACL="public-read")
+        self.assertTrue(self.is_public("a/b/c"))
+
+    def test_files_enter_a_bucket_only_with_its_default_retention(self):
+        self.s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
+        rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+        self.s3.put_object_lock_configuration(Bucket="vault", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+        self.site.fill("/files", {"folder/a": "text", "single": "text"})
+        refused = self.site.attempt("mv", "/files/folder", "/vault/folder")
+        self.assertIn(b"no default retention", refused.stderr)
+        top = sites.mount(self, self.site)
+        with self.assertRaises(OSError) as caught:
+            os.rename(top / "files/folder", top / "vault/folder")
+        self.assertEqual(caught.exception.errno, errno.EXDEV)
+        # `mv` copies when it gets that error.
+        subprocess.run(["mv", top / "files/folder", top / "files/single", top / "vault"], check=True)
+        for key in ("folder/a", "single"):
+            self.assertEqual(self.s3.head_object(Bucket="vault", Key=key)["ObjectLockMode"], "COMPLIANCE", key)
+
+    def test_a_locked_version_keeps_its_replicas(self):
+        site = servers.Cluster()
+        s3 = sites.Gateway(site).client("s3", site.key)
+        s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
+        held = s3.put_object(Bucket="vault", Key="a", Body=os.urandom(200_000), ObjectLockLegalHoldStatus="ON")
+        # A copy shares the blocks.
+        site.minfs("cp", "minfs:/vault/a", "minfs:/copy")
+        s3.delete_object(Bucket="vault", Key="a")
+        for path in ("/vault", "/copy", "/"):
+            self.assertIn(b"a retention or a legal hold", site.attempt("replicas", "--set", "1", path).stderr, path)
+        s3.put_object_legal_hold(Bucket="vault", Key="a", VersionId=held["VersionId"], LegalHold={"Status": "OFF"})
+        site.minfs("replicas", "--set", "1", "/")

@@ -1,0 +1,116 @@
+"""What copies, restores and backups keep, and what a restore says beforehand. tests/crossings/ has the random operations."""
+
+import json
+import os
+import struct
+import unittest
+
+import sites
+from sites import servers
+
+ACL, CAPABILITY = "system.posix_acl_access", "security.capability"
+ENTRIES = [(1, 6, -1), (2, 4, 1001), (4, 0, -1), (16, 4, -1), (32, 0, -1)]
+ATTRIBUTES = {
+    "user.a": b"b",
+    ACL: struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in ENTRIES),
+    CAPABILITY: struct.pack("<5I", 0x02000001, 1 << 13, 0, 0, 0),
+}
+
+
+def make(path):
+    with open(path, "wb", buffering=0) as file:
+        file.write(b"content")
+        # A write that is stored later would drop the capability.
+        os.fsync(file)
+        for name, value in ATTRIBUTES.items():
+            os.setxattr(path, name, value)
+        os.fsync(file)
+
+
+def attributes(path):
+    return {name: os.getxattr(path, name) for name in os.listxattr(path) if name in ATTRIBUTES}
+
+
+def protect(s3, bucket):
+    statement = {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/secret"}
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+
+
+class Restores(unittest.TestCase):
+    def start(self, *options):
+        site = sites.Server(*options)
+        self.addCleanup(site.kill)
+        return site
+
+    def test_a_posix_acl_always_stays_and_a_capability_stays_with_its_content(self):
+        site = self.start("--bucket", "files")
+        top = sites.mount(self, site) / "files"
+        for name in ("overwritten", "edited", "original", "restored"):
+            make(top / name)
+        site.minfs("snapshot", "create", "then")
+        for name in ("overwritten", "restored"):
+            site.s3.put_object(Bucket="files", Key=name, Body=b"other")
+        site.minfs("append", "-", "/files/edited", content=b"more")
+        site.minfs("cp", "minfs:/files/original", "minfs:/files/copied")
+        site.minfs("mv", "/files/original", "/files/renamed")
+        site.minfs("restore", "--at", "then", "/files/restored")
+        for name in ("copied", "renamed", "restored"):
+            self.assertEqual(attributes(top / name), ATTRIBUTES, name)
+        for name in ("overwritten", "edited"):
+            self.assertEqual(attributes(top / name), {it: ATTRIBUTES[it] for it in ("user.a", ACL)}, name)
+
+    def test_a_backup_keeps_all_that_files_and_buckets_carry(self):
+        site, bucket, place = self.start("--bucket", "files"), {"Bucket": "vault"}, servers.local_tree({})
+        make(sites.mount(self, site) / "files/a")
+        s3, key = site.s3, bucket | {"Key": "a"}
+        s3.create_bucket(**bucket, ObjectLockEnabledForBucket=True)
+        s3.put_object(**key, Body=b"content", ContentType="image/png", Metadata={"by": "anna"}, Tagging="a=b", ACL="public-read",
+                      ChecksumAlgorithm="SHA256", ObjectLockLegalHoldStatus="ON")
+        protect(s3, "vault")
+        rule = {"Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 7}}
+        s3.put_bucket_lifecycle_configuration(**bucket, LifecycleConfiguration={"Rules": [rule]})
+        s3.put_bucket_cors(**bucket, CORSConfiguration={"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]})
+        s3.put_bucket_tagging(**bucket, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+        s3.put_public_access_block(**bucket, PublicAccessBlockConfiguration={"BlockPublicPolicy": True})
+
+        def answers(s3):
+            found = [s3.head_object(**key, ChecksumMode="ENABLED"), s3.get_object_acl(**key), s3.get_object_tagging(**key)]
+            found += [s3.get_public_access_block(**bucket), s3.get_object_legal_hold(**key)]
+            settings = ["policy", "acl", "versioning", "lifecycle_configuration", "cors", "tagging"]
+            found += [getattr(s3, f"get_bucket_{name}")(**bucket) for name in settings]
+            return [answer | {"ResponseMetadata": None} for answer in found]
+
+        site.minfs("backup", "create", "--with-content", place)
+        restored = self.start("--restore", place)
+        self.assertEqual(answers(restored.s3), answers(s3))
+        self.assertEqual(attributes(sites.mount(self, restored) / "files/a"), ATTRIBUTES)
+
+    def test_a_preview_warns_of_lost_versions_and_of_other_access(self):
+        site = self.start("--bucket", "moved,opened")
+        site.s3.put_bucket_versioning(Bucket="moved", VersioningConfiguration={"Status": "Enabled"})
+        for bucket in ("moved", "opened"):
+            protect(site.s3, bucket)
+        site.minfs("snapshot", "create", "then")
+        site.minfs("mv", "/moved", "/away")
+        site.s3.delete_bucket_policy(Bucket="opened")
+        site.minfs("rm", "-r", "/opened")
+        moved, opened = (site.json("restore", "--dry-run", "--at", "then", path) for path in ("/moved", "/opened"))
+        self.assertEqual((moved["without_versions"], moved["with_grants"], opened["with_other_access"]), (["/moved"], 1, ["/opened"]))
+
+    def test_the_audit_log_shows_a_preview_as_refused(self):
+        site = self.start()
+        site.kill()
+        config, log = site.data / "config.yaml", servers.local_tree({}) / "audit.log"
+        config.write_text(config.read_text().replace("logging: {", f'logging: {{ record: "{log}",'))
+        site.start()
+        site.put("/gone", "text")
+        site.minfs("snapshot", "create", "then")
+        site.minfs("rm", "/gone")
+        site.minfs("restore", "--dry-run", "--at", "then", "/gone")
+
+        def is_shown():
+            lines = map(json.loads, log.read_text().split("\n")[:-1])
+            return any(line.get("to") == "/gone" and line["outcome"].startswith("refused") for line in lines)
+
+        servers.until("the audit log has the preview", is_shown)
+        self.assertEqual(site.minfs("ls", "/"), b"")
