@@ -10,7 +10,7 @@ use minfs_proto::metadata::SERVED;
 
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, copy_directory, shared_turn};
-use crate::support::minfs::{done, put};
+use crate::support::minfs::{done, node, put};
 use crate::support::wait::until;
 
 /// Starts a node, which must end with `why` in its last error.
@@ -278,7 +278,7 @@ async fn an_old_directory_replaces_a_moved_data_server_that_is_off_only_when_tha
     let _turn = shared_turn();
     let mut cluster = Cluster::formed(Setup {
         nodes: 1,
-        cluster: "{ heartbeat_timeout: 2s }",
+        cluster: "{ heartbeat_timeout: 2s, permanent_down_threshold: 3s }",
         ..Setup::default()
     })
     .await;
@@ -308,7 +308,14 @@ async fn an_old_directory_replaces_a_moved_data_server_that_is_off_only_when_tha
     data.start_with(0, &often);
     until_logged(&data, 0, &format!("run `minfs node forget {id}`")).await;
     assert_eq!(client.upkeep().await.unwrap().data_servers[0].addr, data.addr(1));
-    done(&cluster.servers(), &["node", "forget", &id]);
+    until("it is down, and forgotten", EVENTUALLY, async || {
+        node(&cluster, &["forget", &id])
+            .await
+            .status
+            .success()
+            .then_some(())
+    })
+    .await;
     serves_at(data.addr(0)).await;
 }
 

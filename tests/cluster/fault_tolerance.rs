@@ -256,7 +256,8 @@ async fn a_factor_is_not_lowered_while_a_replica_is_bad_unnoticed() {
 #[tokio::test]
 async fn appended_blocks_get_the_factor_of_their_file_and_a_lowering_reads_the_history() {
     let _turn = shared_turn();
-    let (cluster, mut data, client) = on_three_hosts("{ default_replication: 2 }", "{}", false).await;
+    let often = "{ fsck_interval: 1s, gc_interval: 1s }";
+    let (cluster, mut data, client) = on_three_hosts("{ default_replication: 2 }", often, false).await;
     let servers = cluster.servers();
     let no_checks = ["--rescan-interval", "1h", "--scrub-rate", "0"];
     (0..3).for_each(|n| start(&mut data, n, HOSTS[n], &no_checks));

@@ -50,10 +50,16 @@ class Moves(unittest.TestCase):
         s3 = sites.Gateway(site).client("s3", site.key)
         s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
         held = s3.put_object(Bucket="vault", Key="a", Body=os.urandom(200_000), ObjectLockLegalHoldStatus="ON")
-        # A copy shares the blocks.
+
+        def check_refused(path):
+            self.assertIn(b"a retention or a legal hold", site.attempt("replicas", "--set", "1", path).stderr, path)
+
+        check_refused("/vault/a")
+        # A copy shares the blocks, also when the locked version is noncurrent.
         site.minfs("cp", "minfs:/vault/a", "minfs:/copy")
         s3.delete_object(Bucket="vault", Key="a")
-        for path in ("/vault", "/copy", "/"):
-            self.assertIn(b"a retention or a legal hold", site.attempt("replicas", "--set", "1", path).stderr, path)
+        check_refused("/copy")
+        site.minfs("rm", "/copy")
+        check_refused("/")
         s3.put_object_legal_hold(Bucket="vault", Key="a", VersionId=held["VersionId"], LegalHold={"Status": "OFF"})
         site.minfs("replicas", "--set", "1", "/")

@@ -166,6 +166,7 @@ async fn deep_has_a_replica_replaced_that_the_checksum_or_a_majority_shows_wrong
     let _turn = shared_turn();
     let mut cluster = Cluster::new(Setup {
         nodes: 1,
+        scheduler: "{ fsck_interval: 1s }",
         ..Setup::default()
     });
     cluster.bootstrap(0);

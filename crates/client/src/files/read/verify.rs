@@ -28,6 +28,9 @@ use crate::namespace::{Extent, Wanted, by_name};
 /// How long a DataServer may take to delete a wrong replica. It gets the order with the answer to its next heartbeat.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long the leader may need to learn of a replica.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A file whose content can be read, and matches its checksums.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -123,16 +126,29 @@ impl Verifier {
                 return Err(damaged("; the wrong one was not deleted in time"));
             }
             for wrong in &disputes.wrong {
-                let request = DiscardReplicaRequest {
-                    block_id: wrong.id,
-                    data_server: wrong.address.clone(),
-                };
-                let answer = crate::rpc::discard_replica(&self.files.client, request).await;
+                let answer = self.discard(wrong).await;
                 answer.map_err(|error| damaged(&format!("; it cannot be replaced: {error}")))?;
             }
             discarded.extend(disputes.wrong);
             // The file is read again, because the repair may have copied a wrong replica meanwhile.
             self.await_heartbeats(&discarded).await?;
+        }
+    }
+
+    /// Has a replica deleted. The leader refuses that until the good replicas of a new block are reported, so this asks again.
+    async fn discard(&self, wrong: &Wrong) -> crate::Result<()> {
+        let deadline = Instant::now() + REPORT_TIMEOUT;
+        loop {
+            let request = DiscardReplicaRequest {
+                block_id: wrong.id,
+                data_server: wrong.address.clone(),
+            };
+            match crate::rpc::discard_replica(&self.files.client, request).await {
+                Err(crate::Error::FailedPrecondition(_)) if Instant::now() < deadline => {
+                    sleep(Duration::from_millis(200)).await;
+                }
+                answer => return answer.map(drop),
+            }
         }
     }
 

@@ -656,6 +656,7 @@ fn the_encoding_of_log_entries_does_not_change() {
             Op::Upkeep(UpkeepOp::SetErasure(_) | UpkeepOp::SetStorage { .. }) => 15,
             Op::Upkeep(UpkeepOp::RequireEncryption(_) | UpkeepOp::SetDataServerEncryption { .. }) => 15,
             Op::Client(ClientOp::Allocate { plan: Some(plan), .. }) if plan.scheme.is_some() => 16,
+            Op::Upkeep(UpkeepOp::SkipBlocks { .. }) => 16,
             _ => 5,
         };
         let command = Command {
