@@ -21,6 +21,8 @@ from kubernetes import User, block_of, get, is_ready, on_node, tag_next
 CHART, GUIDE = "ops/helm/minfs-csi", "kubernetes-volumes.md"
 POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
 DATA = {"name": "v", "mountPath": "/data"}
+# With the image host:local, a pod has this machine's programs.
+USR = {"name": "usr", "mountPath": "/usr", "readOnly": True}
 SUB_PATHS = [{"name": "v", "mountPath": f"/d{n}", "subPath": f"d{n}", "mountPropagation": "HostToContainer"} for n in range(8)]
 
 
@@ -104,7 +106,7 @@ class Database:
         claim("db")
         script = "[ -e /data/db/PG_VERSION ] || initdb -N /data/db; rm -f /data/db/postmaster.pid; exec postgres -D /data/db -k /tmp"
         settings = {"PATH": f"{POSTGRES}:/usr/bin", "PGHOST": "/tmp", "PGDATABASE": "postgres"}
-        pod("db", "db", DATA, {"name": "usr", "mountPath": "/usr", "readOnly": True}, image="host:local", command=["sh", "-c", script],
+        pod("db", "db", DATA, USR, image="host:local", command=["sh", "-c", script],
             env=[{"name": name, "value": value} for name, value in settings.items()], securityContext={"runAsUser": 1000},
             readinessProbe={"exec": {"command": ["pg_isready"]}, "periodSeconds": 2, "timeoutSeconds": 5})
         inside("db", "psql -c 'create table rows (n int, filler text)'")
@@ -133,7 +135,7 @@ def crashes(user):
     database = Database()
     claim("other")
     holder = "exec 3>>/data/open; flock 3; while echo more >&3 && [ ! -e /tmp/end ]; do sleep 1; done"
-    pod("holder", "other", command=["sh", "-c", f"trap exit TERM; {holder}"])
+    pod("holder", "other", DATA, USR, image="host:local", command=["sh", "-c", f"trap exit TERM; {holder}"])
     pod("reader", "other", DATA | {"readOnly": True, "mountPropagation": "HostToContainer"})
     pod("parts", "other", *SUB_PATHS)
     usual = delete("parts")
@@ -148,7 +150,7 @@ def crashes(user):
         with database.writing() as client:
             replace()
             until("a new driver runs", lambda old=driver: pids("^minfs csi node") not in ([], old) and ready_pod("node"))
-            pod(name, "other")
+            pod(name, "other", DATA, USR, image="host:local")
             assert inside(name, "flock -n /data/open true || echo locked") == "locked\n"
             assert client.poll() is None and pids("^minfs mount ") == mounts
         delete(name)
