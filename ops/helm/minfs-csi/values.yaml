@@ -31,6 +31,8 @@ node:
   tolerations: [{ operator: Exists }]
   # How an upgrade replaces the drivers. Empty: RollingUpdate, or OnDelete while Helm sees a driver of the release 0.5.0.
   updateStrategy: ""
+  # The tag of the image for new mounters. Empty: that of the install, which an upgrade keeps.
+  mounterTag: ""
 
 storageClass:
   # Empty: the chart makes none.

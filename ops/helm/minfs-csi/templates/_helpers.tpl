@@ -28,6 +28,17 @@ imagePullSecrets:
 
 {{- define "csi.image" }}{{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote }}{{ end }}
 
+{{/* An upgrade keeps the image of the mounters. They are not replaced, so `helm upgrade --wait` would wait for a new one in vain. */}}
+{{- define "csi.mounterImage" }}
+{{- $image := include "csi.image" . }}
+{{- $prefix := print .Values.image.repository ":" }}
+{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace (print .Release.Name "-mounter") }}
+{{- $present := (first .spec.template.spec.containers).image }}
+{{- if hasPrefix $prefix $present }}{{ $image = quote $present }}{{ end }}
+{{- end }}
+{{- with .Values.node.mounterTag }}{{ print $prefix . | quote }}{{ else }}{{ $image }}{{ end }}
+{{- end }}
+
 {{/* The container of the driver, up to its first mounts. */}}
 {{- define "csi.driver" }}
 {{- $ := first . -}}

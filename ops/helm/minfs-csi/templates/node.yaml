@@ -94,7 +94,7 @@ spec:
       containers:
         # It has no liveness probe: a restart would end all mounts.
         - name: minfs
-          image: {{ include "csi.image" . }}
+          image: {{ include "csi.mounterImage" . }}
           command: [minfs, csi, mounter, --mounts-dir=/run/minfs-csi]
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext: { privileged: true, readOnlyRootFilesystem: true }
