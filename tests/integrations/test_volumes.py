@@ -300,6 +300,23 @@ class Volumes(unittest.TestCase):
         servers.until("no copy runs", lambda: not self.site.attempt("ls", "/volumes/.new").stdout)
         self.assertNotIn(b"doomed", self.site.minfs("ls", "/volumes"))
 
+    def test_a_snapshot_and_a_clone_do_not_wait_for_a_frozen_mount_of_another_volume(self):
+        node = self.own_node()
+        for name in ("frozen", "awake"):
+            self.controller.create(name)
+        pod = Container(node.publish("frozen", "frozen"))
+        self.assertEqual(pod.run("echo queued >file"), "")
+        (mount,) = node.mounts()
+        os.kill(mount, signal.SIGSTOP)
+        try:
+            sessions = {it["id"] for it in self.site.json("mounts")}
+            call(self.controller.socket, "CreateSnapshot", 'name: "beside" source_volume_id: "awake"')
+            self.controller.create("twin", 10**9, 'volume { id: "awake" }')
+            self.assertLessEqual(sessions, {it["id"] for it in self.site.json("mounts")})
+        finally:
+            os.kill(mount, signal.SIGCONT)
+        self.assertEqual(pod.run("sync file; cat file").strip(), "queued")
+
     def test_a_clone_that_is_interrupted_is_whole_or_missing(self):
         controller, files = self.controller, {f"{n % 20}/{n}": str(n).encode() for n in range(1500)}
         controller.create("source")
