@@ -167,7 +167,6 @@ def a_place_that_is_not_mounted_raises_the_alert_also_after_a_restart():
 
 
 def a_manual_backup_refuses_a_disk_that_is_not_mounted():
-    os.environ["XDG_STATE_HOME"] = os.environ["HOME"] = os.getcwd()
     disk("place", "size=50m")
     server("data")
     run("minfs backup create place")
@@ -184,16 +183,22 @@ def a_clock_that_was_ahead_hides_no_later_change():
         put(f"/at{seconds}")
         stop(process)
     server("data")
+
+    def is_found_by_the_real_time():
+        return works(f"minfs stat --at {datetime.now(UTC).isoformat()} /at{YEAR}")
+
+    until("an idle server has noticed its clock", is_found_by_the_real_time)
     moments = {}
     for text in ("first", "second", "third"):
         run("minfs put - /file", input=text.encode())
         # The history keeps what stood at a snapshot.
         run(f"minfs snapshot create {text}")
-        moments[text] = datetime.now(UTC).isoformat()
-        until("the clock has moved on", lambda then=time.time(): time.time() > then + 0.05)
+        now = datetime.now(UTC)
+        moments[text] = now.isoformat()
+        until("the clock has moved on", lambda then=now: datetime.now(UTC) > then + timedelta(milliseconds=50))
     for text, moment in moments.items():
         assert run(f"minfs cat --at {moment} /file") == text, moment
-    assert f"{datetime.now(UTC) + timedelta(seconds=YEAR):%Y-%m}" not in run("minfs history /file")
+    assert f"{datetime.now(UTC) + timedelta(seconds=YEAR):%Y-%m}" not in run("minfs log /file")
 
 
 def a_rehearsal_in_the_same_place_raises_the_alert_and_displaces_nothing():

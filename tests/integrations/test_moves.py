@@ -1,6 +1,7 @@
 """A move, a rename or a lower replication factor neither opens an object nor gets around its lock."""
 
 import errno
+import json
 import os
 import subprocess
 import unittest
@@ -14,6 +15,11 @@ class Moves(unittest.TestCase):
         self.site = sites.Server("--bucket", "files")
         self.addCleanup(self.site.kill)
         self.s3, self.stranger = self.site.s3, sites.client("s3", self.site.endpoint)
+
+    def create_vault(self):
+        self.s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
+        rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+        self.s3.put_object_lock_configuration(Bucket="vault", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
 
     def is_public(self, key):
         return sites.code_of(self.stranger.get_object, Bucket="files", Key=key) is None
@@ -30,9 +36,7 @@ class Moves(unittest.TestCase):
         self.assertTrue(self.is_public("a/b/c"))
 
     def test_files_enter_a_bucket_only_with_its_default_retention(self):
-        self.s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
-        rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
-        self.s3.put_object_lock_configuration(Bucket="vault", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+        self.create_vault()
         self.site.fill("/files", {"folder/a": "text", "single": "text"})
         refused = self.site.attempt("mv", "/files/folder", "/vault/folder")
         self.assertIn(b"no default retention", refused.stderr)
@@ -63,3 +67,33 @@ class Moves(unittest.TestCase):
         check_refused("/")
         s3.put_object_legal_hold(Bucket="vault", Key="a", VersionId=held["VersionId"], LegalHold={"Status": "OFF"})
         site.minfs("replicas", "--set", "1", "/")
+
+    def test_a_hard_link_brings_no_acl_back(self):
+        top = sites.mount(self, self.site) / "files"
+        for key in ("a/linked-later", "linked"):
+            self.s3.put_object(Bucket="files", Key=key, Body=b"text", ACL="public-read")
+        os.link(top / "linked", top / "second")
+        self.assertTrue(self.is_public("linked"))
+        for source, target in (("linked", "away"), ("away", "linked"), ("a", "b")):
+            os.rename(top / source, top / target)
+        subprocess.run(["cp", "-al", top / "b", top / "a"], check=True)
+        self.assertEqual([self.is_public(key) for key in ("a/linked-later", "linked")], [False, False])
+
+    def test_the_acl_of_a_bucket_does_not_outlive_the_policy_that_limits_it(self):
+        denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::files"}
+        self.s3.put_bucket_acl(Bucket="files", ACL="public-read")
+        self.s3.put_bucket_policy(Bucket="files", Policy=json.dumps({"Version": "2012-10-17", "Statement": [denial]}))
+        self.site.minfs("mv", "/files", "/renamed")
+        self.assertEqual(sites.code_of(self.stranger.list_objects_v2, Bucket="renamed"), "AccessDenied")
+
+    def test_versions_and_deleted_folders_do_not_enter_without_the_retention(self):
+        self.create_vault()
+        self.s3.create_bucket(Bucket="versioned")
+        self.s3.put_bucket_versioning(Bucket="versioned", VersioningConfiguration={"Status": "Enabled"})
+        for bucket in ("files", "versioned"):
+            self.site.fill(f"/{bucket}", {"folder/inner/a": "text"})
+        self.site.minfs("rm", "/versioned/folder/inner/a")
+        self.assertIn(b"no default retention", self.site.attempt("mv", "/versioned/folder", "/vault/folder").stderr)
+        self.site.minfs("rm", "-r", "/files/folder/inner")
+        self.site.minfs("mv", "/files/folder", "/vault/folder")
+        self.assertIn(b"no default retention", self.site.attempt("restore", "/vault/folder/inner").stderr)

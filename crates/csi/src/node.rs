@@ -196,7 +196,7 @@ impl node_server::Node for Node {
             // This pod may have written nothing, so it must be able to end. The mount stays until it has stored everything.
             (true, true) => self.sync_within(&target, WAIT).await,
             (true, false) => Some(self.sync_within(&target, WAIT_FOR_WRITES).await.ok_or_else(|| {
-                Status::unavailable(format!("the last writes to {id} wait for the cluster"))
+                Status::unavailable(format!("the mount of {id} has not confirmed that its writes are stored: it waits for the cluster, or hangs"))
             })?),
         };
         self.volumes.unpublish(&target, synced.is_some())?;

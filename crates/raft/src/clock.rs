@@ -19,7 +19,7 @@ use super::types::NodeId;
 /// An older reading does not count: its node may have left the cluster.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
-static CLOCKS: LazyLock<Mutex<Clocks>> = LazyLock::new(|| Mutex::new(Clocks::new(Reading::own())));
+static CLOCKS: LazyLock<Mutex<Clocks>> = LazyLock::new(Mutex::default);
 static LOG: LogThrottle = LogThrottle::new();
 
 /// What a clock showed, in Unix milliseconds, and when.
@@ -44,18 +44,14 @@ impl Reading {
     }
 }
 
+#[derive(Default)]
 struct Clocks {
-    /// This machine's clock at the start. It decides between two clocks: the one that has jumped since then is the wrong one.
-    at_start: Reading,
+    /// A time that has passed for certain. It decides between two clocks: the earlier one is right, unless it is before this.
+    passed_ms: i64,
     peers: BTreeMap<NodeId, Reading>,
 }
 
 impl Clocks {
-    fn new(at_start: Reading) -> Clocks {
-        let peers = BTreeMap::new();
-        Clocks { at_start, peers }
-    }
-
     /// The cluster's time when this machine's clock shows `own`.
     fn time(&self, own: Reading) -> i64 {
         let recent = self
@@ -69,11 +65,10 @@ impl Clocks {
             return own.unix_ms;
         }
         let mut times = Vec::from_iter(times.chain([own.unix_ms]));
-        if times.len().is_multiple_of(2) {
-            times.push(self.at_start.unix_ms_at(own.at));
-        }
         times.sort_unstable();
-        Some(times[times.len() / 2])
+        let (earlier, later) = (times[(times.len() - 1) / 2], times[times.len() / 2]);
+        let is_behind = earlier < self.passed_ms.saturating_sub(CLOCK_TOLERANCE_MS);
+        Some(if is_behind { later } else { earlier })
             .filter(|median| !agrees(median))
             .unwrap_or(own.unix_ms)
     }
@@ -89,6 +84,14 @@ pub fn unix_ms() -> i64 {
     clocks().time(Reading::own())
 }
 
+/// Names the time of the last change in the state, at the start of a server.
+pub fn begin_after(unix_ms: i64) {
+    let mut clocks = clocks();
+    if clocks.passed_ms == 0 {
+        clocks.passed_ms = unix_ms;
+    }
+}
+
 /// This machine's clock, in Unix milliseconds. Peers get this, and not the cluster's time: each clock must count once.
 pub(crate) fn own_ms() -> i64 {
     Reading::own().unix_ms
@@ -102,6 +105,9 @@ pub(crate) fn record(peer: NodeId, unix_ms: i64) {
     let (own, mut clocks) = (Reading::own(), clocks());
     clocks.peers.retain(|_, it| it.at.elapsed() < MAX_AGE);
     clocks.peers.insert(peer, Reading { unix_ms, at: own.at });
+    if unix_ms.abs_diff(own.unix_ms) <= CLOCK_TOLERANCE_MS.unsigned_abs() {
+        clocks.passed_ms = own.unix_ms;
+    }
     let lead_ms = own.unix_ms.saturating_sub(clocks.time(own));
     if lead_ms != 0 && LOG.is_due() {
         log::warn!(
@@ -128,24 +134,22 @@ mod tests {
 
     #[test]
     fn one_wrong_clock_does_not_move_the_time() {
-        let (right, wrong, at) = (1_000_000, 9_000_000, Instant::now());
-        let time = |at_start, own, peers: &[i64]| {
-            let mut clocks = Clocks::new(Reading {
-                unix_ms: at_start,
-                at,
-            });
-            clocks
-                .peers
-                .extend((0..).zip(peers.iter().map(|&unix_ms| Reading { unix_ms, at })));
+        let (behind, right, ahead, at) = (5, 1_000_000, 9_000_000, Instant::now());
+        let time = |own, peers: &[i64]| {
+            let readings = peers.iter().map(|&unix_ms| Reading { unix_ms, at });
+            let clocks = Clocks {
+                passed_ms: right - 60_000,
+                peers: (0..).zip(readings).collect(),
+            };
             clocks.time(Reading { unix_ms: own, at })
         };
-        assert_eq!(time(wrong, wrong, &[right, right]), right);
-        assert_eq!(time(right, right, &[wrong, right + 900]), right);
-        assert_eq!(time(right, 5, &[right, right]), right);
-        // Of two clocks, the one that has not jumped counts. A single clock is always right.
-        assert_eq!(time(right, wrong, &[right]), right);
-        assert_eq!(time(right, right, &[wrong]), right);
-        assert_eq!(time(wrong, right, &[right]), right);
-        assert_eq!(time(wrong, right, &[]), right);
+        for wrong in [ahead, behind] {
+            assert_eq!(time(wrong, &[right, right]), right);
+            assert_eq!(time(right, &[wrong, right + 900]), right);
+            assert_eq!(time(wrong, &[right]), right);
+            assert_eq!(time(right, &[wrong]), right);
+            // Nothing contradicts a single clock.
+            assert_eq!(time(wrong, &[]), wrong);
+        }
     }
 }

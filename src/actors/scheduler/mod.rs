@@ -215,6 +215,9 @@ impl Actor for SchedulerActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
+        if let Ok(counters) = self.state.read(|view| view.counters()) {
+            minfs_raft::clock::begin_after(counters.corrections.time_of(counters.last_stamp));
+        }
         let health_check = (self.settings.heartbeat_timeout / 5).clamp(HEALTH_CHECK.0, HEALTH_CHECK.1);
         notify_every(ctx, health_check, HealthCheckDue);
         notify_every(ctx, self.settings.poll_interval, ReclaimDue);

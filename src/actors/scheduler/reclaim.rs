@@ -204,7 +204,12 @@ impl SchedulerActor {
     fn record_served_time(&mut self, ctx: &mut Context<Self>) {
         let keep = self.settings.keep_past;
         let served = self.reclaiming.unrecorded_since.map(|since| since.elapsed());
-        let Some(served) = served.filter(|served| !keep.is_zero() && *served >= record_interval(keep)) else {
+        // When a clock has been set back, the state must learn of it at once, even if nobody changes anything.
+        let is_corrected = self
+            .state
+            .read(|view| Ok(view.counters()?.needs_correction(crate::unix_ms())));
+        let is_due = |served: &Duration| *served >= record_interval(keep) || matches!(is_corrected, Ok(true));
+        let Some(served) = served.filter(|served| !keep.is_zero() && is_due(served)) else {
             return;
         };
         self.reclaiming.unrecorded_since = None;

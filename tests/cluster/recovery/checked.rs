@@ -175,12 +175,24 @@ async fn deep_has_a_replica_replaced_that_the_checksum_or_a_majority_shows_wrong
     // The checksum overrules a majority.
     let summed = put_file(&cluster, "/summed", 1).await;
     let unsummed = put_without_checksum(&cluster, "/unsummed", 2).await;
+    // Only the history has the checksum of this block. The present file has none, and its majority is wrong.
+    let shared = cluster.dir().join("shared");
+    fs::write(&shared, content(3, 4 << 20)).unwrap();
+    put(&servers, &shared, "/shared");
+    done(&servers, &["cp", "minfs:/shared", "minfs:/longer"]);
+    done(&servers, &["append", shared.to_str().unwrap(), "/longer"]);
+    done(&servers, &["rm", "/shared"]);
+    let shared = client.locate("/longer").await.unwrap().blocks[0].id;
     data.healthy(&client, EVENTUALLY).await;
+    for n in 0..2 {
+        write_replica(&data.addr(n), shared, content(9, 4 << 20)).await;
+    }
     for (n, block) in [(0, summed), (1, summed), (2, unsummed)] {
         write_replica(&data.addr(n), block, content(9, SIZE)).await;
     }
     let (exit, said) = fsck(&cluster, &["--deep"]);
     assert!(exit != 10 && !said.contains("DAMAGED"), "{said}");
+    assert!(got(&servers, "/longer") == content(3, 4 << 20).repeat(2));
     for (n, (block, seed)) in (0..3).flat_map(|n| [(n, (summed, 1)), (n, (unsummed, 2))]) {
         let repaired = until("the replica is back", EVENTUALLY, async || {
             replica(&data.addr(n), block).await
@@ -204,6 +216,37 @@ async fn deep_has_a_replica_replaced_that_the_checksum_or_a_majority_shows_wrong
         assert!(replica(&data.addr(n), unsummed).await == Some(content(seed, SIZE)));
     }
     assert!(got(&servers, "/summed") == content(1, SIZE));
+}
+
+#[tokio::test]
+async fn a_drain_keeps_the_right_one_of_two_replicas() {
+    let _turn = shared_turn();
+    let cluster = Cluster::formed(Setup {
+        nodes: 1,
+        cluster: "{ default_replication: 2 }",
+        scheduler: "{ fsck_interval: 1s, gc_interval: 1s }",
+        ..Setup::default()
+    })
+    .await;
+    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    let mut data = DataServers::new(servers.clone(), 3);
+    (0..2).for_each(|n| data.start(n));
+    data.alive(&client, 2).await;
+    let mut blocks = Vec::new();
+    for n in 0..6 {
+        blocks.push(put_file(&cluster, &format!("/{n}"), 1).await);
+        write_replica(&data.addr(0), blocks[n], content(9, SIZE)).await;
+    }
+    data.start(2);
+    data.alive(&client, 3).await;
+    data.healthy(&client, EVENTUALLY).await;
+    done(&servers, &["node", "drain", &data.addr(1)]);
+    for block in blocks {
+        assert!(
+            replica(&data.addr(2), block).await == Some(content(1, SIZE)),
+            "block {block}"
+        );
+    }
 }
 
 #[tokio::test]

@@ -83,7 +83,8 @@ pub(super) async fn read_all(
     rate: u64,
     max_problems: u32,
 ) -> Result<Content, Failure> {
-    let verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default())).repairing();
+    let new_verifier = || Verifier::new(Files::new(client.clone(), TransferOptions::default()));
+    let verifier = new_verifier().repairing();
     let throttle = Throttle {
         rate,
         paid_at: Cell::new(Instant::now()),
@@ -100,7 +101,7 @@ pub(super) async fn read_all(
         describe_all: true,
         ..CheckFilesRequest::default()
     });
-    let mut content = Content::default();
+    let (mut content, mut disputed) = (Content::default(), Vec::new());
     while let Some((page, _)) = pages.next(client).await? {
         let counts = page.counts.unwrap_or_default();
         if (page.problems.len() as u64) < counts.files.saturating_sub(counts.being_written) {
@@ -108,21 +109,77 @@ pub(super) async fn read_all(
             return Err(Error::FailedPrecondition(why.to_owned()).into());
         }
         let verified = page.problems.iter().map(async |file| {
-            let ((target, at), file) = (place_of(file), FileReport::from(file));
-            let name = label(&file);
+            let ((target, at), name) = (place_of(file), label(&FileReport::from(file)));
             progress.name(&printable(&name));
             (file, verifier.verify(target, at, &name, &read).await)
         });
         let mut verified = stream::iter(verified).buffer_unordered(FILES_AT_ONCE);
         while let Some((file, verified)) = verified.next().await {
-            content.add(&file, verified)?;
+            match verified {
+                Ok(Verified {
+                    dispute: Some(why), ..
+                }) => disputed.push((file.clone(), why)),
+                verified => content.add(&FileReport::from(file), verified)?,
+            }
             content.problems.truncate(max_problems as usize);
         }
+    }
+    if !disputed.is_empty() {
+        let objection = consult_checksums(client, &verifier, path, &read).await?;
+        let verifier = new_verifier().trusting_majority();
+        for (file, why) in disputed {
+            let ((target, at), file) = (place_of(&file), FileReport::from(&file));
+            let verified = match objection {
+                Some(objection) => Err(TransferError::Damaged(format!("{why}; {objection}"))),
+                None => verifier.verify(target, at, &label(&file), &read).await,
+            };
+            content.add(&file, verified)?;
+        }
+        content.problems.truncate(max_problems as usize);
     }
     progress.finish(content.bytes);
     content.problems.sort_by(|a, b| a.message.cmp(&b.message));
     await_reports(client, &content.damaged_on).await?;
     Ok(content)
+}
+
+/// Lets the checksums of all other files decide before a majority does, because they may share the disputed blocks. That includes
+/// the history. Returns why no majority may decide, if so.
+async fn consult_checksums(
+    client: &Client,
+    verifier: &Verifier,
+    verified: &str,
+    read: &impl AsyncFn(u64, u64),
+) -> Result<Option<&'static str>, Failure> {
+    let mut pages = CheckPages::new(CheckFilesRequest {
+        max_problems: u32::MAX,
+        describe_all: true,
+        with_history: true,
+        ..CheckFilesRequest::default()
+    });
+    let verified = format!("{}/", verified.trim_end_matches('/'));
+    loop {
+        let files = match pages.next(client).await {
+            Ok(Some((page, _))) => page.problems,
+            Ok(None) => return Ok(None),
+            Err(Error::Denied(_)) => return Ok(Some("only an administrator of / can have it repaired")),
+            Err(error) => return Err(error.into()),
+        };
+        let others = files
+            .iter()
+            .filter(|file| file.kept.is_some() || !file.path.starts_with(&verified));
+        let results = others.map(async |file| {
+            let (target, at) = place_of(file);
+            verifier.verify(target, at, &file.path, read).await
+        });
+        let mut results = stream::iter(results).buffer_unordered(FILES_AT_ONCE);
+        // Problems of these files are not those of this check.
+        while let Some(result) = results.next().await {
+            if let Err(TransferError::Meta(error @ Error::Unavailable(_))) = result {
+                return Err(error.into());
+            }
+        }
+    }
 }
 
 /// Waits for the next heartbeat of these DataServers. Until then the leader counts their damaged replicas as good.

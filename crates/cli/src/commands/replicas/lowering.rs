@@ -25,7 +25,7 @@ pub(super) async fn verify(
     path: &str,
     replicas: u32,
 ) -> Result<bool, Failure> {
-    let verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default()));
+    let verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default())).repairing();
     let progress = Progress::new(out);
     let read = async |size: u64, _: u64| progress.moved(i64::try_from(size).unwrap_or(i64::MAX));
     let mut pages = CheckPages::new(CheckFilesRequest {
@@ -74,7 +74,9 @@ pub(super) async fn verify(
                 Ok(found) => {
                     let mut bad = found.damaged_replicas.iter().chain(&found.unread);
                     let bad = bad.find(|(block, addr)| !is_dead(addr) && !is_known(file, *block, addr));
-                    bad.map(|(block, addr)| format!("{name}: block {block} cannot be read on {addr}"))
+                    let bad =
+                        bad.map(|(block, addr)| format!("{name}: block {block} cannot be read on {addr}"));
+                    found.dispute.or(bad)
                 }
                 Err(TransferError::Damaged(why) | TransferError::DataServers(why)) => Some(why),
                 // It was deleted or replaced meanwhile, or has expired.

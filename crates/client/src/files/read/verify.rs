@@ -43,6 +43,8 @@ pub struct Verified {
     pub unread_replicas: u64,
     /// These replicas: the block's id, and the address.
     pub unread: Vec<(u64, String)>,
+    /// Only from a [`Verifier::repairing`]: replicas differ, and only their majority could decide. This describes them.
+    pub dispute: Option<String>,
 }
 
 /// Verifies files. It does not wait again for a DataServer that has not answered, unless no other has the block.
@@ -51,6 +53,7 @@ pub struct Verifier {
     files: Arc<Files>,
     unavailable: Mutex<HashSet<String>>,
     repairs: bool,
+    trusts_majority: bool,
 }
 
 impl Verifier {
@@ -60,16 +63,27 @@ impl Verifier {
             files: Arc::new(files),
             unavailable: Mutex::default(),
             repairs: false,
+            trusts_majority: false,
         }
     }
 
-    /// Lets the verifier have wrong replicas replaced, if the file's checksum or a majority shows which ones are wrong. It then counts
+    /// Lets the verifier have wrong replicas replaced, if the file's checksum shows which ones are wrong. It then counts
     /// them among the [`Verified::damaged_replicas`], and does not fail. This needs the right to administer `/`.
     #[must_use]
     pub fn repairing(self) -> Self {
         Verifier {
             repairs: true,
             ..self
+        }
+    }
+
+    /// Like [`Verifier::repairing`], but in a file without a checksum the majority of the replicas decides. Files can share blocks, and a
+    /// majority can be wrong. So first verify all files that have a checksum.
+    #[must_use]
+    pub fn trusting_majority(self) -> Self {
+        Verifier {
+            trusts_majority: true,
+            ..self.repairing()
         }
     }
 
@@ -115,12 +129,25 @@ impl Verifier {
                     .into_iter()
                     .map(|it| (BlockId(it.id).whole().0, it.address));
                 found.damaged_replicas.extend(discarded);
+                // The last reading has missed the replicas that were just discarded.
+                let known = found
+                    .unread
+                    .extract_if(.., |it| found.damaged_replicas.contains(it));
+                found.unread_replicas -= known.count() as u64;
                 return Ok(found);
             };
             let damaged =
                 |why: &str| TransferError::Damaged(format!("{}: damaged: {dispute}{why}", file.name));
-            if !self.repairs || !compared.is_ok_and(|found| found.has_checksum || !disputes.needs_checksum) {
-                return Err(damaged(""));
+            match compared.ok().filter(|_| self.repairs) {
+                Some(found) if found.has_checksum => {}
+                Some(_) if self.trusts_majority && !disputes.needs_checksum => {}
+                Some(found) if !disputes.needs_checksum => {
+                    return Ok(Verified {
+                        dispute: Some(format!("{}: damaged: {dispute}", file.name)),
+                        ..found
+                    });
+                }
+                Some(_) | None => return Err(damaged("")),
             }
             if *deadline.get_or_insert(Instant::now() + DISCARD_TIMEOUT) < Instant::now() {
                 return Err(damaged("; the wrong one was not deleted in time"));

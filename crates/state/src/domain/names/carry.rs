@@ -11,7 +11,7 @@ use minfs_proto::object_keys::{
 use crate::domain::command::AttributeChange;
 use crate::domain::formats::WITH_CARRIED_ATTRIBUTES;
 use crate::domain::history::past::Cause;
-use crate::domain::state::{Attributes, Entry};
+use crate::domain::state::{Attributes, Entry, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::object_lock::fields_of;
 
@@ -64,6 +64,20 @@ pub(crate) fn carry(cause: Cause<'_>, attributes: &mut Attributes, operation: Op
     let is_unprivileged = cause.session.is_none() && cause.access.owner().is_some_and(|(uid, _)| uid != 0);
     if is_unprivileged && matches!(operation, Operation::Overwrite | Operation::Edit) {
         attributes.mode = without_setuid(attributes.mode);
+    }
+}
+
+/// The stamp of the cluster's last change when a gateway set the S3 ACL in these attributes. `None`: they have no ACL.
+pub(crate) fn acl_since(attributes: &Attributes) -> Option<Stamp> {
+    let fields = fields_of(attributes.extended.get(ATTRIBUTES))?;
+    let acl: serde_json::Value = serde_json::from_str(fields.get("acl")?.get()).ok()?;
+    Some(Stamp(acl["since"].as_u64().unwrap_or(0)))
+}
+
+/// Drops the S3 ACL of a bucket that is renamed, if it has a policy. That names the old bucket, so its denials would not limit the ACL.
+pub(crate) fn drop_limited_acl(attributes: &mut Attributes) {
+    if fields_of(Some(&attributes.access)).is_some_and(|fields| fields.contains_key("policy")) {
+        attributes.access = without(&attributes.access, &["acl"]);
     }
 }
 

@@ -1,10 +1,12 @@
 //! The rules that only mounts need, and that change no content: hard links, files without a name, whiteouts and attributes.
 
+use super::carry::{Operation, acl_since, carry};
+use crate::domain::tree::buckets::arrival;
 use minfs_proto::limits::MAX_NAMES;
 use minfs_proto::modes::{CAPABILITY, without_setuid};
 use minfs_proto::refusals;
 
-use super::inodes::{Found, Revision, resolve, revise};
+use super::inodes::{Found, Revision, resolve, revise, spread};
 use super::namespace::{check_settings, create, set_attributes_of, unplaced_entry};
 use super::rename::rename;
 use crate::domain::blocks::pieces::add_references;
@@ -59,9 +61,20 @@ pub(crate) fn link<T: Tables>(
         origin: Origin::default(),
         ..found.entry.clone().without_open_writes()
     };
+    // An S3 ACL that the rename of a folder has ended must not apply again at a new name.
+    let has_ended_acl = match acl_since(&entry.attributes) {
+        Some(since) => since < arrival(tables, found.directory)?.renamed,
+        None => false,
+    };
+    if has_ended_acl {
+        carry(cause, &mut entry.attributes, Operation::Rename);
+    }
     add_references(tables, &entry)?;
     store(tables, cause, new, &mut entry, &AttributeChange::default())?;
     linked(tables, cause, found.place(), new, &entry)?;
+    if has_ended_acl {
+        spread(tables, cause, new, &entry, Revision::Attributes)?;
+    }
     add_totals(tables, place.directory, growth, Some(cause.time))?;
     Ok(Ok(Outcome::Changed))
 }

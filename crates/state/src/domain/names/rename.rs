@@ -7,9 +7,12 @@ use minfs_proto::object_keys::ATTRIBUTES;
 use minfs_proto::refusals;
 
 use super::carry::{Operation, carry};
+use super::carry::{acl_since, drop_limited_acl};
+use super::inodes::{Revision, spread};
 use super::namespace::{already_exists, check_may_take, existing, is_empty, mark_deleted, not_found};
 use crate::domain::command::{Applied, AttributeChange, Outcome, Refusal, Replace, Target};
 use crate::domain::formats::WITH_CARRIED_ATTRIBUTES;
+use crate::domain::formats::WITH_RENAME_STAMPS;
 use crate::domain::history::change_versions::{deleted, store, what_stays};
 use crate::domain::history::inode_names::{is_linked, moved};
 use crate::domain::history::past::{Cause, keep_as_it_was, replace};
@@ -51,7 +54,7 @@ pub(crate) fn rename<T: Tables>(
     allowed!(check_may_enter(
         tables,
         &source,
-        directory,
+        Some(directory),
         (place.directory, &place.name),
         to
     )?);
@@ -62,7 +65,7 @@ pub(crate) fn rename<T: Tables>(
             allowed!(check_may_enter(
                 tables,
                 old,
-                place.directory,
+                Some(place.directory),
                 (directory, &name),
                 from
             )?);
@@ -215,15 +218,20 @@ fn move_to<T: Tables>(
         }
     }
     if entry.is_directory() {
+        if cause.format >= WITH_RENAME_STAMPS {
+            drop_limited_acl(&mut entry.attributes);
+        }
         put_in(tables, (cause.stamp, cause.ctime()), directory, name, entry)?;
     } else {
         entry.origin = Origin::default();
-        // All names of a file have the same attributes.
-        if cause.format >= WITH_CARRIED_ATTRIBUTES
-            && entry.attributes.extended.contains_key(ATTRIBUTES)
-            && !is_linked(tables, &entry)?
-        {
-            carry(cause, &mut entry.attributes, Operation::Rename);
+        if cause.format >= WITH_CARRIED_ATTRIBUTES && entry.attributes.extended.contains_key(ATTRIBUTES) {
+            if !is_linked(tables, &entry)? {
+                carry(cause, &mut entry.attributes, Operation::Rename);
+            } else if cause.format >= WITH_RENAME_STAMPS && acl_since(&entry.attributes).is_some() {
+                // All names of a file have the same attributes.
+                carry(cause, &mut entry.attributes, Operation::Rename);
+                spread(tables, cause, (directory, name), &entry, Revision::Attributes)?;
+            }
         }
         store(
             tables,

@@ -404,6 +404,16 @@ fn deleted<T: ReadTables>(
     }))
 }
 
+/// When `directory`, or one above it, was last renamed. A directory in the root does not count: it is a bucket, and takes its rules along.
+fn last_move<T: ReadTables>(tables: &T, directory: InodeId) -> Result<Stamp, T::Error> {
+    let mut last = Stamp::default();
+    for above in with_those_above(tables, directory)? {
+        let record = tables.directory(above)?.filter(|it| it.parent != InodeId::ROOT);
+        last = last.max(record.map_or(last, |it| it.renamed));
+    }
+    Ok(last)
+}
+
 /// Puts a deleted directory into the tree again, with everything that was below it. A refusal changes nothing.
 fn put_back<T: Tables>(
     tables: &mut T,
@@ -424,18 +434,15 @@ fn put_back<T: Tables>(
             &entry,
             &Target::from(inode)
         )?);
-        let to = (place.directory, place.name.as_str());
-        allowed!(check_may_enter(
-            tables,
-            &entry,
-            record.parent,
-            to,
-            &Target::from(inode)
-        )?);
     }
+    // If a directory above it was moved after the deletion, its files may have been written in another bucket. Then they are no versions.
+    let is_retained = tables.directory(deletion.top)?.is_some_and(|top| top.retained);
+    let from = (is_retained || last_move(tables, record.parent)? < deletion.at).then_some(record.parent);
+    let to = (place.directory, place.name.as_str());
+    allowed!(check_may_enter(tables, &entry, from, to, &Target::from(inode))?);
     let growth = weight(tables, &entry)?;
     // A retained directory counts where it was.
-    let counted = match tables.directory(deletion.top)?.is_some_and(|top| top.retained) {
+    let counted = match is_retained {
         true => with_those_above(tables, record.parent)?,
         false => Vec::new(),
     };

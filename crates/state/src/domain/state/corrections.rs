@@ -3,9 +3,12 @@
 //! Invariant: a correction begins behind all stamps that exist. Its `last` is not before any stamp that was made within it.
 
 use minfs_proto::clock::{CORRECTED_STAMPS_PER_MS, STAMPS_PER_MS, uncorrected_ms};
+use minfs_proto::refusals;
 use minfs_proto::v1::ClockCorrection;
 
 use super::{Counters, Stamp};
+use crate::domain::command::Refusal;
+use crate::domain::formats::WITH_CLOCK_CORRECTIONS;
 
 /// A clock that goes back by up to so many milliseconds is not wrong: the clocks of two leaders differ a little.
 pub const CLOCK_TOLERANCE_MS: i64 = 2000;
@@ -50,6 +53,12 @@ impl Corrections {
         self.of(stamp).map_or(stamp.ms(), |it| it.time_of(stamp.0))
     }
 
+    /// The refusal of the moment `at`, which lies before `horizon`. It names their real times.
+    pub(crate) fn past_expired(&self, horizon: Stamp, at: Stamp) -> Refusal {
+        let [horizon, at] = [horizon, at].map(|stamp| Stamp::default().next(self.time_of(stamp)));
+        refusals::past_expired(horizon, at).into()
+    }
+
     /// Whether the last stamp of a whole minute may lie in `since..until`.
     pub fn minute_in(&self, since: Stamp, until: Stamp) -> bool {
         match (self.of(since), self.of(until)) {
@@ -85,6 +94,14 @@ impl Counters {
         if let Some(newest) = self.corrections.list[..self.corrections.len].last_mut() {
             newest.last = newest.last.max(to);
         }
+    }
+
+    /// Whether a correction would begin with a command at `now_ms`.
+    pub fn needs_correction(mut self, now_ms: i64) -> bool {
+        let newest = |counters: &Counters| counters.corrections.all().last().map(|it| it.first);
+        let before = newest(&self);
+        self.read_clock(now_ms);
+        self.format >= WITH_CLOCK_CORRECTIONS && newest(&self) != before
     }
 
     /// Takes a reading of the leader's clock. If the stamps are ahead of it, a correction begins or goes on.

@@ -132,11 +132,11 @@ pub(crate) fn check_none_below<T: ReadTables>(
 }
 
 /// Checks that `entry` may move from the directory `from` to a name in another one. A move touches nothing below a directory, so
-/// it cannot give the files there the default retention of their new bucket.
+/// it cannot give the files there the default retention of their new bucket. `from` is `None` if it is not known.
 pub(crate) fn check_may_enter<T: ReadTables>(
     tables: &T,
     entry: &Entry,
-    from: InodeId,
+    from: Option<InodeId>,
     (directory, name): (InodeId, &str),
     target: &Target,
 ) -> Result<Result<(), Refusal>, T::Error> {
@@ -147,10 +147,14 @@ pub(crate) fn check_may_enter<T: ReadTables>(
         && let Some(bucket) = bucket_of(tables, directory, name)?
         && bucket.object_lock.is_some_and(|lock| lock.default.is_some())
         && let Some(record) = tables.directory(entry.inode)?
-        && record.totals.files > 0
-        && bucket_of(tables, from, &record.name)?.is_none_or(|left| left.inode != bucket.inode)
+        && (record.totals.files > 0 || record.versions.files > 0)
     {
-        return Ok(Err(refusals::moved_into_retention(target).into()));
+        let left = from
+            .map(|from| bucket_of(tables, from, &record.name))
+            .transpose()?;
+        if left.flatten().is_none_or(|left| left.inode != bucket.inode) {
+            return Ok(Err(refusals::moved_into_retention(target).into()));
+        }
     }
     Ok(Ok(()))
 }

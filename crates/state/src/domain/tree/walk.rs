@@ -154,7 +154,9 @@ fn check_horizon<T: ReadTables>(
         .map_or(latest, |record| record.horizon);
     Ok(match at >= horizon {
         true => Ok(()),
-        false => Err(Missing::Denied(refusals::past_expired(horizon, at).into())),
+        false => Err(Missing::Denied(
+            tables.counters()?.corrections.past_expired(horizon, at),
+        )),
     })
 }
 

@@ -10,7 +10,6 @@
 //!   through `file_past` or `remove_past`.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 
 use super::thinning::unseen_before;
 use crate::domain::access::rights::{Access, Demand};
@@ -289,11 +288,11 @@ pub fn last_that_stood<T: ReadTables>(
 /// # Errors
 /// Those of the tables. Inside: the past has expired at that moment.
 pub fn check_readable<T: ReadTables>(tables: &T, at: Stamp) -> Result<Result<(), Refusal>, T::Error> {
-    let horizon = tables.counters()?.horizon;
-    if at >= horizon || tables.snapshot_in(at, Stamp(at.0.saturating_add(1)))? {
+    let counters = tables.counters()?;
+    if at >= counters.horizon || tables.snapshot_in(at, Stamp(at.0.saturating_add(1)))? {
         return Ok(Ok(()));
     }
-    Ok(Err(refusals::past_expired(horizon, at).into()))
+    Ok(Err(counters.corrections.past_expired(counters.horizon, at)))
 }
 
 /// A part of a directory's children.
