@@ -4,7 +4,6 @@
 //! has fired. So only signals that ask a program to end count. A change that is given up is withdrawn, but may have happened.
 
 use std::fs::read_to_string;
-use std::os::unix::fs::MetadataExt;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -39,12 +38,18 @@ pub(crate) fn process_of(thread: u32) -> Option<u32> {
     field(&status, "Tgid:")?.parse().ok()
 }
 
-/// The effective user and group of a thread. `None`: it cannot be seen, or is in another user namespace, where an id-mapped mount may
-/// give it other numbers.
+/// The user and group with which a thread uses files. `None`: it cannot be seen, or is in another user namespace, where an id-mapped
+/// mount may give it other numbers.
 pub(crate) fn account_of(thread: u32) -> Option<(u32, u32)> {
-    let found = std::fs::metadata(format!("/proc/{thread}")).ok()?;
-    let is_mapped = found.uid() != 0 && shares_namespace(thread, "self", "user") == Some(false);
-    (!is_mapped).then(|| (found.uid(), found.gid()))
+    // The owner of its directory in /proc would be wrong: that is root for a daemon that has dropped its privileges.
+    let status = read_to_string(format!("/proc/{thread}/status")).ok()?;
+    let last_number = |name| {
+        let numbers = status.lines().find_map(|line| line.strip_prefix(name))?;
+        numbers.split_whitespace().last()?.parse::<u32>().ok()
+    };
+    let (uid, gid) = (last_number("Uid:")?, last_number("Gid:")?);
+    let is_mapped = uid != 0 && shares_namespace(thread, "self", "user") == Some(false);
+    (!is_mapped).then_some((uid, gid))
 }
 
 /// Whether a thread is in the same namespace of this `kind` as the process `other`.
