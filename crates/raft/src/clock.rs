@@ -1,7 +1,7 @@
 //! The cluster's time: the median of the clocks of the MetaServers. So one wrong clock does not move it, even the leader's.
 //!
 //! Each vote and each heartbeat carries the clock of its sender, in both directions. `network` and `server` pass these
-//! readings to [`record`]. A reading goes on by this machine's monotonic clock until the next one replaces it.
+//! readings to `record`. A reading goes on by this machine's monotonic clock until the next one replaces it.
 //!
 //! The readings belong to the process, as its clock does. Servers of the release 0.5.0 send none, and do not count.
 
