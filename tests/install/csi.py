@@ -235,6 +235,8 @@ def kubelet(user):
     pod("wrong", "both", waits=False)
     until("the event names the option", lambda: 'no mount option "hard"' in events("pod/wrong"))
     restart("both")
+    edit("noatime")
+    until("the corrected option lets the pod start", lambda: is_ready(get("pod", "wrong")), seconds=150)
     run("kubectl", "delete", "pod", "both", "edited", "wrong")
 
     claim("quiet")

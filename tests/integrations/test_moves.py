@@ -97,3 +97,7 @@ class Moves(unittest.TestCase):
         self.site.minfs("rm", "-r", "/files/folder/inner")
         self.site.minfs("mv", "/files/folder", "/vault/folder")
         self.assertIn(b"no default retention", self.site.attempt("restore", "/vault/folder/inner").stderr)
+        self.site.fill("/vault", {"own/a": "text"})
+        self.site.minfs("rm", "-r", "/vault/own")
+        self.site.minfs("restore", "/vault/own")
+        self.assertEqual(self.s3.head_object(Bucket="vault", Key="own/a")["ObjectLockMode"], "COMPLIANCE")

@@ -1,4 +1,4 @@
-//! Asks Kubernetes whether a volume may be written.
+//! Asks Kubernetes what a kubelet does not tell: whether a volume may be written, and its present mount options.
 //!
 //! A kubelet tells the driver only the first access mode of a volume. So `ReadOnlyMany` can mean `[ReadOnlyMany]`, which must stay
 //! read-only, or `[ReadOnlyMany, ReadWriteMany]`, which must not. Only the PersistentVolume has the whole list.
@@ -31,12 +31,24 @@ fn has_writer(volume: &Value) -> bool {
 
 /// Whether the volume of `target` has an access mode for writing. It has none if the driver has no credentials for Kubernetes.
 pub(crate) async fn allow_writing(target: &Path) -> Result<bool> {
+    Ok(volume_of(target).await?.as_ref().is_some_and(has_writer))
+}
+
+/// The present mount options of the volume of `target`. A kubelet repeats those from the start of a pod, also after a correction.
+pub(crate) async fn present_options(target: &Path) -> Option<Vec<String>> {
+    let volume = volume_of(target).await.ok()??;
+    let options = volume["spec"]["mountOptions"].as_array().into_iter().flatten();
+    Some(options.filter_map(Value::as_str).map(str::to_owned).collect())
+}
+
+/// The PersistentVolume of `target`. `None`: the driver has no credentials for Kubernetes.
+async fn volume_of(target: &Path) -> Result<Option<Value>> {
     let variable = |name| std::env::var(format!("KUBERNETES_SERVICE_{name}")).ok();
     let token = std::fs::read_to_string(Path::new(ACCOUNT).join("token"));
     let (Some(name), Some(host), Some(port), Ok(token)) =
         (volume_name(target), variable("HOST"), variable("PORT"), token)
     else {
-        return Ok(false);
+        return Ok(None);
     };
     let host = if host.contains(':') {
         format!("[{host}]")
@@ -58,7 +70,7 @@ pub(crate) async fn allow_writing(target: &Path) -> Result<bool> {
             "Kubernetes does not tell the access modes of {name}: {why}"
         ))
     };
-    asked.await.map(|volume| has_writer(&volume)).map_err(unknown)
+    asked.await.map(Some).map_err(unknown)
 }
 
 #[cfg(test)]

@@ -136,7 +136,8 @@ impl node_server::Node for Node {
         required("staging_target_path", &request.staging_target_path)?;
         let id = required("volume_id", &request.volume_id)?;
         if self.volumes.find(|it| it.id == id).is_none() {
-            options_of(request.volume_capability.as_ref())?;
+            // Wrong options are reported for each pod, where a correction can take effect.
+            options_of(with_options(request.volume_capability.as_ref(), Vec::new()).as_ref())?;
             path_of(&self.root, id, Some(&request.volume_context))?;
         }
         Ok(Response::new(Empty {}))
@@ -162,7 +163,13 @@ impl node_server::Node for Node {
             return Err(Status::failed_precondition("staging_target_path is missing"));
         }
         if !self.is_published(request, &target, &path)? {
-            let mut options = options_of(capability)?;
+            let mut options = match options_of(capability) {
+                Ok(options) => options,
+                Err(refusal) => {
+                    let present = access_modes::present_options(&target).await.ok_or(refusal)?;
+                    options_of(with_options(capability, present).as_ref())?
+                }
+            };
             if is_for_readers(capability) && !access_modes::allow_writing(&target).await? {
                 options.push("ro".to_owned());
             }
@@ -251,4 +258,13 @@ impl node_server::Node for Node {
         ];
         Ok(Response::new(Stats { usage }))
     }
+}
+
+/// The capability with other mount options.
+fn with_options(capability: Option<&VolumeCapability>, options: Vec<String>) -> Option<VolumeCapability> {
+    let mut capability = capability?.clone();
+    if let Some(mount) = &mut capability.mount {
+        mount.mount_flags = options;
+    }
+    Some(capability)
 }

@@ -236,7 +236,6 @@ impl From<&DataServerReports> for ReplicaMap {
             place,
             // A disk that only reads may stop that, too.
             draining: report.mode == ServerMode::Draining || report.disk_failure.is_some(),
-            has_failed_disk: report.disk_failure.is_some(),
             blocks: report.blocks.clone(),
             corrupt: report.corrupt.clone(),
             own_from: report.own_from,

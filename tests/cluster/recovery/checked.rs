@@ -192,6 +192,7 @@ async fn deep_has_a_replica_replaced_that_the_checksum_or_a_majority_shows_wrong
     }
     let (exit, said) = fsck(&cluster, &["--deep"]);
     assert!(exit != 10 && !said.contains("DAMAGED"), "{said}");
+    assert!(said.contains("/longer: damaged: the replicas of block"), "{said}");
     assert!(got(&servers, "/longer") == content(3, 4 << 20).repeat(2));
     for (n, (block, seed)) in (0..3).flat_map(|n| [(n, (summed, 1)), (n, (unsummed, 2))]) {
         let repaired = until("the replica is back", EVENTUALLY, async || {
@@ -216,37 +217,6 @@ async fn deep_has_a_replica_replaced_that_the_checksum_or_a_majority_shows_wrong
         assert!(replica(&data.addr(n), unsummed).await == Some(content(seed, SIZE)));
     }
     assert!(got(&servers, "/summed") == content(1, SIZE));
-}
-
-#[tokio::test]
-async fn a_drain_keeps_the_right_one_of_two_replicas() {
-    let _turn = shared_turn();
-    let cluster = Cluster::formed(Setup {
-        nodes: 1,
-        cluster: "{ default_replication: 2 }",
-        scheduler: "{ fsck_interval: 1s, gc_interval: 1s }",
-        ..Setup::default()
-    })
-    .await;
-    let (servers, client) = (cluster.servers(), cluster.any_client().await);
-    let mut data = DataServers::new(servers.clone(), 3);
-    (0..2).for_each(|n| data.start(n));
-    data.alive(&client, 2).await;
-    let mut blocks = Vec::new();
-    for n in 0..6 {
-        blocks.push(put_file(&cluster, &format!("/{n}"), 1).await);
-        write_replica(&data.addr(0), blocks[n], content(9, SIZE)).await;
-    }
-    data.start(2);
-    data.alive(&client, 3).await;
-    data.healthy(&client, EVENTUALLY).await;
-    done(&servers, &["node", "drain", &data.addr(1)]);
-    for block in blocks {
-        assert!(
-            replica(&data.addr(2), block).await == Some(content(1, SIZE)),
-            "block {block}"
-        );
-    }
 }
 
 #[tokio::test]

@@ -83,8 +83,7 @@ pub(super) async fn read_all(
     rate: u64,
     max_problems: u32,
 ) -> Result<Content, Failure> {
-    let new_verifier = || Verifier::new(Files::new(client.clone(), TransferOptions::default()));
-    let verifier = new_verifier().repairing();
+    let verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default())).repairing();
     let throttle = Throttle {
         rate,
         paid_at: Cell::new(Instant::now()),
@@ -126,12 +125,19 @@ pub(super) async fn read_all(
     }
     if !disputed.is_empty() {
         let objection = consult_checksums(client, &verifier, path, &read).await?;
-        let verifier = new_verifier().trusting_majority();
+        let verifier = verifier.trusting_majority();
         for (file, why) in disputed {
             let ((target, at), file) = (place_of(&file), FileReport::from(&file));
             let verified = match objection {
                 Some(objection) => Err(TransferError::Damaged(format!("{why}; {objection}"))),
-                None => verifier.verify(target, at, &label(&file), &read).await,
+                // The checksum of another file may have settled it meanwhile.
+                None => verifier
+                    .verify(target, at, &label(&file), &read)
+                    .await
+                    .map(|mut verified| {
+                        verified.dispute = Some(format!("{why}; the wrong ones are being replaced"));
+                        verified
+                    }),
             };
             content.add(&file, verified)?;
         }
@@ -226,13 +232,14 @@ impl Content {
                 self.unread_replicas += verified.unread_replicas;
                 self.damaged_on
                     .extend(verified.damaged_replicas.iter().map(|(_, addr)| addr.clone()));
-                let Some((block, addr)) = verified.damaged_replicas.first() else {
-                    return Ok(());
+                let message = match (verified.damaged_replicas.first(), verified.dispute) {
+                    (Some((block, addr)), _) => format!(
+                        "{}: can be read, but block {block} is damaged on {addr}",
+                        label(file)
+                    ),
+                    (None, Some(dispute)) => dispute,
+                    (None, None) => return Ok(()),
                 };
-                let message = format!(
-                    "{}: can be read, but block {block} is damaged on {addr}",
-                    label(file)
-                );
                 (&mut self.with_damaged_replica, "damaged replica", message)
             }
             Err(TransferError::Damaged(message)) => (&mut self.damaged, "damaged", message),

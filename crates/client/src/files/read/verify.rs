@@ -54,6 +54,8 @@ pub struct Verifier {
     unavailable: Mutex<HashSet<String>>,
     repairs: bool,
     trusts_majority: bool,
+    /// The blocks whose replicas differ in a file that has a checksum, but could not be verified. No majority decides about them.
+    undecided: Mutex<HashSet<u64>>,
 }
 
 impl Verifier {
@@ -64,6 +66,7 @@ impl Verifier {
             unavailable: Mutex::default(),
             repairs: false,
             trusts_majority: false,
+            undecided: Mutex::default(),
         }
     }
 
@@ -78,7 +81,7 @@ impl Verifier {
     }
 
     /// Like [`Verifier::repairing`], but in a file without a checksum the majority of the replicas decides. Files can share blocks, and a
-    /// majority can be wrong. So first verify all files that have a checksum.
+    /// majority can be wrong. So first verify all files that have a checksum, with this verifier.
     #[must_use]
     pub fn trusting_majority(self) -> Self {
         Verifier {
@@ -138,8 +141,17 @@ impl Verifier {
             };
             let damaged =
                 |why: &str| TransferError::Damaged(format!("{}: damaged: {dispute}{why}", file.name));
+            let is_undecided = {
+                let mut undecided = self.undecided.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut blocks = disputes.wrong.iter().map(|it| BlockId(it.id).whole().0);
+                if compared.is_err() && (file.node.crc32c.is_some() || !file.node.md5.is_empty()) {
+                    undecided.extend(blocks.clone());
+                }
+                blocks.any(|block| undecided.contains(&block))
+            };
             match compared.ok().filter(|_| self.repairs) {
                 Some(found) if found.has_checksum => {}
+                Some(_) if is_undecided => return Err(damaged("")),
                 Some(_) if self.trusts_majority && !disputes.needs_checksum => {}
                 Some(found) if !disputes.needs_checksum => {
                     return Ok(Verified {

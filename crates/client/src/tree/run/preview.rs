@@ -57,7 +57,10 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         operations.push(Operation::Require(Require { target, version: 1 }));
         if let Err(error) = self.present.change_all(operations).await
             && (matches!(error, Error::Denied(_))
-                || matches!(error.reason(), Some(Reason::QuotaExceeded | Reason::ObjectLocked)))
+                || matches!(
+                    error.reason(),
+                    Some(Reason::QuotaExceeded | Reason::ObjectLocked | Reason::NeedsCopy)
+                ))
         {
             self.fail(&self.plan.to, error);
         }

@@ -404,16 +404,6 @@ fn deleted<T: ReadTables>(
     }))
 }
 
-/// When `directory`, or one above it, was last renamed. A directory in the root does not count: it is a bucket, and takes its rules along.
-fn last_move<T: ReadTables>(tables: &T, directory: InodeId) -> Result<Stamp, T::Error> {
-    let mut last = Stamp::default();
-    for above in with_those_above(tables, directory)? {
-        let record = tables.directory(above)?.filter(|it| it.parent != InodeId::ROOT);
-        last = last.max(record.map_or(last, |it| it.renamed));
-    }
-    Ok(last)
-}
-
 /// Puts a deleted directory into the tree again, with everything that was below it. A refusal changes nothing.
 fn put_back<T: Tables>(
     tables: &mut T,
@@ -435,11 +425,11 @@ fn put_back<T: Tables>(
             &Target::from(inode)
         )?);
     }
-    // If a directory above it was moved after the deletion, its files may have been written in another bucket. Then they are no versions.
+    // In a bucket with object lock, a deleted directory is retained. Another one was deleted before it came under the lock.
     let is_retained = tables.directory(deletion.top)?.is_some_and(|top| top.retained);
-    let from = (is_retained || last_move(tables, record.parent)? < deletion.at).then_some(record.parent);
+    let from = is_retained.then_some(record.parent);
     let to = (place.directory, place.name.as_str());
-    allowed!(check_may_enter(tables, &entry, from, to, &Target::from(inode))?);
+    allowed!(check_may_enter(tables, &entry, from, to, &place.name)?);
     let growth = weight(tables, &entry)?;
     // A retained directory counts where it was.
     let counted = match is_retained {

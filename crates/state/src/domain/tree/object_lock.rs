@@ -138,7 +138,7 @@ pub(crate) fn check_may_enter<T: ReadTables>(
     entry: &Entry,
     from: Option<InodeId>,
     (directory, name): (InodeId, &str),
-    target: &Target,
+    target: &impl std::fmt::Display,
 ) -> Result<Result<(), Refusal>, T::Error> {
     let counters = tables.counters()?;
     if entry.is_directory()

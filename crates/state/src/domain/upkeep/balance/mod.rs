@@ -207,10 +207,7 @@ impl<'c> Balance<'c> {
             None
         };
         if let Some((from, to)) = better.or_else(|| self.to_emptier_server(view, now, bytes)) {
-            let mut holders = match view.scheme.is_some() || super::fsck::copies_itself(view.good.len()) {
-                true => vec![from],
-                false => view.good.to_vec(),
-            };
+            let mut holders = view.scheme.map_or_else(|| view.good.to_vec(), |_| vec![from]);
             let turns = view.block.0 % holders.len() as u64;
             holders.rotate_left(turns as usize);
             let relocation = Relocation {

@@ -193,14 +193,6 @@ struct Repair {
     scheme: Option<Scheme>,
     /// With a scheme: the shard for each of these DataServers, and those that have it.
     shards: Vec<(BlockId, Vec<ServerId>)>,
-    /// The only source, if one of two replicas moves. See [`copies_itself`].
-    moving: Option<ServerId>,
-}
-
-/// Whether the move of one of so many replicas must copy that very replica. One of two may have wrong bytes that no DataServer can
-/// notice. A copy of it would then displace the only right one.
-pub(super) fn copies_itself(replicas: usize) -> bool {
-    replicas == 2
 }
 
 impl Repair {
@@ -326,14 +318,7 @@ impl<'c> Fsck<'c> {
                 if plan.copies.len() >= settings.max_copies {
                     return plan;
                 }
-                let (block, holders) = shards.next().unwrap_or_else(|| {
-                    (
-                        block,
-                        repair
-                            .moving
-                            .map_or_else(|| repair.good.clone(), |from| vec![from]),
-                    )
-                });
+                let (block, holders) = shards.next().unwrap_or_else(|| (block, repair.good.clone()));
                 let from = balance.sources(&holders, to);
                 let bytes = fragment_bytes(repair.scheme.filter(|_| !from.is_empty()), repair.bytes);
                 plan.copies.push(Copy {
@@ -544,16 +529,6 @@ impl RunCheck<'_> {
             elsewhere: 0,
             scheme: None,
             shards: Vec::new(),
-            moving: match gaps {
-                [Some(from)] if copies_itself(good.len()) && good.contains(from) => {
-                    Some(*from).filter(|from| {
-                        self.replica_map
-                            .server(*from)
-                            .is_some_and(|it| !it.has_failed_disk)
-                    })
-                }
-                _ => None,
-            },
         };
         for &from in gaps {
             if let Some(to) = spare.next() {

@@ -27,7 +27,6 @@ impl RunCheck<'_> {
             in_place: Vec::new(),
             elsewhere: 0,
             scheme: view.scheme,
-            moving: None,
             shards: Vec::new(),
         };
         let mut elsewhere = Vec::new();

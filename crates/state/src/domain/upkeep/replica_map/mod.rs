@@ -53,8 +53,6 @@ pub struct ReportedServer {
     pub place: FailureDomains,
     /// Whether its replicas move to other DataServers.
     pub draining: bool,
-    /// Its disk does not work as it should, so its replicas may be unreadable.
-    pub has_failed_disk: bool,
     /// The good blocks and shards that it has.
     pub blocks: BlockSet,
     /// The damaged blocks that it has. None of them is in `blocks`.

@@ -22,7 +22,6 @@ pub fn holds(server: u32, good: &[u64], corrupt: &[u64]) -> ReportedServer {
             host: server,
         },
         draining: false,
-        has_failed_disk: false,
         blocks: good.into(),
         corrupt: corrupt.into(),
         own_from: crate::domain::state::ALL_OWN,

@@ -218,10 +218,7 @@ proptest! {
             prop_assert!(copied.entry(copy.block).or_default().insert(copy.to));
             prop_assert!(!good.contains(&copy.to), "no copy to a server that has the block");
             prop_assert!(cluster.reported(copy.to).alive && cluster.reported(copy.to).takes_blocks);
-            let from = BTreeSet::from_iter(copy.from.iter().copied());
-            // One of two replicas that moves is its own source.
-            let moves_itself = good.len() == 2 && matches!(copy.from[..], [only] if cluster.reported(only).draining);
-            prop_assert!(from == good || moves_itself && from.is_subset(&good), "{from:?} of {good:?}");
+            prop_assert_eq!(copy.from.iter().copied().collect::<BTreeSet<_>>(), good);
         }
 
         let mut counts = FsckCounts {
