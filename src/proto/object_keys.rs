@@ -194,6 +194,15 @@ pub fn key_of(path: &str) -> Option<String> {
     Some(key)
 }
 
+/// How the ACL of an object names the only place where it applies. `inode` is that of the bucket, unless that is older than state format 15.
+pub fn acl_place(inode: Option<u64>, bucket: &str, key: &str) -> String {
+    let inode = inode.map(|inode| format!("/{inode}/")).unwrap_or_default();
+    format!(
+        "{:032x}",
+        xxhash_rust::xxh3::xxh3_128(format!("{inode}{bucket}/{key}").as_bytes())
+    )
+}
+
 /// The names that a part of a key has in the path.
 pub fn names_of(part: &str) -> Vec<Cow<'_, str>> {
     if part.len() < MAX_NAME_BYTES && !matches!(part, "" | "." | "..") && !is_reserved(part) {

@@ -70,14 +70,18 @@ class Moves(unittest.TestCase):
 
     def test_a_hard_link_brings_no_acl_back(self):
         top = sites.mount(self, self.site) / "files"
-        for key in ("a/linked-later", "linked"):
+        for key in ("a/linked-later", "linked", "deleted"):
             self.s3.put_object(Bucket="files", Key=key, Body=b"text", ACL="public-read")
         os.link(top / "linked", top / "second")
+        os.rename(top / "second", top / "third")
         self.assertTrue(self.is_public("linked"))
+        os.link(top / "deleted", top / "kept")
+        os.remove(top / "deleted")
+        os.link(top / "kept", top / "deleted")
         for source, target in (("linked", "away"), ("away", "linked"), ("a", "b")):
             os.rename(top / source, top / target)
         subprocess.run(["cp", "-al", top / "b", top / "a"], check=True)
-        self.assertEqual([self.is_public(key) for key in ("a/linked-later", "linked")], [False, False])
+        self.assertEqual([self.is_public(key) for key in ("a/linked-later", "linked", "deleted")], [False] * 3)
 
     def test_the_acl_of_a_bucket_does_not_outlive_the_policy_that_limits_it(self):
         denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::files"}

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use minfs_client::Node;
+use minfs_client::proto::object_keys::acl_place;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_128;
 
 use super::acl::{Acl, Grantee, ObjectAcl, Permission};
 use super::actions::Action;
@@ -129,8 +129,7 @@ impl Stored {
     }
 
     fn name_of(&self, bucket: &str, key: &str) -> String {
-        let inode = self.inode.map(|inode| format!("/{inode}/")).unwrap_or_default();
-        format!("{:032x}", xxh3_128(format!("{inode}{bucket}/{key}").as_bytes()))
+        acl_place(self.inode, bucket, key)
     }
 }
 

@@ -5,13 +5,13 @@
 use minfs_proto::ids::InodeId;
 use minfs_proto::modes::{CAPABILITY, without_setuid};
 use minfs_proto::object_keys::{
-    ATTRIBUTES, BUCKET_SETTINGS, BUCKET_TAGS, CORS, LIFECYCLE, NOTIFICATION, PART_SIZES,
+    ATTRIBUTES, BUCKET_SETTINGS, BUCKET_TAGS, CORS, LIFECYCLE, NOTIFICATION, PART_SIZES, acl_place, key_of,
 };
 
 use crate::domain::command::AttributeChange;
 use crate::domain::formats::WITH_CARRIED_ATTRIBUTES;
 use crate::domain::history::past::Cause;
-use crate::domain::state::{Attributes, Entry, Stamp};
+use crate::domain::state::{Attributes, Entry};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::object_lock::fields_of;
 
@@ -67,11 +67,32 @@ pub(crate) fn carry(cause: Cause<'_>, attributes: &mut Attributes, operation: Op
     }
 }
 
-/// The stamp of the cluster's last change when a gateway set the S3 ACL in these attributes. `None`: they have no ACL.
-pub(crate) fn acl_since(attributes: &Attributes) -> Option<Stamp> {
-    let fields = fields_of(attributes.extended.get(ATTRIBUTES))?;
-    let acl: serde_json::Value = serde_json::from_str(fields.get("acl")?.get()).ok()?;
-    Some(Stamp(acl["since"].as_u64().unwrap_or(0)))
+/// Whether the S3 ACL in these attributes would apply at this new name. All names of a file share their attributes, so a file with
+/// hard links keeps its ACL when it leaves its key. It must not become public by coming back. Any directory above may be the bucket.
+pub(crate) fn acl_applies_at<T: ReadTables>(
+    tables: &T,
+    attributes: &Attributes,
+    (mut directory, name): (InodeId, &str),
+) -> Result<bool, T::Error> {
+    let fields = fields_of(attributes.extended.get(ATTRIBUTES)).unwrap_or_default();
+    let acl = fields
+        .get("acl")
+        .and_then(|acl| serde_json::from_str::<serde_json::Value>(acl.get()).ok());
+    let Some(place) = acl.as_ref().and_then(|acl| acl["of"].as_str()) else {
+        return Ok(false);
+    };
+    let mut path = name.to_owned();
+    while let Some(record) = tables.directory(directory)? {
+        let key = key_of(&path).unwrap_or_default();
+        if [Some(directory.0), None]
+            .iter()
+            .any(|inode| acl_place(*inode, &record.name, &key) == place)
+        {
+            return Ok(true);
+        }
+        (directory, path) = (record.parent, format!("{}/{path}", record.name));
+    }
+    Ok(false)
 }
 
 /// Drops the S3 ACL of a bucket that is renamed, if it has a policy. That names the old bucket, so its denials would not limit the ACL.

@@ -1,7 +1,7 @@
 //! The rules that only mounts need, and that change no content: hard links, files without a name, whiteouts and attributes.
 
-use super::carry::{Operation, acl_since, carry};
-use crate::domain::tree::buckets::arrival;
+use super::carry::{Operation, acl_applies_at, carry};
+use crate::domain::formats::WITH_RENAME_STAMPS;
 use minfs_proto::limits::MAX_NAMES;
 use minfs_proto::modes::{CAPABILITY, without_setuid};
 use minfs_proto::refusals;
@@ -61,11 +61,7 @@ pub(crate) fn link<T: Tables>(
         origin: Origin::default(),
         ..found.entry.clone().without_open_writes()
     };
-    // An S3 ACL that the rename of a folder has ended must not apply again at a new name.
-    let has_ended_acl = match acl_since(&entry.attributes) {
-        Some(since) => since < arrival(tables, found.directory)?.renamed,
-        None => false,
-    };
+    let has_ended_acl = cause.format >= WITH_RENAME_STAMPS && acl_applies_at(tables, &entry.attributes, new)?;
     if has_ended_acl {
         carry(cause, &mut entry.attributes, Operation::Rename);
     }

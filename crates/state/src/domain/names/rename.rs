@@ -7,7 +7,7 @@ use minfs_proto::object_keys::ATTRIBUTES;
 use minfs_proto::refusals;
 
 use super::carry::{Operation, carry};
-use super::carry::{acl_since, drop_limited_acl};
+use super::carry::{acl_applies_at, drop_limited_acl};
 use super::inodes::{Revision, spread};
 use super::namespace::{already_exists, check_may_take, existing, is_empty, mark_deleted, not_found};
 use crate::domain::command::{Applied, AttributeChange, Outcome, Refusal, Replace, Target};
@@ -227,7 +227,9 @@ fn move_to<T: Tables>(
         if cause.format >= WITH_CARRIED_ATTRIBUTES && entry.attributes.extended.contains_key(ATTRIBUTES) {
             if !is_linked(tables, &entry)? {
                 carry(cause, &mut entry.attributes, Operation::Rename);
-            } else if cause.format >= WITH_RENAME_STAMPS && acl_since(&entry.attributes).is_some() {
+            } else if cause.format >= WITH_RENAME_STAMPS
+                && acl_applies_at(tables, &entry.attributes, (directory, name))?
+            {
                 // All names of a file have the same attributes.
                 carry(cause, &mut entry.attributes, Operation::Rename);
                 spread(tables, cause, (directory, name), &entry, Revision::Attributes)?;
