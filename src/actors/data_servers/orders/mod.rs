@@ -105,6 +105,8 @@ pub struct Orders {
     /// The copies under way, by target and block.
     copying: BTreeMap<(ServerId, BlockId), Copying>,
     relocations: Pace,
+    /// The DataServers whose disks have failed under this leader. Such a disk may seem to recover, and fail at each read again.
+    unreliable: HashSet<ServerId>,
     conversions: Pace,
     surplus: Removals,
     /// For each surplus replica, the replicas or shards that stay, and since when.
@@ -126,6 +128,7 @@ impl Orders {
             conversions: Pace::new(0),
             surplus: Removals::default(),
             keepers: BTreeMap::new(),
+            unreliable: HashSet::new(),
             heard: BTreeMap::new(),
             garbage: Removals::default(),
         }
@@ -143,7 +146,8 @@ impl Orders {
         let mut elsewhere = self.copying_elsewhere(&repairs, live);
         let mut planned = HashSet::new();
         self.waiting.clear();
-        for repair in repairs {
+        for mut repair in repairs {
+            repair.from.sort_by_key(|source| self.unreliable.contains(source));
             let key = (repair.to, repair.block);
             self.garbage.drop_one(repair.to, repair.block);
             if !planned.insert(key) || self.copying.contains_key(&key) {
@@ -241,8 +245,9 @@ impl Orders {
         arrived
     }
 
-    /// The disk of a DataServer has failed: it takes no copies.
+    /// The disk of a DataServer has failed: it takes no copies, and is the last choice as a source.
     pub fn disk_failed(&mut self, server: ServerId) {
+        self.unreliable.insert(server);
         self.waiting.retain(|repair| repair.to != server);
         self.interrupted(server);
     }

@@ -126,6 +126,16 @@ fn only_the_next_plan_repeats_an_expired_copy() {
 }
 
 #[test]
+fn a_disk_that_has_failed_is_the_last_source() {
+    let mut harness = Harness::new(1, [live(1, &[7], &[]), live(2, &[], &[]), live(3, &[7], &[])]);
+    for source in [1, 3] {
+        harness.repair(vec![repair(7, 2, &[1, 3])], vec![]);
+        assert_eq!(harness.heartbeat(2), [copy(7, source)]);
+        harness.orders.disk_failed(ServerId(1));
+    }
+}
+
+#[test]
 fn the_total_of_copies_is_bounded_and_urgent_ones_keep_their_places() {
     let mut harness = Harness::new(
         2,
