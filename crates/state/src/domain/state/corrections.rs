@@ -3,11 +3,9 @@
 //! Invariant: a correction begins behind all stamps that exist. Its `last` is not before any stamp that was made within it.
 
 use minfs_proto::clock::{CORRECTED_STAMPS_PER_MS, STAMPS_PER_MS, uncorrected_ms};
-use minfs_proto::refusals;
 use minfs_proto::v1::ClockCorrection;
 
 use super::{Counters, Stamp};
-use crate::domain::command::Refusal;
 use crate::domain::formats::WITH_CLOCK_CORRECTIONS;
 
 /// A clock that goes back by up to so many milliseconds is not wrong: the clocks of two leaders differ a little.
@@ -53,10 +51,9 @@ impl Corrections {
         self.of(stamp).map_or(stamp.ms(), |it| it.time_of(stamp.0))
     }
 
-    /// The refusal of the moment `at`, which lies before `horizon`. It names their real times.
-    pub(crate) fn past_expired(&self, horizon: Stamp, at: Stamp) -> Refusal {
-        let [horizon, at] = [horizon, at].map(|stamp| Stamp::default().next(self.time_of(stamp)));
-        refusals::past_expired(horizon, at).into()
+    /// A stamp that prints as the real time of `stamp`, for messages.
+    pub(crate) fn shown(&self, stamp: Stamp) -> Stamp {
+        Stamp::default().next(self.time_of(stamp))
     }
 
     /// Whether the last stamp of a whole minute may lie in `since..until`.

@@ -154,9 +154,11 @@ fn check_horizon<T: ReadTables>(
         .map_or(latest, |record| record.horizon);
     Ok(match at >= horizon {
         true => Ok(()),
-        false => Err(Missing::Denied(
-            tables.counters()?.corrections.past_expired(horizon, at),
-        )),
+        false => {
+            let corrections = tables.counters()?.corrections;
+            let [horizon, at] = [horizon, at].map(|stamp| corrections.shown(stamp));
+            Err(Missing::Denied(refusals::past_expired(horizon, at).into()))
+        }
     })
 }
 

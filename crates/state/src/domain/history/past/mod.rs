@@ -10,6 +10,7 @@
 //!   through `file_past` or `remove_past`.
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::refusals;
 
 use super::thinning::unseen_before;
 use crate::domain::access::rights::{Access, Demand};
@@ -292,7 +293,8 @@ pub fn check_readable<T: ReadTables>(tables: &T, at: Stamp) -> Result<Result<(),
     if at >= counters.horizon || tables.snapshot_in(at, Stamp(at.0.saturating_add(1)))? {
         return Ok(Ok(()));
     }
-    Ok(Err(counters.corrections.past_expired(counters.horizon, at)))
+    let [horizon, at] = [counters.horizon, at].map(|stamp| counters.corrections.shown(stamp));
+    Ok(Err(refusals::past_expired(horizon, at).into()))
 }
 
 /// A part of a directory's children.
