@@ -13,7 +13,8 @@ impl Place {
     /// Checks that this is not the bare mount point of a backup disk, and updates the file `record` for the next check.
     ///
     /// # Errors
-    /// [`Error::Place`]: the disk that `record` or `/etc/fstab` names is not mounted, or the place cannot be listed.
+    /// Returns [`Error::Place`] if the backup disk is not mounted, or if the backups cannot be listed. The file `record` or `/etc/fstab`
+    /// says where that disk should be mounted.
     pub async fn check_mounted(&self, record: &Path) -> Result<()> {
         let Some(mount_point) = self.mount_point() else {
             return Ok(());

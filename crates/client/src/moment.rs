@@ -38,7 +38,8 @@ pub(crate) fn now_ms() -> i64 {
 /// The real time of a stamp, in Unix milliseconds.
 fn time_of(stamp: u64) -> i64 {
     let all = CORRECTIONS.read().unwrap_or_else(PoisonError::into_inner);
-    // A stream can bring stamps that are newer than the correction's last known one.
+    // This client learns of a correction only at the start of a call. A long call, such as a watch, then delivers later stamps, which
+    // still belong to that correction.
     let goes_on = |it: &ClockCorrection| {
         uncorrected_ms(it.last) > now_ms() && it.time_of(stamp) <= now_ms().saturating_add(MAX_CLOCK_SKEW_MS)
     };

@@ -29,7 +29,7 @@ const USERINFO: &str = "";
 /// The clock of a provider may be so many seconds ahead.
 pub(crate) const AHEAD: u64 = 60;
 
-/// The most refusals that a gateway remembers for one provider. Then it forgets the older half.
+/// A gateway remembers at most this many refused sign-ins for each provider. At this limit, it forgets the older half of them.
 const MAX_REFUSALS: usize = 100_000;
 
 /// What a provider has said about somebody.

@@ -33,7 +33,7 @@ pub(crate) enum Csi {
         /// A local directory for the list of mounted volumes [default: `volumes` beside the socket]
         #[arg(long, value_name = "DIR")]
         state_dir: Option<PathBuf>,
-        /// The directory of `minfs csi mounter` [default: none, so the mounts end with this process]
+        /// The same directory as the `--mounts-dir` of `minfs csi mounter`, which then runs the mounts. Without this option, the driver runs them itself, and they end when it ends
         #[arg(long, value_name = "DIR")]
         mounts_dir: Option<PathBuf>,
     },

@@ -130,7 +130,7 @@ pub(super) async fn read_all(
             let ((target, at), file) = (place_of(&file), FileReport::from(&file));
             let verified = match objection {
                 Some(objection) => Err(TransferError::Damaged(format!("{why}; {objection}"))),
-                // The checksum of another file may have settled it meanwhile.
+                // The wrong replicas may be gone already, if another file shares the block and has a checksum. Name this file anyway.
                 None => verifier
                     .verify(target, at, &label(&file), &read)
                     .await

@@ -112,8 +112,10 @@ impl Fsck {
     }
 }
 
-/// The leader's last pass over all blocks. If that pass has found lost blocks although all files `are_whole`, a restore may have just
-/// brought them back. Then this waits a moment for a pass that is newer than the check of the files, which has `begun`.
+/// Asks the leader for the result of its last pass over all blocks.
+///
+/// That pass may be older than a restore, and then counts restored blocks as lost. So if it reports lost blocks although every file
+/// can be read (`are_whole`), this function waits up to 4 s for a pass that ended after `begun`, the start of the check of the files.
 async fn upkeep(client: &Client, begun: Instant, are_whole: bool) -> Result<GetUpkeepResponse, Failure> {
     let asked = Instant::now();
     loop {

@@ -25,7 +25,8 @@ use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
 use crate::namespace::{Extent, Wanted, by_name};
 
-/// How long a DataServer may take to delete a wrong replica. It gets the order with the answer to its next heartbeat.
+/// How long the verifier waits until a wrong replica is deleted. The leader can send that order only when the DataServer sends its
+/// next heartbeat.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the leader may need to learn of a replica.
