@@ -1,5 +1,6 @@
-//! Addresses as people write them: `host`, `9000`, `:9000`, `host:9000`, `http://host:9000/`. Each becomes `host:port`, the only
-//! form in messages and in the state. `forms.rs` has the table.
+//! Parses network addresses as people write them: `host`, `9000`, `:9000`, `host:9000`, `http://host:9000/`. Each is
+//! normalized to `host:port`, the only form used in messages and in the state. The tests in `forms.rs` list the
+//! accepted forms.
 
 use std::net::{Ipv6Addr, ToSocketAddrs};
 
@@ -12,7 +13,8 @@ pub const RAFT: u16 = 10090;
 /// The default port of a DataServer.
 pub const DATA_SERVER: u16 = 8001;
 
-/// In a `minfs server`: the port of the DataServer beside the MetaServer at this address. 0: any.
+/// Returns the DataServer's port in a `minfs server` whose MetaServer listens at `meta_server`. The two ports are as
+/// far apart as their defaults. A result of 0 means any free port.
 pub fn data_port_beside(meta_server: &str) -> u16 {
     HostPort::split(meta_server).map_or(0, |address| {
         address.port.saturating_sub(META_SERVER - DATA_SERVER)
@@ -27,11 +29,11 @@ pub const ETCD: u16 = 2379;
 /// An address as it was typed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Typed {
-    /// Whether it begins with `https://`.
+    /// Whether the address begins with `https://`.
     pub is_https: bool,
-    /// `None` for `9000`, and empty for `:9000`. An IPv6 address is in brackets.
+    /// The host, which is `None` for `9000` and empty for `:9000`. An IPv6 address is in brackets.
     pub host: Option<String>,
-    /// It may be 0.
+    /// The port, if one was given. Port 0 is allowed here.
     pub port: Option<u16>,
 }
 
@@ -39,7 +41,7 @@ impl Typed {
     /// Splits an address.
     ///
     /// # Errors
-    /// The message says what is wrong.
+    /// Returns a message for the user if the text is invalid.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = |why: &str| format!("not an address such as host:port: `{}`{why}", text.escape_debug());
         let (scheme, rest) = text.trim().split_once("://").unwrap_or(("http", text.trim()));
@@ -79,10 +81,10 @@ impl Typed {
     }
 }
 
-/// An address to connect to. Without a host it is this machine.
+/// Parses an address to connect to, and returns it as `host:port`. The host defaults to `localhost`.
 ///
 /// # Errors
-/// The message says what is wrong.
+/// Returns a message for the user if the text is invalid.
 pub fn parse_server(text: &str, default_port: u16) -> Result<String, String> {
     let Typed { host, port, .. } = Typed::parse(text)?;
     let host = host.filter(|host| !host.is_empty());
@@ -103,7 +105,7 @@ pub fn split_list(list: &str) -> impl Iterator<Item = &str> {
     parts.filter(|part| !part.is_empty())
 }
 
-/// A list of addresses to connect to, each one once.
+/// Parses a list of addresses to connect to, and removes duplicates.
 ///
 /// # Errors
 /// The list is empty, or one address is wrong.
@@ -121,11 +123,11 @@ pub fn parse_servers(list: &str, default_port: u16) -> Result<Vec<String>, Strin
     }
 }
 
-/// The same for a command line. Any word could be a host, so a list without any port must have a host that is known. Otherwise a
-/// mistake would be tried for a long time.
+/// Parses a list of server addresses from a command line. If no address has a port, at least one host name must
+/// resolve. Otherwise any mistyped word would pass as a host, and the client would keep trying it for a long time.
 ///
 /// # Errors
-/// Those of [`parse_servers`], or it has neither.
+/// Fails if [`parse_servers`] fails, or if the list contains neither a port nor a host that resolves.
 pub fn find_servers(list: &str, default_port: u16) -> Result<Vec<String>, String> {
     let found = parse_servers(list, default_port)?;
     let has_no_ports = split_list(list).all(|server| Typed::parse(server).is_ok_and(|it| it.port.is_none()));
@@ -137,10 +139,11 @@ pub fn find_servers(list: &str, default_port: u16) -> Result<Vec<String>, String
     }
 }
 
-/// An address to listen on. `9000` is for this machine alone, and `:9000` for all networks, as in other servers.
+/// Parses an address to listen on. `9000` means the loopback interface only, and `:9000` means all interfaces, as in
+/// other servers.
 ///
 /// # Errors
-/// The message says what is wrong.
+/// Returns a message for the user if the text is invalid.
 pub fn parse_listen(text: &str, default_port: u16) -> Result<String, String> {
     let Typed { host, port, .. } = Typed::parse(text)?;
     let host = match host.as_deref() {

@@ -1,8 +1,8 @@
 //! Counts and times the calls of a gRPC server by method and status.
 //!
-//! [`Measured`] wraps each service of the server. A call counts when its answer begins, or when the client gives up. For a
-//! stream of answers the status that ends the stream does not count. A method that carries out several kinds of operations can
-//! name the kind: see [`Operation`].
+//! [`Measured`] wraps each service of the server. A call is recorded when its response begins, or when the client
+//! cancels it. So the final status of a streaming response is not recorded. A method that carries out several kinds of
+//! operations can count each kind separately: see [`Operation`].
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -45,22 +45,22 @@ const OK: usize = 0;
 const CANCELLED: usize = 1;
 const UNKNOWN: usize = 2;
 
-/// What was counted. Clones share it.
+/// The call counts and durations of one server. All clones share the same counters.
 #[derive(Clone, Debug)]
 pub struct Calls {
-    /// By path: `/SERVICE/METHOD`.
+    /// The counters of each method, keyed by its path `/SERVICE/METHOD`.
     methods: Arc<HashMap<String, Arc<Method>>>,
 }
 
-/// Which kind of operation a call is. It is in the extensions of a request if the method has several kinds. Whoever reads the
-/// message sets it.
+/// A slot for the kind of operation that a call performs. If a method has several kinds, each request carries this slot
+/// in its extensions, and the handler fills it in after decoding the message.
 #[derive(Clone, Debug, Default)]
 pub struct Operation(Arc<OnceLock<&'static str>>);
 
 impl Operation {
-    /// Counts the call as `METHOD.KIND`. `kind` is one of those that [`Calls::with_operations`] got.
+    /// Counts the call as `METHOD.KIND`. `kind` must be one of the kinds passed to [`Calls::with_operations`].
     pub fn set(&self, kind: &'static str) {
-        // The first kind counts.
+        // If a kind is already set, keep it.
         let _ = self.0.set(kind);
     }
 }
@@ -72,12 +72,13 @@ struct Method {
     name: String,
     answers: [AtomicU64; STATUSES.len()],
     durations: Durations,
-    /// By kind.
+    /// Separate counters for each kind of operation of this method.
     operations: Vec<(&'static str, Arc<Method>)>,
 }
 
 impl Calls {
-    /// Counts the methods of these services. `descriptors`: encoded `FileDescriptorSet`s that describe them.
+    /// Creates counters for all methods of `services`. `descriptors` are the encoded `FileDescriptorSet`s that describe
+    /// those services.
     ///
     /// # Panics
     /// A descriptor cannot be decoded. That is an error of the build.
@@ -154,12 +155,13 @@ impl Calls {
         );
     }
 
-    /// Counts a successful call that did not come through gRPC. `path`: the method that does the same. `began`: when it came.
+    /// Counts a successful call that did not use gRPC. `path` names the equivalent gRPC method, and `began` is the time
+    /// at which the call arrived.
     pub fn succeeded(&self, path: &str, began: Instant) {
         self.ended(path, tonic::Code::Ok, began);
     }
 
-    /// Counts such a call with any status.
+    /// Counts a call that did not use gRPC and ended with `code`. `path` names the equivalent gRPC method.
     pub fn ended(&self, path: &str, code: tonic::Code, began: Instant) {
         let call = self.begin(path);
         debug_assert!(call.is_some(), "{path} is not counted");
@@ -195,7 +197,7 @@ impl Method {
     }
 }
 
-/// A call under way. It counts when it is dropped.
+/// A call in progress. It is added to the metrics when it is dropped.
 #[derive(Debug)]
 struct Call {
     method: Arc<Method>,
@@ -216,7 +218,8 @@ impl Drop for Call {
     }
 }
 
-/// The status in the headers of an answer. Without one, a message follows.
+/// Returns the gRPC status in a response's headers. Headers without a status are followed by a message, so they count
+/// as OK.
 fn status_of(headers: &HeaderMap) -> usize {
     let Some(status) = headers.get("grpc-status") else {
         return OK;
@@ -271,7 +274,7 @@ where
     }
 }
 
-/// The answer to a call, which counts when it is there.
+/// The future of a call's response. It adds the call to the metrics when the response is ready.
 #[derive(Debug)]
 pub struct Answer<F> {
     call: Option<Call>,

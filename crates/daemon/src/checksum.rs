@@ -1,7 +1,7 @@
-//! Checksums of the small files in a data directory, such as a DataServer's id.
+//! Detects and repairs damage in the small files of a data directory, such as a DataServer's id.
 //!
-//! The CRC-32C of a file is in an extended attribute, so earlier releases and editors see the same bytes. A file system without such
-//! attributes keeps no checksum.
+//! Each file's CRC-32C is stored in an extended attribute, so the content stays unchanged for earlier releases and text
+//! editors. On a file system without extended attributes, the files have no checksum.
 
 use std::fs::File;
 use std::io::Read;
@@ -12,19 +12,21 @@ use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 const ATTRIBUTE: &str = "user.minfs.crc32c";
 
-/// The file's time of modification when it got its checksum. An editor changes that time, and a failing disk does not.
+/// The attribute that stores the file's modification time from when the checksum was recorded. It tells an edit from
+/// damage: an editor changes the modification time, and a failing disk does not.
 const MODIFIED: &str = "user.minfs.mtime";
 
-/// In a larger file, the search for a flipped bit would take long.
+/// Only files smaller than this are repaired. In a larger file, the search for a flipped bit would take too long.
 const MAX_BYTES: usize = 4096;
 
-/// Gives a file the checksum of its `content`, if its file system can keep one.
+/// Stores the checksum of `content` in an extended attribute of `file`, if the file system supports that.
 pub fn record(file: &File, content: &[u8]) {
     record_at(file, content, &modified(file).unwrap_or_default());
 }
 
 fn record_at(file: &File, content: &[u8], modified: &[u8]) {
-    // In this order, a crash in between cannot make an edit look like damage.
+    // Write the checksum before the time. Otherwise a crash in between would leave the new time with the old checksum,
+    // and an edit would look like damage.
     let _ = fsetxattr(file, ATTRIBUTE, &checksum_of(content), XattrFlags::empty())
         .and_then(|()| fsetxattr(file, MODIFIED, modified, XattrFlags::empty()));
 }
@@ -38,13 +40,13 @@ fn modified(file: &File) -> Option<Vec<u8>> {
     Some([known.mtime().to_be_bytes(), known.mtime_nsec().to_be_bytes()].concat())
 }
 
-/// A file with what its attributes say.
+/// An open file with its content and its stored checksum.
 struct Checked {
     file: File,
     content: Vec<u8>,
-    /// `None`: it has none yet.
+    /// The stored checksum, or `None` if the file has none yet.
     checksum: Option<[u8; 4]>,
-    /// Its time of modification before it was read.
+    /// The file's modification time, taken before the content was read.
     modified: Vec<u8>,
 }
 
@@ -73,12 +75,13 @@ impl Checked {
         self.differs() && recorded[..length] == self.modified
     }
 
-    /// Takes the present content as the right one.
+    /// Accepts the current content as correct by storing its checksum.
     fn accept(&self) {
         record_at(&self.file, &self.content, &self.modified);
     }
 
-    /// Returns a warning if one flipped bit explains the difference.
+    /// Searches for a single flipped bit that explains the checksum mismatch, and tries to correct it in the file.
+    /// Returns a warning if there is such a bit, and `None` otherwise.
     fn repair(&self, path: &Path) -> Option<String> {
         let (mut content, shown) = (self.content.clone(), path.display());
         let bits = if content.len() < MAX_BYTES {
@@ -106,9 +109,11 @@ impl Checked {
     }
 }
 
-/// Checks a file before it is read, and repairs a flipped bit. Returns a warning if the file was not as it was written.
+/// Verifies a file's checksum, and repairs the file if a single bit has flipped. Call this before reading the file.
+/// Returns a warning if the checksum did not match.
 ///
-/// A larger difference stays, because operators may edit these files. The reader judges that content.
+/// A larger difference is left in place, because an operator may have edited the file. The caller must validate the
+/// content itself.
 pub fn verify(path: &Path) -> Option<String> {
     let checked = Checked::read(path)?;
     if checked.checksum.is_none() {

@@ -1,7 +1,8 @@
-//! What both servers need to tell a copied data directory from one that has moved.
+//! Helps MetaServers and DataServers tell a copied data directory from a directory that has moved to a new address.
 //!
-//! Invariant: a directory that was found to be a copy does not start until an operator removes its mark. Otherwise a service
-//! manager would start it again and again, and it would take the place of its original at the next restart of that one.
+//! Invariant: once a directory is marked as a copy, no server starts in it until an operator removes the mark.
+//! Otherwise a service manager would keep restarting the copy, and the copy would take the original's place the next
+//! time the original restarts.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,10 +13,11 @@ use tokio::time::timeout;
 
 use crate::durable;
 
-/// The file that marks a copy. It has the reason.
+/// The name of the file that marks a data directory as a copy. The file contains the reason.
 pub const MARK: &str = "copy";
 
-/// Follows each advice to remove a copy. The directory that came second may be the newer one.
+/// The caution that follows every advice to remove a copy. The directory that started second is treated as the copy,
+/// but it may hold the newer data.
 pub const KEEP_DISK: &str = "but keep its disk until `minfs fsck` names no missing file";
 
 /// How long a server may take to accept a connection, and then to say who it is.
@@ -29,10 +31,10 @@ pub fn mark(dir: &Path, why: &str) -> io::Error {
     refusal(dir, why)
 }
 
-/// Checks that `dir` is not marked.
+/// Checks that `dir` is not marked as a copy.
 ///
 /// # Errors
-/// It is. The message has the reason.
+/// Fails if the directory is marked. The message contains the recorded reason.
 pub fn check_unmarked(dir: &Path) -> io::Result<()> {
     fs::read_to_string(dir.join(MARK)).map_or(Ok(()), |why| Err(refusal(dir, why.trim())))
 }
@@ -45,18 +47,19 @@ fn refusal(dir: &Path, why: &str) -> io::Error {
     ))
 }
 
-/// What a question to an address has found.
+/// The result of probing a server's address.
 #[derive(Debug)]
 pub enum Probe<T> {
     /// Nothing accepts connections there.
     Off,
     /// A process accepts connections and does not answer: it is frozen, or it is starting.
     Silent,
-    /// The result of the question.
+    /// The request completed with this result.
     Answered(T),
 }
 
-/// Waits for the `question` to the server at `address`, if one listens there.
+/// Checks whether a process listens at `address`, and if so awaits the request `question`. Each step may take up to
+/// [`PROBE_TIMEOUT`].
 pub async fn probe<T>(address: &str, question: impl Future<Output = T>) -> Probe<T> {
     if !matches!(
         timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await,

@@ -11,12 +11,12 @@ use std::path::Path;
 /// Creates a directory and its missing parents, and flushes their names.
 ///
 /// # Errors
-/// Any error of the system, with the directory's name.
+/// Returns the I/O error, with the path of the directory added.
 pub fn create_dir_all(dir: &Path) -> io::Result<()> {
     let parent = parent(dir);
     if dir.is_dir() {
-        // A process that created it may have been killed before it flushed the name. If this process may not open the
-        // parent, then no MinFS server has created the directory.
+        // Flush the parent anyway: the process that created `dir` may have been killed before it did so. If we may not
+        // open the parent, then no MinFS server created `dir`, and the error can be ignored.
         return match sync_dir(parent) {
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => Ok(()),
             synced => synced,
@@ -33,26 +33,27 @@ pub fn create_dir_all(dir: &Path) -> io::Result<()> {
 /// Flushes a directory, and with it the names of its files.
 ///
 /// # Errors
-/// Any error of the system, with the directory's name.
+/// Returns the I/O error, with the path of the directory added.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)
         .and_then(|dir| dir.sync_all())
         .map_err(|e| with_path(dir, &e))
 }
 
-/// Replaces a file's content atomically: after a crash the file has either the old or the new content. It gets a
-/// [checksum](crate::checksum).
+/// Replaces a file's content atomically: after a crash the file has either the old or the new content. Also stores the
+/// file's [checksum](crate::checksum).
 ///
 /// # Errors
-/// Any error of the system, with the file's name.
+/// Returns the I/O error, with the path of the file added.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_with_mode(path, content, 0o666)
 }
 
-/// The same for a file that only its owner can read, whatever the umask is.
+/// Replaces a file's content atomically like [`replace_file`], and makes the file readable only by its owner,
+/// regardless of the umask.
 ///
 /// # Errors
-/// Any error of the system, with the file's name.
+/// Returns the I/O error, with the path of the file added.
 pub fn replace_private_file(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_with_mode(path, content, 0o600)
 }
@@ -115,8 +116,8 @@ pub fn lock_directory(dir: &Path) -> io::Result<File> {
     }
 }
 
-/// Adds to the error of a damaged file what the operator has to do. The node must not continue without the file: it
-/// could vote twice in one term, or lose an acknowledged change.
+/// Extends the error about a damaged file with instructions for the operator. The node must not continue without the
+/// file, because it could vote twice in one term or lose an acknowledged change.
 pub fn damaged(e: &io::Error) -> io::Error {
     let message = format!(
         "{e}; to refill this node from its peers, move its data directory away and start it again with an empty one"
@@ -124,13 +125,13 @@ pub fn damaged(e: &io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// The same error, with the path in front of the message.
+/// Returns a copy of the error `e` with `path` in front of its message.
 pub fn with_path(path: &Path, e: &io::Error) -> io::Error {
     let (message, number) = (format!("{}: {e}", path.display()), os_error(e));
     io::Error::new(e.kind(), AtPath { message, number })
 }
 
-/// The error number of the operating system, also after [`with_path`].
+/// Returns the operating system's error number, even if the error was wrapped by [`with_path`].
 pub fn os_error(e: &io::Error) -> Option<i32> {
     e.raw_os_error()
         .or_else(|| e.get_ref()?.downcast_ref::<AtPath>()?.number)

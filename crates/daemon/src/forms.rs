@@ -1,4 +1,4 @@
-//! The table of forms: what people type, and what it means.
+//! Table-driven tests of the ways in which people write sizes, durations, times and addresses.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::addresses::{parse_listen, parse_server, parse_servers};
 use crate::times::{in_message, is_never_a_name, parse_time};
 use crate::values::{GIB, KIB, MIB, any_duration, exact_bytes, parse_bytes, parse_rate};
 
-/// Each row has forms, separated by `|`, and what they mean.
+/// Asserts that each input parses to the expected value. A row contains inputs separated by `|`, and their value.
 fn assert_meant<T: Debug + PartialEq>(parse: impl Fn(&str) -> Result<T, String>, rows: &[(&str, T)]) {
     for (forms, meant) in rows {
         for form in forms.split('|') {
@@ -18,7 +18,7 @@ fn assert_meant<T: Debug + PartialEq>(parse: impl Fn(&str) -> Result<T, String>,
     }
 }
 
-/// Each row has forms, and words of their message.
+/// Asserts that each input is refused. A row contains inputs separated by `|`, and text that the error must contain.
 fn assert_refused<T: Debug>(parse: impl Fn(&str) -> Result<T, String>, rows: &[(&str, &str)]) {
     for (forms, cause) in rows {
         for form in forms.split('|') {

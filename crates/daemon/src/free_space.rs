@@ -1,29 +1,31 @@
-//! What is free on a disk. One without a free inode is full, whatever its free bytes.
+//! Reads the free bytes and inodes of a file system. A file system without free inodes is full even if it has free
+//! bytes.
 
 use std::io;
 use std::path::Path;
 
 use crate::durable;
 
-/// The inodes that a server needs to go on: for a snapshot, a new file of its log, and the files that it replaces.
+/// The number of free inodes that a server needs to keep working: for a Raft snapshot, a new log file, and the files
+/// that it replaces.
 pub const NEEDED_INODES: u64 = 16;
 
-/// The file system of a directory.
+/// The size and the free space of a file system.
 #[derive(Clone, Copy, Debug)]
 pub struct FreeSpace {
-    /// All bytes.
+    /// The total size in bytes.
     pub size: u64,
-    /// The bytes that every user may use.
+    /// The free bytes that are available to unprivileged users.
     pub bytes: u64,
-    /// The free inodes. `u64::MAX` if it has no limit.
+    /// The number of free inodes, or `u64::MAX` if the file system does not limit inodes.
     pub inodes: u64,
 }
 
 impl FreeSpace {
-    /// Asks the file system of `dir`.
+    /// Measures the file system that contains `dir`.
     ///
     /// # Errors
-    /// Those of the system, with the directory's name.
+    /// Returns the operating system's error, with the directory's path added.
     pub fn of(dir: &Path) -> io::Result<FreeSpace> {
         let disk = rustix::fs::statvfs(dir).map_err(|e| durable::with_path(dir, &e.into()))?;
         Ok(FreeSpace {
@@ -38,7 +40,8 @@ impl FreeSpace {
     }
 }
 
-/// Words for the end of a message about a full disk, if it has fewer free inodes than `needed`. `df` alone would show free space.
+/// Returns a suffix for a "disk full" message if fewer than `needed` inodes are free, and otherwise an empty string.
+/// The operator needs this hint because plain `df` would show free space.
 pub fn lack_of_inodes(dir: &Path, needed: u64) -> String {
     match FreeSpace::of(dir) {
         Ok(FreeSpace { inodes, .. }) if inodes < needed => {

@@ -1,11 +1,17 @@
-//! Code that all servers share.
+//! Infrastructure that all MinFS servers share: the MetaServer, the DataServer, the S3 gateway and the console.
 //!
-//! - The network: [`connections`], [`listener`], and requests to other programs ([`outbound`]).
-//! - Disks: [`durable`] files, their modes ([`private`]) and their [`checksum`]s, encryption ([`at_rest`]), [`mounts`], full and slow
-//!   disks ([`free_space`], [`slow_disk`]), and copied data directories ([`copies`]).
-//! - What people type: [`values`], [`times`], [`addresses`], [`yaml`], and the options of a DataServer ([`tuning`]).
-//! - What operators see: [`logging`], the audit log ([`record`]), [`problems`], an HTTP server ([`monitoring`]), [`metrics`], and the
-//!   counts of gRPC [`calls`].
+//! The modules are mostly independent of each other. To follow a request into a server, begin with [`connections`].
+//!
+//! - Network: [`listener`] opens ports, [`connections`] serves them, and [`outbound`] sends HTTP requests to other
+//!   programs.
+//! - Files: [`durable`] writes files that survive a power loss, [`private`] restricts their permissions, [`checksum`]
+//!   detects damage in small files, and [`at_rest`] manages encryption.
+//! - Disks: [`mounts`], [`free_space`] and [`slow_disk`] detect unmounted, full and slow disks. [`copies`] deals with
+//!   copied data directories.
+//! - User input: [`values`], [`times`], [`addresses`] and [`yaml`] parse settings and arguments. [`tuning`] defines a
+//!   DataServer's options.
+//! - Monitoring: [`logging`] writes the log and [`record`] the audit log. [`monitoring`] serves [`metrics`] over HTTP,
+//!   including the counts of gRPC [`calls`] and of current [`problems`].
 
 pub mod addresses;
 pub mod at_rest;

@@ -7,11 +7,11 @@ use rustix::io::Errno;
 use rustix::net::sockopt::set_ipv6_v6only;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// Connections that wait for `accept`. The kernel cuts it to `net.core.somaxconn`.
+/// The maximum number of connections that wait for `accept`. The kernel caps it at `net.core.somaxconn`.
 pub(crate) const BACKLOG: u16 = 4096;
 
-/// Listens on `address`. `[::]` takes IPv4 connections, too, whatever `net.ipv6.bindv6only` says. On a kernel without IPv6 it
-/// takes only these.
+/// Listens on `address`. The wildcard `[::]` also accepts IPv4 connections, regardless of `net.ipv6.bindv6only`. On a
+/// kernel without IPv6, the wildcard accepts only IPv4.
 ///
 /// # Errors
 /// The address is in use, or is not one of this machine.
@@ -31,10 +31,10 @@ pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG.into())
 }
 
-/// The same for `host:port`.
+/// Listens on `host:port` like [`bind`], but also accepts a host name.
 ///
 /// # Errors
-/// Those of [`bind`], or the host is not known.
+/// Fails if the host name does not resolve, or if the address is in use or does not belong to this machine.
 pub async fn bind_named(address: &str) -> io::Result<TcpListener> {
     match address.parse() {
         Ok(address) => bind(address).await,

@@ -37,22 +37,23 @@ pub struct Logging {
     pub stderr: bool,
 }
 
-/// The highest level of these libraries, unless `RUST_LOG` or `logging.level` names them.
+/// The most verbose log level of each of these libraries, unless `RUST_LOG` or `logging.level` names the library.
 const LIBRARY_LEVELS: &[(&str, LevelFilter)] = &[
-    // It logs several warnings per second for each peer that does not answer. The Raft node actor logs who leads and
-    // why the node stops.
+    // openraft logs several warnings per second for each peer that does not answer. Our Raft node actor already logs
+    // who leads and why the node stops.
     ("openraft", LevelFilter::Error),
-    // Both log errors during a clean stop. If Raft stops by itself, its core and the node log the reason.
+    // These two modules log errors even during a clean stop. If Raft stops unexpectedly, its core and the node still
+    // log the reason.
     ("openraft::raft", LevelFilter::Off),
     ("openraft::core::heartbeat", LevelFilter::Off),
-    // It logs whole requests, with the keys of SSE-C.
+    // At more verbose levels s3s logs whole requests, including customers' SSE-C keys.
     ("s3s", LevelFilter::Error),
     ("h2", LevelFilter::Warn),
     ("hyper", LevelFilter::Warn),
     ("hyper_util", LevelFilter::Warn),
     ("tonic", LevelFilter::Warn),
     ("tower", LevelFilter::Warn),
-    // The spans of openraft.
+    // openraft's tracing spans are logged under this target.
     ("tracing", LevelFilter::Warn),
 ];
 
@@ -94,7 +95,7 @@ const THROTTLE_INTERVAL: Duration = Duration::from_secs(60);
 pub struct LogThrottle(Mutex<Option<Instant>>);
 
 impl LogThrottle {
-    /// One whose first line is due.
+    /// Creates a throttle that allows its first line immediately.
     pub const fn new() -> Self {
         LogThrottle(Mutex::new(None))
     }
@@ -159,7 +160,7 @@ fn reopen_on_hangup(file: Option<LogFile>) -> io::Result<()> {
 /// such a word for a crate's name, so with the typing error `inof` the server would log nothing.
 ///
 /// # Errors
-/// The message says what is wrong, without the key.
+/// Returns a message that says what is wrong. The caller adds the name of the setting.
 pub fn check(directives: &str) -> Result<(), String> {
     env_filter::Builder::new()
         .try_parse(directives)

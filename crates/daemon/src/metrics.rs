@@ -1,7 +1,7 @@
-//! Metrics for Prometheus. To count something costs a few atomic additions.
+//! Building blocks for Prometheus metrics. Recording a value costs only a few atomic additions.
 //!
-//! [`registry`] makes the registry of one scrape. A server fills it with [`Durations`], [`Labeled`] values and the
-//! constant metrics of `prometheus-client`.
+//! [`registry`] creates a new registry for each scrape. The server fills it with [`Durations`], [`Labeled`] values and
+//! the constant metrics of `prometheus-client`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const BOUNDS: [f64; 14] = [
     0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
 ];
 
-/// An empty registry. Every metric in it begins with `minfs_`.
+/// Creates a registry that contains only the server's version. The names of all its metrics begin with `minfs_`.
 pub fn registry() -> Registry {
     let mut registry = Registry::with_prefix("minfs");
     let version = [("version", env!("CARGO_PKG_VERSION"))];
@@ -29,7 +29,8 @@ pub fn registry() -> Registry {
     registry
 }
 
-/// Registers when the certificate of this server expires, and when that of a CA does. Without TLS there are no values.
+/// Registers the expiry times of this server's certificate and of the CA certificate. Without TLS the metric has no
+/// values.
 pub fn certificates(registry: &mut Registry, own: Option<SystemTime>, authority: Option<SystemTime>) {
     let ends = [("own", own), ("authority", authority)]
         .into_iter()
@@ -46,13 +47,14 @@ pub fn certificates(registry: &mut Registry, own: Option<SystemTime>, authority:
     );
 }
 
-/// A histogram of how long something takes. Clones share it. The histogram of `prometheus-client` has a lock.
+/// A lock-free histogram of durations, used because the histogram of `prometheus-client` takes a lock. All clones share
+/// the same buckets.
 #[derive(Clone, Debug, Default)]
 pub struct Durations(Arc<Buckets>);
 
 #[derive(Debug, Default)]
 struct Buckets {
-    /// One for each bound, and one for everything beyond the last one.
+    /// One counter per bucket bound, and a last counter for durations above all bounds.
     counts: [AtomicU64; BOUNDS.len() + 1],
     sum_ns: AtomicU64,
 }

@@ -1,6 +1,6 @@
 //! The HTTP server for monitoring: `/metrics` for Prometheus, `/live` and `/ready` for supervisors and load balancers.
 //!
-//! Every server runs one, on a port of its own. [`Monitored`] is what it asks.
+//! Every MinFS server runs this HTTP server on a separate port, and supplies the answers by implementing [`Monitored`].
 
 use std::future::pending;
 use std::io;
@@ -18,10 +18,10 @@ use tokio::time::timeout;
 
 use crate::connections::{Connection, ConnectionMetrics, Port, Protocol, Stop, WhenFull, http1};
 
-/// Without a configured port, the HTTP server takes the port that is so far above the port for clients.
+/// The default monitoring port is the client port plus this offset.
 pub const PORT_OFFSET: u16 = 3000;
 
-/// Connections at once. Further ones take the place of a silent one, or wait.
+/// The maximum number of concurrent connections. A further connection evicts an idle connection or waits.
 const MAX_CONNECTIONS: usize = 64;
 
 /// How long a connection may take. Each one serves one request.
@@ -37,12 +37,12 @@ const LIMITS: http1::Limits = http1::Limits {
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// What a server says about itself.
+/// The source of a server's readiness and metrics.
 pub trait Monitored: Send + Sync + 'static {
-    /// Whether the server can serve now; otherwise why not.
+    /// Returns `Ok` if the server is ready to serve requests, and otherwise the reason why it is not.
     fn check_ready(&self) -> BoxFuture<'_, Result<(), String>>;
 
-    /// All metrics now, except those of connections.
+    /// Collects the server's current metrics. The connection metrics are added separately.
     fn metrics(&self) -> BoxFuture<'_, Registry>;
 
     /// Whether other machines get the metrics, too. They always get `/live` and `/ready`.
@@ -55,14 +55,15 @@ pub trait Monitored: Send + Sync + 'static {
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {addr}: {source}")]
 pub struct ListenError {
-    /// Where.
+    /// The address that could not be bound.
     pub addr: SocketAddr,
-    /// Why.
+    /// The operating system's error.
     pub source: io::Error,
 }
 
-/// Opens the port for monitoring, on the IP address of the port for `clients`. With port 0 there is none. `None` is
-/// [`PORT_OFFSET`] above that port; if that port is taken, the server runs without monitoring, and a log line says so.
+/// Opens the monitoring port on the IP address of `clients`. A `port` of 0 turns monitoring off. If `port` is `None`,
+/// the client port plus [`PORT_OFFSET`] is used; if that default port is taken, the server logs a warning and runs
+/// without monitoring.
 ///
 /// # Errors
 /// The configured port cannot be used.
@@ -94,7 +95,7 @@ pub async fn listen(port: Option<u16>, clients: SocketAddr) -> Result<Option<Tcp
     }
 }
 
-/// Answers requests on `listener`. Never ends. `connections` has the other ports of the server.
+/// Answers monitoring requests on `listener` forever. `connections` holds the metrics of the server's other ports.
 pub fn serve(
     listener: TcpListener,
     server: Box<dyn Monitored>,
@@ -121,7 +122,8 @@ impl Protocol for Pages {
         let handler: http1::Handler = Box::new(move |request| {
             let (pages, connection) = (self.clone(), of_requests.clone());
             Box::pin(async move {
-                // It keeps its place while it waits for this server, and not while this server waits for it.
+                // Protect the connection from eviction only while the server computes the answer, not while the server
+                // waits for the client.
                 connection.mark_verified();
                 let response = answer(&pages, request.uri().path(), connection.address()).await;
                 connection.mark_unverified();

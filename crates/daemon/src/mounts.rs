@@ -1,4 +1,5 @@
-//! The mount points of this machine: those that are mounted, and those that `/etc/fstab` names.
+//! Reads this machine's mount points, both the current ones and those listed in `/etc/fstab`, to detect a disk that is
+//! not mounted.
 
 use std::ffi::OsString;
 use std::fs;
@@ -13,7 +14,7 @@ pub(crate) struct Mount {
     pub kind: String,
 }
 
-/// The kernel and `fstab` write a space as `\040`.
+/// Decodes the octal escapes in a field of a mount table, such as `\040` for a space.
 fn unescaped(field: &str) -> PathBuf {
     let (mut bytes, mut rest) = (Vec::new(), field.as_bytes());
     while let [first, behind @ ..] = rest {
@@ -44,7 +45,7 @@ fn read(table: &str) -> Vec<Mount> {
     parse(&String::from_utf8_lossy(&fs::read(table).unwrap_or_default()))
 }
 
-/// `path` without links, as far as it exists.
+/// Resolves the symbolic links in the existing part of `path`, and appends the rest unchanged.
 fn real(path: &Path) -> PathBuf {
     let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
     path.ancestors()
@@ -52,7 +53,7 @@ fn real(path: &Path) -> PathBuf {
         .unwrap_or_else(|| path.to_owned())
 }
 
-/// The mount that has this absolute path.
+/// Returns the mount that contains the absolute `path`.
 pub(crate) fn mount_of(path: &Path) -> Option<Mount> {
     let path = real(path);
     let above = read("/proc/self/mounts")
@@ -61,10 +62,11 @@ pub(crate) fn mount_of(path: &Path) -> Option<Mount> {
     above.max_by_key(|it| it.point.components().count())
 }
 
-/// Checks a directory without data, before it gets any. `path` is absolute.
+/// Checks that the disk intended for the absolute `path` is mounted. Call this before putting data into an empty
+/// directory.
 ///
 /// # Errors
-/// `/etc/fstab` names a mount point at it or above it, and nothing is mounted there.
+/// Fails if `/etc/fstab` lists a mount point at or above `path`, and nothing is mounted there.
 pub fn check_mounted(path: &Path) -> Result<(), String> {
     let (real, Some(mounted)) = (real(path), mount_of(path)) else {
         return Ok(());

@@ -10,10 +10,10 @@ use std::time::Duration;
 use minfs_input::text_file;
 use reqwest::{Client, Url, redirect};
 
-/// Reads a URL of HTTP or HTTPS.
+/// Parses an HTTP or HTTPS URL.
 ///
 /// # Errors
-/// The message does not repeat the URL, which may have a secret.
+/// Fails if `text` is not such a URL. The message does not quote the text, because a URL may contain a secret.
 pub fn url(text: &str) -> Result<Url, String> {
     let url = Url::parse(text.trim())
         .ok()
@@ -21,7 +21,8 @@ pub fn url(text: &str) -> Result<Url, String> {
     url.ok_or_else(|| "must be a URL that begins with https:// or http://".to_owned())
 }
 
-/// The client for one server. It is made at its first use, so a server starts without the file of its CAs.
+/// An HTTP client for one remote server. The client is built on first use, so a missing CA file does not keep MinFS
+/// from starting.
 #[derive(Debug)]
 pub struct Http {
     url: Url,
@@ -31,7 +32,8 @@ pub struct Http {
 }
 
 impl Http {
-    /// It trusts the CAs in `ca_file`, or else those of this machine. A request may take `timeout`.
+    /// Configures a client that trusts the CAs in `ca_file`, or this machine's CAs if no file is given. Each request
+    /// may take up to `timeout`.
     pub fn new(url: &Url, ca_file: Option<PathBuf>, timeout: Duration) -> Http {
         Http {
             url: url.clone(),
@@ -41,10 +43,10 @@ impl Http {
         }
     }
 
-    /// The client.
+    /// Returns the HTTP client, building it on the first call.
     ///
     /// # Errors
-    /// The file cannot be read, or has no certificate. The next call reads it again.
+    /// Fails if the CA file cannot be read or contains no certificate. The next call reads the file again.
     pub fn client(&self) -> Result<&Client, String> {
         if let Some(client) = self.client.get() {
             return Ok(client);
@@ -55,7 +57,7 @@ impl Http {
 }
 
 fn client(url: &Url, ca_file: Option<&Path>, timeout: Duration) -> Result<Client, String> {
-    // The other provider, aws-lc, takes minutes to build.
+    // Use ring as the crypto provider, because the alternative, aws-lc, takes minutes to compile.
     #[expect(deprecated)]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut builder = Client::builder()
@@ -68,13 +70,13 @@ fn client(url: &Url, ca_file: Option<&Path>, timeout: Duration) -> Result<Client
         let config = minfs_security::client_trusting(&text).map_err(|why| failed(&why))?;
         builder = builder.tls_backend_preconfigured(config);
     } else if url.scheme() == "http" {
-        // A machine without CAs can still use it.
+        // Plain HTTP needs no CA certificates. Load none, so that the client also works on a machine without any.
         builder = builder.tls_certs_only([]);
     }
     builder.build().map_err(cause)
 }
 
-/// Why a request has failed, without its URL.
+/// Returns the root cause of a failed request as text. The URL is left out, because it may contain a secret.
 pub fn cause(error: reqwest::Error) -> String {
     let error = error.without_url();
     let all = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());

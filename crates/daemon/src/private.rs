@@ -1,6 +1,7 @@
-//! Keeps the files of a server from the other accounts of its machine.
+//! Sets file permissions so that other accounts on the machine cannot access a server's files.
 //!
-//! Invariant: only what MinFS has made changes its mode. A directory that has other things, too, stays as it is.
+//! Invariant: only files and directories that MinFS created get a new mode. A directory that also contains other files
+//! keeps its mode.
 
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, ErrorKind};
@@ -15,13 +16,15 @@ const OTHERS: u32 = 0o077;
 /// The sticky bit. It marks a directory that many accounts share, such as `/tmp`.
 const SHARED: u32 = 0o1000;
 
-/// From now on, only the owner can use the files and directories that this process creates. A server calls it first.
+/// Sets the umask so that only the owner can access the files and directories that this process creates. A server calls
+/// this before it creates any file.
 pub fn set_umask() {
     rustix::process::umask(Mode::from_raw_mode(OTHERS));
 }
 
-/// Closes the entries of a data directory with these `names` to other accounts, with everything below them. Also closes the
-/// directory itself, if it belongs to this account and has nothing else. A failure is a warning: some file systems have no modes.
+/// Removes the permissions of group and others from the entries `names` of a data directory, recursively. Does the same
+/// for `dir` itself if this account owns it and it contains nothing else. A failure is only logged, because some file
+/// systems do not support modes.
 pub fn close_data_directory(dir: &Path, names: &[&str]) {
     if is_ours(dir, names).unwrap_or(false) {
         warn_if_open(dir, fs::metadata(dir).and_then(|found| close(dir, &found)));
@@ -31,7 +34,8 @@ pub fn close_data_directory(dir: &Path, names: &[&str]) {
     }
 }
 
-/// Closes a regular file to other accounts, if it exists. Leaves links and devices alone, such as `/dev/stdout`.
+/// Removes the permissions of group and others from a regular file, if it exists. Leaves links and devices such as
+/// `/dev/stdout` alone.
 pub fn close_file(path: &Path) {
     if let Ok(found) = fs::symlink_metadata(path)
         && found.is_file()
@@ -57,7 +61,8 @@ fn close_entry(path: &Path) -> io::Result<()> {
     if !found.is_symlink() {
         return close_tree(path, &found);
     }
-    // An operator has moved this part to another disk. A link of another account could lead anywhere.
+    // A link usually means that the operator has moved this part to another disk. Follow it only if root or this
+    // account owns it, because another account's link could point anywhere.
     let target = fs::metadata(path)?;
     let is_trusted = [0, rustix::process::geteuid().as_raw()].contains(&found.uid());
     match is_trusted && target.is_dir() && target.mode() & SHARED == 0 {
@@ -66,7 +71,8 @@ fn close_entry(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Follows no link. A closed directory protects all that is below it, so only the first start reads the whole tree.
+/// Makes a tree private to its owner, without following links. A directory that is already private protects everything
+/// below it and is skipped, so only the first start walks the whole tree.
 fn close_tree(path: &Path, found: &Metadata) -> io::Result<()> {
     if found.mode() & OTHERS == 0 || !(found.is_dir() || found.is_file()) {
         return Ok(());
@@ -75,7 +81,7 @@ fn close_tree(path: &Path, found: &Metadata) -> io::Result<()> {
     if found.is_dir() {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            // The directory above is closed, so a failure here opens nothing.
+            // The parent directory is already private, so a failure here exposes nothing.
             let _ = entry
                 .metadata()
                 .and_then(|found| close_tree(&entry.path(), &found));
@@ -102,7 +108,8 @@ fn warn_if_open(path: &Path, closed: io::Result<()>) {
     }
 }
 
-/// The directories in which this account may keep small files between runs, the best first: that of a systemd unit, then the user's.
+/// Returns the directories in which this account may keep small files between runs, in order of preference: the systemd
+/// unit's state directory, then the user's state directories.
 pub fn state_directories() -> impl Iterator<Item = std::path::PathBuf> {
     let variable = |name| std::env::var_os(name).map(std::path::PathBuf::from);
     let dirs = [

@@ -1,4 +1,5 @@
-//! What a server could not do, and tries again while it serves. The log, the metrics and `minfs cluster` show it.
+//! Tracks the tasks that have failed on a running server and that the server keeps retrying. These problems appear in
+//! the log, the metrics and `minfs cluster`.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +7,13 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 
-/// The problems of one server, by their subjects. Clones share them.
+/// The current problems of one server, grouped by subject. All clones share the same list.
 #[derive(Clone, Debug, Default)]
 pub struct Problems(watch::Sender<BTreeMap<String, Vec<String>>>);
 
 impl Problems {
-    /// Replaces the problems of a subject. Returns those that are new, for the log.
+    /// Replaces the problems of `subject`. Returns the problems that are new, so that the caller can log each only
+    /// once.
     pub fn set(&self, subject: &str, problems: Vec<String>) -> Vec<String> {
         let mut new = problems.clone();
         self.0.send_modify(|all| {
@@ -21,12 +23,12 @@ impl Problems {
         new
     }
 
-    /// Whole sentences, in the order of their subjects.
+    /// Returns the messages of all current problems, sorted by subject. Each message is a whole sentence.
     pub fn all(&self) -> Vec<String> {
         self.0.borrow().values().flatten().cloned().collect()
     }
 
-    /// Registers its metric.
+    /// Adds the metric with the number of problems to `registry`.
     pub fn register(&self, registry: &mut Registry) {
         let help = "What this server could not do, and tries again; `minfs cluster` and its log name each";
         registry.register("problems", help, ConstGauge::new(self.all().len() as u64));

@@ -1,8 +1,8 @@
-//! The record: who did what, one JSON document a line, in a file of its own.
+//! Writes the audit log: a separate file that says who did what, with one JSON document per line.
 //!
-//! A thread writes it, so no request waits for the disk. Its queue is bounded: if the disk cannot keep up, lines are dropped,
-//! and the record says how many. A full file becomes `FILE.1`, that one `FILE.2`, and so on. SIGHUP opens the file again, as
-//! it does with the log.
+//! A dedicated thread writes the file, so no request waits for the disk. The thread's queue is bounded. If the disk
+//! cannot keep up, lines are dropped, and the audit log says how many. A full file is renamed to `FILE.1`, the previous
+//! `FILE.1` to `FILE.2`, and so on. SIGHUP reopens the file, as it does for the ordinary log.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -19,37 +19,40 @@ use signal_hook::consts::SIGHUP;
 
 use crate::logging::{LogFile, LogThrottle, LoggingError};
 
-/// The default size of all files of a record together, in bytes.
+/// The default limit on the total size of all audit log files, in bytes.
 pub const KEEP: u64 = 1 << 30;
 
-/// The number of these files.
+/// The number of audit log files that are kept, including the current file.
 const FILES: u64 = 10;
 
-/// Lines that wait for the disk: usually some MiB.
+/// The maximum number of lines that wait to be written. A full queue usually takes a few MiB.
 const QUEUE: usize = 16_384;
 
-/// Longer texts are cut, because clients choose them. The longest path fits.
+/// The length in bytes at which text fields are truncated, because clients control their content. The longest valid
+/// path still fits.
 const MAX_TEXT_BYTES: usize = 4096;
 
-/// The pause after a write. The lines of this time share the next write, and do not wake the thread.
+/// How long the thread sleeps after each write. Lines that arrive meanwhile do not wake the thread, and are written
+/// together afterwards.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// How long [`Recorder::flush`] waits for the disk.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Who asks.
+/// The sender of a request, as the audit log shows it.
 #[derive(Clone, Debug)]
 pub struct Author {
-    /// The user or server. Empty: it is not known.
+    /// The name of the user or server, or an empty string if it is unknown.
     pub name: String,
-    /// Whether it has proven this name.
+    /// Whether the name is authenticated, and not merely claimed.
     pub proven: bool,
     /// Where the request comes from.
     pub address: Option<IpAddr>,
 }
 
 impl Author {
-    /// The owner of a certificate, or somebody who showed none.
+    /// Creates an author from the name in a client's certificate. `owner` is `None` if the client presented no
+    /// certificate.
     pub fn of(owner: Option<&str>, address: Option<IpAddr>) -> Author {
         Author {
             name: owner.unwrap_or_default().to_owned(),
@@ -59,14 +62,14 @@ impl Author {
     }
 }
 
-/// What was asked for.
+/// An audit event: the operation that a caller requested, and its target.
 #[derive(Clone, Debug)]
 pub struct Deed {
     /// The name of the operation or call.
     pub operation: String,
-    /// The path, block, server or user that it is about.
+    /// The path, block, server or user that the operation acts on.
     pub path: String,
-    /// The second path of a rename or copy, or the change of a user.
+    /// The destination of a rename or copy, or a description of the change to a user account.
     pub to: Option<String>,
 }
 
@@ -86,11 +89,11 @@ struct Line<'a> {
 
 enum Message {
     Line(Vec<u8>),
-    /// It is dropped when all earlier lines are written.
+    /// A flush request. The writer drops the sender when all earlier lines are written, which wakes the waiting caller.
     Flush(SyncSender<()>),
 }
 
-/// Writes lines to the record. Clones share it. The default one writes nothing.
+/// A handle for writing to the audit log. All clones write to the same log. The default value writes nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Recorder {
     queue: Option<SyncSender<Message>>,
@@ -98,8 +101,8 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Opens the file at `path`, if there is one, and starts the thread that writes it. `keep`: the size of all files together,
-    /// in bytes; 0: there is one file without a limit.
+    /// Opens the audit log at `path` and starts the thread that writes it. If `path` is `None`, nothing is recorded.
+    /// `keep` limits the total size of all files in bytes; 0 means a single file of unlimited size.
     ///
     /// # Errors
     /// The file cannot be opened, or the system refuses a signal handler or a thread.
@@ -112,7 +115,8 @@ impl Recorder {
         Recorder::start(writer)
     }
 
-    /// Writes into a record that another recorder makes and rotates. It keeps no file open, so the disk can be unmounted.
+    /// Creates a recorder that appends to an audit log which another recorder creates and rotates. This recorder keeps
+    /// no file open, so the disk can be unmounted.
     ///
     /// # Errors
     /// The system refuses a thread.
@@ -135,12 +139,13 @@ impl Recorder {
         })
     }
 
-    /// Whether there is a record.
+    /// Returns whether the audit log is enabled.
     pub fn is_on(&self) -> bool {
         self.queue.is_some()
     }
 
-    /// Writes a line. `outcome`: `done`, or why not. Never waits.
+    /// Queues one line for the audit log, without ever blocking. `outcome` is `done`, or the reason why the operation
+    /// failed.
     pub fn write(&self, author: &Author, deed: &Deed, outcome: &str) {
         let Some(queue) = &self.queue else { return };
         let line = serde_json::to_vec(&Line {
@@ -174,7 +179,7 @@ impl Recorder {
         move |address, why| recorder.turned_away(&Author::of(None, Some(address)), "connect", "", why)
     }
 
-    /// Blocks until the file has all earlier lines, for two seconds at most. A server calls it before it ends.
+    /// Blocks until all queued lines are written, for two seconds at most. A server calls this before it exits.
     pub fn flush(&self) {
         let (flush, written) = sync_channel(0);
         if let Some(queue) = &self.queue
@@ -189,10 +194,10 @@ fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
 }
 
-/// The state of the thread.
+/// The state of the thread that writes the audit log.
 struct Writer {
     path: PathBuf,
-    /// `None`: it is opened for each write.
+    /// The open log file, or `None` if the file is opened separately for each write.
     file: Option<LogFile>,
     keep: u64,
     reopen: Arc<AtomicBool>,

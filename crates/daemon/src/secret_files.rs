@@ -26,17 +26,19 @@ fn read(directory: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
     Ok(files)
 }
 
-/// Makes `to` show the files of `from`. Only the owner can read them. Returns whether anything has changed.
+/// Updates `to` so that it mirrors the files in `from`, readable only by their owner. Returns whether anything has
+/// changed.
 ///
 /// # Errors
-/// `from` cannot be read or has no file, or `to` cannot be written or has files that are no such copy. The last copy stays.
+/// Fails if `from` is unreadable or empty, or if `to` is not writable or contains files that this function did not
+/// create. The previous copy then stays in place.
 pub fn copy(from: &Path, to: &Path) -> io::Result<bool> {
     let files = read(from)?;
     let shown = read(to).unwrap_or_default();
     if files.is_empty() {
         return Err(io::Error::other(format!("{} has no files", from.display())));
     }
-    // If the source has changed while it was read, the next call copies it.
+    // Read the source twice. If it changed in between, keep the old copy and leave the update to the next call.
     if files == shown || !shown.is_empty() && files != read(from)? {
         return Ok(false);
     }

@@ -1,24 +1,26 @@
-//! Says in the log that a disk is too slow. All writes wait for flushes, so nothing else would name the cause.
+//! Logs a warning when a disk's flushes are slow. Every write waits for a flush, and without this warning nothing would
+//! tell the operator why writes are slow.
 
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// A flush that takes longer is slow. The alerts have the same limit.
+/// A flush that takes longer than this counts as slow. The monitoring alerts use the same threshold.
 const SLOW: Duration = Duration::from_millis(100);
 
-/// So many slow ones in a row are reported. A sound disk has single ones under load.
+/// The number of consecutive slow flushes that triggers a warning. Even a healthy disk has an occasional slow flush
+/// under load.
 const IN_A_ROW: u32 = 3;
 
-/// The shortest time between two lines.
+/// The minimum time between two warnings.
 const INTERVAL: Duration = Duration::from_secs(600);
 
-/// The slow flushes in a row, and when the last line was written.
+/// Detects a slow disk. It stores the number of consecutive slow flushes and the time of the last warning.
 #[derive(Debug, Default)]
 pub struct SlowDisk(Mutex<(u32, Option<Instant>)>);
 
 impl SlowDisk {
-    /// A flush in `dir` has taken this time.
+    /// Records the duration of a flush in `dir`, and logs a warning if the disk is persistently slow.
     pub fn observe(&self, dir: &Path, took: Duration) {
         let Ok(mut state) = self.0.lock() else { return };
         let (slow, said) = &mut *state;

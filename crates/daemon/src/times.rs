@@ -1,5 +1,5 @@
-//! Times as people write them, and as programs print them. A time without a zone is a local time. What could mean several moments
-//! is refused. `forms.rs` has the table.
+//! Parses times as people write them and as other programs print them. A time without a zone is local time. Ambiguous
+//! input is refused. The tests in `forms.rs` list the accepted forms.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -12,10 +12,11 @@ use crate::values::{any_duration, check_unambiguous};
 
 type Parsed = Result<Option<DateTime<Local>>, String>;
 
-/// The time that `typed` means. `None`: it has none of the forms of a time.
+/// Parses `typed` as an absolute time or as a time relative to `now`. Returns `None` if the text does not look like a
+/// time.
 ///
 /// # Errors
-/// It could mean several times.
+/// Fails if the text could mean more than one time.
 pub fn parse_time(typed: &str, now: DateTime<Local>) -> Parsed {
     let typed = typed.trim();
     if let Ok(time) = DateTime::parse_from_rfc3339(typed) {
@@ -31,7 +32,8 @@ pub fn parse_time(typed: &str, now: DateTime<Local>) -> Parsed {
     Parts::of(typed).map_or(Ok(None), |parts| parts.time(typed, now))
 }
 
-/// Whether `typed` is a time even if a snapshot has this name. Other times, such as `2026-12-24` or `yesterday`, may be names.
+/// Returns whether `typed` is always read as a time, even if a snapshot has that name. Other forms, such as
+/// `2026-12-24` or `yesterday`, may also be snapshot names.
 pub fn is_never_a_name(typed: &str) -> bool {
     let typed = typed.trim();
     let distance = typed.strip_suffix(" ago").unwrap_or(typed);
@@ -45,10 +47,11 @@ pub fn is_never_a_name(typed: &str) -> bool {
         || ["%R", "%T%.f"].into_iter().any(is_clock)
 }
 
-/// `10m`, `10m ago`, `an hour ago`, `last week`. `None`: it has another form.
+/// Parses a distance into the past, such as `10m`, `10m ago`, `an hour ago` or `last week`. Returns `None` for any
+/// other form.
 ///
 /// # Errors
-/// It could mean minutes or months.
+/// Fails if the text uses the unit `M`, which could mean minutes or months.
 pub fn parse_distance(typed: &str) -> Result<Option<Duration>, String> {
     let mut words: Vec<&str> = typed
         .strip_prefix('-')
@@ -68,7 +71,7 @@ pub fn parse_distance(typed: &str) -> Result<Option<Duration>, String> {
     }
 }
 
-/// A time in a message: in the local zone on a terminal, otherwise in UTC.
+/// Formats a time for a message: in the local zone if stdout is a terminal, otherwise in UTC.
 pub fn in_message(time: DateTime<Utc>) -> String {
     match io::stdout().is_terminal() {
         true => time.with_timezone(&Local).format("%F %T %z").to_string(),
@@ -76,7 +79,7 @@ pub fn in_message(time: DateTime<Utc>) -> String {
     }
 }
 
-/// `@1798135200`, or the seconds or milliseconds since 1970 alone.
+/// Parses a Unix time: `@1798135200`, or a bare number of seconds (10 digits) or milliseconds (13 digits).
 fn unix_time(typed: &str) -> Option<DateTime<Utc>> {
     match (typed.strip_prefix('@'), typed.len()) {
         (Some(seconds), _) => DateTime::parse_from_str(seconds, "%s%.f").ok().map(Into::into),
@@ -86,13 +89,13 @@ fn unix_time(typed: &str) -> Option<DateTime<Utc>> {
     }
 }
 
-/// The words of a time, in lower case.
+/// The components of a typed time. The words of the date are in lower case.
 #[derive(Default)]
 struct Parts {
     date: Vec<String>,
     clock: Option<NaiveTime>,
     zone: Option<FixedOffset>,
-    /// Such as `CST`, which three zones share.
+    /// A zone abbreviation such as `CST`. It cannot be converted to an offset, because several zones may share it.
     zone_name: Option<String>,
     has_weekday: bool,
 }
@@ -129,7 +132,8 @@ impl Parts {
         Some(parts)
     }
 
-    /// Takes the time of day, and a zone at its end. Only behind a `T` may it lack its colons.
+    /// Parses `word` as a time of day with an optional zone suffix. The colons may be omitted only if `may_be_compact`
+    /// is set, as after the `T` of ISO 8601.
     fn take_clock(&mut self, word: &str, may_be_compact: bool) -> Option<()> {
         let (clock, rest) = word.split_at(word.find(['z', '+', '-', 'u']).unwrap_or(word.len()));
         let zone = if rest.is_empty() {
@@ -160,7 +164,8 @@ impl Parts {
             .zone
             .map_or(now.naive_local(), |zone| now.with_timezone(&zone).naive_local());
         let date = self.date.join(" ");
-        // As for `date -d`, a day that is named by a word has the present time of day, and a date has midnight.
+        // Choose the default time of day as `date -d` does: the current time for a word such as `yesterday`, and
+        // midnight for a calendar date.
         let (day, clock) = match (date.as_str(), self.clock) {
             ("now" | "today", None) => return Ok(Some(now)),
             ("", None) => return Ok(None),
@@ -177,7 +182,7 @@ impl Parts {
             (None, Some(name)) => Err(format!(
                 "{typed} is ambiguous: zones share names like {name}. Write the offset, as in +01:00, or nothing for local time"
             )),
-            // When clocks change, an hour is missing, and another one comes twice.
+            // When daylight saving time begins or ends, a local time may not exist or may occur twice.
             (None, None) => Local.from_local_datetime(&time).single().map(Some).ok_or_else(|| {
                 format!("{typed} is not one moment here, because the clocks were changed: add the zone, as in {time:?}+01:00")
             }),
@@ -190,7 +195,7 @@ fn day_of(date: &str) -> Result<Option<NaiveDate>, String> {
         let mut days = forms
             .iter()
             .filter_map(|form| NaiveDate::parse_from_str(date, form).ok());
-        // chrono also takes one or two digits for a year.
+        // Require a four-digit year, because chrono also accepts years of one or two digits.
         days.find(|day| (1000..10_000).contains(&day.year()))
     };
     let forms = [
@@ -205,7 +210,7 @@ fn day_of(date: &str) -> Result<Option<NaiveDate>, String> {
     }
 }
 
-/// `z`, `utc`, `+01`, `+0100`, `+01:00`, `utc+1`.
+/// Parses a UTC offset such as `z`, `utc`, `+01`, `+0100`, `+01:00` or `utc+1`.
 fn zone(word: &str) -> Option<FixedOffset> {
     let offset = word
         .strip_prefix("utc")

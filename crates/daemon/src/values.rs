@@ -1,4 +1,5 @@
-//! Sizes, durations, ids and local paths as people write them, in `config.yaml` and on command lines. `forms.rs` has the table.
+//! Parses sizes, durations, ids and local paths as people write them in `config.yaml` and on command lines. The tests
+//! in `forms.rs` list the accepted forms.
 
 use std::any::TypeId;
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
 /// Parses a duration such as `500ms`, `1s` or `2m`, from 1 ms to a year.
 ///
 /// # Errors
-/// The message says what is wrong.
+/// Returns a message for the user if the text is invalid.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let duration = any_duration(text)?;
     match duration {
@@ -37,7 +38,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 /// Parses a duration of any length. Units may be in capitals, but `M` means months.
 ///
 /// # Errors
-/// The message says what is wrong.
+/// Returns a message for the user if the text is invalid.
 pub fn any_duration(text: &str) -> Result<Duration, String> {
     let characters: Vec<char> = text.trim().chars().collect();
     let words = characters.chunk_by(|a, b| a.is_alphabetic() == b.is_alphabetic());
@@ -56,10 +57,10 @@ fn has_capital_m(duration: &str) -> bool {
         .any(|unit| unit == "M")
 }
 
-/// Checks a duration that somebody has typed.
+/// Checks that a typed duration does not use the unit `M`, which could mean minutes or months.
 ///
 /// # Errors
-/// It has the unit `M`.
+/// Fails if the duration uses that unit.
 pub fn check_unambiguous(duration: &str) -> Result<(), String> {
     match has_capital_m(duration) {
         true => Err(format!(
@@ -69,17 +70,19 @@ pub fn check_unambiguous(duration: &str) -> Result<(), String> {
     }
 }
 
-/// The warning for a server's setting with the unit `M`. It is not refused, because the server must start after an upgrade.
+/// Returns a warning if a duration in a server's settings uses the ambiguous unit `M`. Such a setting is not refused,
+/// because a server with existing settings must still start after an upgrade.
 pub fn months_warning(duration: &str) -> Option<String> {
     has_capital_m(duration).then(|| {
         format!("`M` in `{duration}` is ambiguous and means months: write `months`, or `m` for minutes")
     })
 }
 
-/// Parses a size. `G`, `Gi` and `GiB` are powers of 1,024, and `GB` is one of 1,000. A fraction of a byte is dropped.
+/// Parses a size in bytes. Units such as `G`, `Gi` and `GiB` are powers of 1,024, and units such as `GB` are powers of
+/// 1,000. The result is rounded down to whole bytes.
 ///
 /// # Errors
-/// The message says what is wrong.
+/// Returns a message for the user if the text is invalid.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let wrong = || format!("must be a number of bytes such as 4194304, 4M, 4MiB or 1.5GB, is `{text}`");
     let typed = text.trim();
@@ -95,7 +98,8 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
     let factor: u128 = match (power, lower.get(1..).unwrap_or_default()) {
         (None, _) if ["", "b", "byte", "bytes"].contains(&lower.as_str()) => 1,
         (Some(power), "" | "i" | "ib") => 1024u128.pow(power as u32 + 1),
-        // `Gb` is how gigabits are written. With `gb`, somebody has only spared the shift key.
+        // Accept `GB` and the all-lower-case `gb` as bytes. `Gb` is refused below, because it is the usual symbol for
+        // gigabits.
         (Some(power), "b") if unit == lower || unit.ends_with('B') => 1000u128.pow(power as u32 + 1),
         (Some(_), "b" | "bit" | "bits" | "bps") => {
             return Err(format!(
@@ -120,7 +124,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
 /// Parses bytes per second: a size, with or without `/s`.
 ///
 /// # Errors
-/// The message says what is wrong.
+/// Returns a message for the user if the text is invalid.
 pub fn parse_rate(text: &str) -> Result<u64, String> {
     parse_bytes(text.trim().strip_suffix("/s").unwrap_or(text))
 }
@@ -137,7 +141,7 @@ pub fn exact_bytes(bytes: u64) -> String {
     }
 }
 
-/// Lets an argument that is a local path begin with `~`. For [`clap::Command::mut_args`].
+/// Makes a path argument expand a leading `~` to the home directory. Pass this function to [`clap::Command::mut_args`].
 pub fn accept_home(argument: clap::Arg) -> clap::Arg {
     match argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
         true => argument.value_parser(PathBufValueParser::new().map(minfs_input::home::expand)),
@@ -145,7 +149,7 @@ pub fn accept_home(argument: clap::Arg) -> clap::Arg {
     }
 }
 
-/// The same for all arguments of a command and of those below it.
+/// Makes all path arguments of `command` and its subcommands expand a leading `~` to the home directory.
 pub fn accept_homes(command: clap::Command) -> clap::Command {
     command.mut_args(accept_home).mut_subcommands(accept_homes)
 }
@@ -153,7 +157,7 @@ pub fn accept_homes(command: clap::Command) -> clap::Command {
 /// Validates the id of a server. Ids are used in etcd keys and in file names.
 ///
 /// # Errors
-/// The message says what is wrong.
+/// Returns a message for the user if the text is invalid.
 pub fn parse_id(id: &str) -> Result<String, String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     match (1..=64).contains(&id.len()) && id.chars().all(plain) && !id.starts_with('.') {

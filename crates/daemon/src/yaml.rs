@@ -1,6 +1,8 @@
-//! YAML files that operators write, and the secrets that they name.
+//! Reads the YAML files that operators write, and the secrets that those files refer to.
 //!
-//! Invariant: no message shows a secret.
+//! Code that loads such a file begins with [`read`]. [`Document`] adds field names and line numbers to error messages.
+//!
+//! Invariant: no error message contains a secret.
 
 use std::io;
 use std::os::unix::fs::FileTypeExt;
@@ -36,33 +38,36 @@ pub fn read<T: DeserializeOwned>(file: &Path) -> Result<(T, Document), String> {
     Ok((document.parse().map_err(|why| failed(&why))?, document))
 }
 
-/// For `deserialize_with`: a section whose entries are all commented out is empty.
+/// Deserializes a null value as `T::default()`, so that a section whose entries are all commented out counts as empty.
+/// Use it with serde's `deserialize_with`.
 ///
 /// # Errors
-/// Those of `T`.
+/// Fails if the value is neither null nor a valid `T`.
 pub fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
     Option::deserialize(from).map(Option::unwrap_or_default)
 }
 
-/// A path that `file` names. A relative one begins in the directory of that file.
+/// Resolves the path `named`, which appears in the YAML file `file`. A relative path is relative to that file's
+/// directory.
 pub fn beside(file: &Path, named: &Path) -> PathBuf {
     file.parent().unwrap_or(Path::new("")).join(home::expand(named))
 }
 
-/// Where a secret is: the settings `NAME_file` and `NAME_env`.
+/// The source of a secret, as given by the setting `NAME_file` or `NAME_env`.
 #[derive(Debug, Clone)]
 pub enum Secret {
-    /// In this file.
+    /// The secret is the content of this file.
     File(PathBuf),
-    /// In this environment variable.
+    /// The secret is the value of this environment variable.
     Variable(String),
 }
 
 impl Secret {
-    /// The secret `name` of the YAML `file`, if one of its two settings is there.
+    /// Returns the source of the secret `name`, given the values of `NAME_file` and `NAME_env` in the YAML `file`.
+    /// Returns `None` if neither is set.
     ///
     /// # Errors
-    /// Both are there.
+    /// Fails if both settings are given.
     pub fn of(
         file: &Path,
         name: &str,
@@ -78,10 +83,10 @@ impl Secret {
         Ok(Some(secret))
     }
 
-    /// Its present value, without spaces and line breaks around it.
+    /// Reads the secret's current value, and trims the whitespace around it.
     ///
     /// # Errors
-    /// It is missing or empty.
+    /// Fails if the secret is missing, is empty or has more than one line.
     pub fn read(&self) -> Result<String, String> {
         let (place, text) = match self {
             Self::File(file) => (
@@ -102,7 +107,8 @@ impl Secret {
     }
 }
 
-/// A named pipe that nobody writes to is empty. To wait for a writer would keep a server from starting.
+/// Reads a secret from a file or a named pipe. A pipe without a writer reads as empty, because waiting for a writer
+/// would keep the server from starting.
 fn read_secret(file: &Path) -> io::Result<String> {
     if !std::fs::metadata(file).is_ok_and(|found| found.file_type().is_fifo()) {
         return text_file::read(file);

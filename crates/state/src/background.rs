@@ -1,16 +1,17 @@
-//! Background work: long jobs on low-priority threads, with throttled disk writes.
+//! Runs long jobs on low-priority threads and throttles their disk writes, so that they do not delay requests.
 //!
 //! `actors::store`, `actors::auditor` and `node` start background jobs with [`run`]. `storage` writes large files with
 //! [`ThrottledWriter`] and slows down long scans with `Throttle`. `raft` writes received snapshots at the same rate.
 //!
-//! Without this, building a snapshot delays log writes in two ways:
+//! Without these measures, building a Raft snapshot would delay writes to the Raft log in two ways:
 //!
-//! - It needs the processor for most of a second per million files. So these threads have a lower priority.
-//! - It fills the page cache with as many bytes as the state has, and the system then writes them all at once. Every
-//!   flush of the log waits for them: on ext4 each flush writes the journal, and the journal waits for new data of
-//!   other files. So the writer flushes after each mebibyte, and then pauses for as long as the flush took.
+//! - The job takes almost a second of CPU time per million files. Background threads therefore have a lower priority.
+//! - The job fills the page cache with a copy of the whole state, which the kernel then writes to disk all at once.
+//!   Every flush of the log would wait for that write: on ext4 each flush commits the journal, and the journal waits
+//!   for the new data of other files. So the writer flushes after each mebibyte, and then pauses for as long as it took
+//!   to write that mebibyte.
 //!
-//! Invariant: this work never runs on a thread that answers requests.
+//! Invariant: background work never runs on a thread that answers requests.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
@@ -19,17 +20,20 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-/// The nice value of background threads (0 is normal, 19 the lowest priority). Against a thread that is always busy
-/// they get about a tenth of the processor, so the work also ends on a busy machine.
+/// The nice value of background threads (0 is normal, 19 the lowest priority). When such a thread competes with a
+/// normal thread that is always busy, it still gets about a tenth of the CPU, so the job finishes even on a busy
+/// machine.
 const NICE: i32 = 10;
 
-/// Bytes written between two flushes. A disk writes them in the time of a few log flushes.
+/// The number of bytes that a [`ThrottledWriter`] writes between two flushes. Writing this much takes about as long as
+/// a few flushes of the Raft log.
 pub const FLUSH_BYTES: usize = 1 << 20;
 
 /// Size of the copy buffer, in bytes.
 const COPY_BYTES: usize = 128 << 10;
 
-/// The longest pause between two steps, also when the disk was stalled during a step.
+/// The upper limit for the pause between two steps of a job, so that a step in which the disk stalled is not followed
+/// by an equally long pause.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs `work` on a new low-priority thread and returns its result.
@@ -41,7 +45,8 @@ pub async fn run<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     let (done, result) = oneshot::channel();
-    // Not a thread of the runtime's pool: a thread may not be allowed to raise its priority again.
+    // Use a new thread instead of the runtime's pool. A pooled thread would need its normal priority back afterwards,
+    // and the process may lack the permission to raise a priority.
     thread::Builder::new().name(name.to_owned()).spawn(move || {
         lower_priority();
         // The caller may have stopped waiting.
@@ -52,10 +57,10 @@ pub async fn run<T: Send + 'static>(
         .map_err(|_| io::Error::other(format!("the thread {name} failed")))
 }
 
-/// The same for asynchronous work. It gets a runtime of its own.
+/// Runs asynchronous `work` on a new low-priority thread with its own Tokio runtime, and returns its result.
 ///
 /// # Errors
-/// Those of [`run`], or the runtime cannot be started.
+/// Fails if the thread or the runtime cannot be started, or if `work` panics.
 pub async fn block_on<T: Send + 'static, F: Future<Output = T>>(
     name: &'static str,
     work: impl FnOnce() -> F + Send + 'static,
@@ -72,7 +77,7 @@ pub async fn block_on<T: Send + 'static, F: Future<Output = T>>(
 /// Lowers the priority of the current thread. Linux keeps a priority per thread; new threads inherit it.
 fn lower_priority() {
     let lowered = rustix::process::getpriority_process(None)
-        // The whole process may run at an even lower priority.
+        // Keep the current nice value if the process already runs at an even lower priority.
         .and_then(|own| rustix::process::setpriority_process(None, own.max(NICE)));
     if let Err(error) = lowered {
         log::warn!("cannot lower the priority of background work: {error}");
@@ -99,7 +104,7 @@ impl Throttle {
     }
 }
 
-/// How long to pause after a step of this length.
+/// Returns how long to pause after a step of work that took `step`: equally long, but at most 100 ms.
 pub fn pause_after(step: Duration) -> Duration {
     step.min(MAX_PAUSE)
 }
@@ -112,7 +117,7 @@ pub struct ThrottledWriter {
 }
 
 impl ThrottledWriter {
-    /// Writes to an empty file.
+    /// Creates a writer for `file`, which must be empty.
     pub fn new(file: File) -> Self {
         ThrottledWriter {
             file,
@@ -121,18 +126,18 @@ impl ThrottledWriter {
         }
     }
 
-    /// Writes everything that `source` returns.
+    /// Reads `source` to its end and writes the bytes to the file.
     ///
     /// # Errors
-    /// Any error of reading or writing.
+    /// Fails if reading `source` or writing the file fails.
     pub fn copy_from(&mut self, source: &mut impl Read) -> io::Result<()> {
         io::copy(&mut BufReader::with_capacity(COPY_BYTES, source), self).map(drop)
     }
 
-    /// Flushes the rest of the file. The file's name is durable only after its directory was flushed, too.
+    /// Flushes the rest of the file to disk. To make the file's name durable, the caller must also flush its directory.
     ///
     /// # Errors
-    /// Any error of the system.
+    /// Returns the operating system's error if the flush fails.
     pub fn finish(self) -> io::Result<()> {
         self.file.sync_all()
     }

@@ -1,7 +1,11 @@
-//! The bytes of commands, answers and records: conversions to and from the messages of `raft.proto`, which the log,
-//! the state and the requests between MetaServers use.
+//! Converts commands, their outcomes and parts of records to and from protobuf messages (`raft.proto`). The Raft log,
+//! the stored state and the requests between MetaServers all use these messages.
 //!
-//! Encoding cannot fail. Decoding checks everything: each error says what is wrong, and paths are cleaned again.
+//! The leader calls [`encode_batch`] to build a log entry, and the storage of every node calls [`decode_batch`] to
+//! apply the entry. Begin reading with these two functions. `commands` converts a single command, `operations` converts
+//! the client operations in it, and `command_formats` determines which format version a command needs.
+//!
+//! Encoding cannot fail. Decoding validates all input and normalizes paths again, and each error says what is wrong.
 
 use bytes::Bytes;
 use minfs_proto::ids::{BlockId, ServerId};
@@ -47,18 +51,18 @@ pub use crate::domain::formats::{FORMAT, OLDEST_FORMAT};
 /// Why a message from the log or from a peer cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Not protobuf.
+    /// The bytes are not a valid protobuf message.
     #[error("malformed message: {0}")]
     Malformed(#[from] prost::DecodeError),
-    /// A server of another version wrote it.
+    /// The message is in a format that this release cannot read.
     #[error(transparent)]
     OtherFormat(#[from] OtherFormat),
-    /// A part is missing or impossible.
+    /// A required field is missing, or a field has an invalid value.
     #[error("{0}")]
     Invalid(String),
 }
 
-/// Data in a format that this server cannot read.
+/// The error for data in a format that this server cannot read. The field is the format number that was found.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "written in format {0}, this server reads the formats {OLDEST_FORMAT} to {FORMAT}: start the release that wrote it"
@@ -66,10 +70,10 @@ pub enum DecodeError {
 pub struct OtherFormat(pub String);
 
 impl OtherFormat {
-    /// Accepts the formats from [`OLDEST_FORMAT`] to [`FORMAT`].
+    /// Checks that this server can read the format `found`.
     ///
     /// # Errors
-    /// Another format was found.
+    /// Fails if `found` is outside the range from [`OLDEST_FORMAT`] to [`FORMAT`].
     pub fn check(found: u32) -> Result<(), OtherFormat> {
         match found {
             OLDEST_FORMAT..=FORMAT => Ok(()),
@@ -77,10 +81,10 @@ impl OtherFormat {
         }
     }
 
-    /// Reads the number of a format, and checks it.
+    /// Parses a format number, and checks that this server can read that format.
     ///
     /// # Errors
-    /// It is no number, or that of another format.
+    /// Fails if `text` is not a number, or if the format is not supported.
     pub fn parse(text: &str) -> Result<u32, OtherFormat> {
         let found = text.parse().map_err(|_| OtherFormat(text.to_owned()))?;
         OtherFormat::check(found).map(|()| found)
@@ -93,6 +97,8 @@ fn invalid(what: impl Into<String>) -> DecodeError {
 
 /// Encodes the commands of one log entry.
 pub fn encode_batch<'c>(commands: impl IntoIterator<Item = &'c Command>) -> Bytes {
+    // Label the batch with the oldest format that can express all its commands, so that members of an older release can
+    // still read it during a rolling upgrade.
     let mut version = OLDEST_FORMAT;
     let encode = |command: &Command| {
         version = version.max(format_of(command));
@@ -105,7 +111,7 @@ pub fn encode_batch<'c>(commands: impl IntoIterator<Item = &'c Command>) -> Byte
 /// Decodes the commands of one log entry.
 ///
 /// # Errors
-/// When the bytes are not a batch, or the batch has another format.
+/// Fails if the bytes are not a valid `CommandBatch`, or if this server cannot read the batch's format.
 pub fn decode_batch(bytes: &[u8]) -> Result<Vec<Command>, DecodeError> {
     let batch = pb::CommandBatch::decode(bytes)?;
     OtherFormat::check(batch.version)?;
@@ -127,7 +133,7 @@ pub fn run_to_proto(run: &BlockRun) -> pb::BlockRun {
 /// Decodes a run of blocks.
 ///
 /// # Errors
-/// When it has no blocks, no servers, or ids out of range.
+/// Fails if the run has no blocks or no servers, if its block ids are out of range, or if its scheme is unknown.
 pub fn run_from_proto(run: pb::BlockRun) -> Result<BlockRun, DecodeError> {
     let end = run.first.checked_add(run.count);
     if run.count == 0 || run.servers.is_empty() || end.is_none_or(|end| end > minfs_proto::ids::ID_LIMIT) {
@@ -151,7 +157,7 @@ fn scheme_from_proto(number: u32) -> Result<Option<Scheme>, DecodeError> {
     (number != 0).then(known).transpose()
 }
 
-/// Encodes the setting of erasure coding.
+/// Encodes the cluster's erasure coding setting. `None` becomes an empty message.
 pub fn erasure_to_proto(erasure: Option<Erasure>) -> pb::Erasure {
     erasure.map_or_else(pb::Erasure::default, |Erasure { scheme, replication }| {
         pb::Erasure {
@@ -161,7 +167,7 @@ pub fn erasure_to_proto(erasure: Option<Erasure>) -> pb::Erasure {
     })
 }
 
-/// Decodes the setting of erasure coding.
+/// Decodes the cluster's erasure coding setting. Returns `None` if the message names no scheme.
 ///
 /// # Errors
 /// The scheme is unknown.
@@ -203,7 +209,8 @@ pub fn status_from_proto(status: i32) -> Result<ServerStatus, DecodeError> {
     }
 }
 
-/// Encodes the mode of a DataServer, and the end of a maintenance.
+/// Encodes the mode of a DataServer. The second value is the time at which maintenance ends, in Unix milliseconds, or 0
+/// in any other mode.
 pub fn mode_to_proto(mode: ServerMode) -> (pb::DataServerMode, i64) {
     match mode {
         ServerMode::Normal => (pb::DataServerMode::Normal, 0),

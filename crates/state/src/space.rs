@@ -1,16 +1,18 @@
-//! Disk space of a node: how much is free, and what the node may still write.
+//! Measures a MetaServer's free disk space, and decides which writes the node may still accept.
 //!
 //! [`SpaceMonitor`] measures the file systems of the data directories and the size of the state.
 //! [`SpaceStatus::evaluate`] turns a measurement into a status. `actors::raft_node::space` measures several times a
 //! second and publishes the status in a [`SpaceWatch`].
 //!
-//! There are two thresholds. Below the upper one the node is *low*: as leader it refuses writes. Below the lower one
-//! it is *full*: it also refuses entries from other leaders. Deletes pass both. The rest of the disk is reserved for Raft itself (votes,
-//! elections, memberships), for writes in progress, and for the next snapshot. Without that snapshot the log can never
-//! be purged. See decision 0008.
+//! There are two thresholds for the free space. Below the upper threshold the node is *low*: if it is the leader, it
+//! refuses writes. Below the lower threshold the node is *full*: as a follower it also refuses the leader's log
+//! entries. Deletes are accepted at both levels. The remaining space is reserved for Raft itself (votes, elections,
+//! membership changes), for writes in progress, and for the next Raft snapshot, without which the log could never be
+//! purged. See decision 0008.
 //!
-//! Invariant: a status depends only on the previous status and on one measurement. A node leaves a level only when the
-//! free space is a quarter of `database.min_free_space` above the threshold, so the level does not alternate.
+//! Invariant: a status depends only on the previous status and on one measurement. A node returns to a better level
+//! only when the free space exceeds the threshold by a quarter of `database.min_free_space`, so the level does not
+//! flap.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,34 +23,34 @@ use tokio::sync::watch;
 
 use crate::storage::StateReader;
 
-/// The newest status.
+/// A channel that always holds the node's latest [`SpaceStatus`].
 pub type SpaceWatch = watch::Receiver<SpaceStatus>;
 
-/// With fewer free bytes, a lack of space explains a failed write.
+/// If a write fails while fewer bytes than this are free, the failure is attributed to a full disk.
 const EXHAUSTED_BYTES: u64 = 4 << 20;
 
-/// Free bytes that a node needs to start, and to take a delete.
+/// The number of free bytes that a node needs to start, and to accept a delete.
 pub const LAST_BYTES: u64 = 384 << 10;
 
-/// The free inodes that it needs to start. A delete needs none.
+/// The number of free inodes that a node needs to start. Accepting a delete needs no free inodes.
 pub const START_INODES: u64 = NEEDED_INODES / 2;
 
 /// How often a node that waits for space checks the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A waiting node logs once in so many checks.
+/// A node that waits for disk space logs one line per this many checks.
 const CHECKS_PER_LOG_LINE: u32 = 60;
 
-/// One measurement.
+/// One measurement of the free disk space and the size of the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Measurement {
     /// The data directory with the least free space.
     pub dir: PathBuf,
-    /// Free bytes there.
+    /// The free space on the file system of `dir`, in bytes.
     pub free: u64,
-    /// Size of its disk in bytes.
+    /// The total size of the file system of `dir`, in bytes.
     pub disk: u64,
-    /// Size of the state in bytes. A snapshot is at most as large.
+    /// The size of the state in bytes. A Raft snapshot is never larger than this.
     pub state: u64,
     /// Maximum size of the state in bytes.
     pub state_limit: u64,
@@ -57,11 +59,11 @@ pub struct Measurement {
 /// Which writes the free disk space allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// All writes.
+    /// There is enough space for all writes.
     Enough,
-    /// No writes as leader; entries from other leaders are accepted.
+    /// As the leader, the node refuses writes other than deletes. As a follower, it still accepts log entries.
     Low,
-    /// No writes at all.
+    /// The node refuses writes other than deletes, both as the leader and as a follower.
     Full,
 }
 
@@ -70,7 +72,7 @@ pub enum Level {
 pub struct SpaceStatus {
     /// The measurement that led to this status.
     pub measured: Measurement,
-    /// The node is low when fewer bytes than this are free.
+    /// The free space that the node needs, in bytes. With less, its level is `Low` or `Full`.
     pub required: u64,
     /// Which writes the disk allows.
     pub level: Level,
@@ -80,8 +82,8 @@ pub struct SpaceStatus {
 }
 
 impl SpaceStatus {
-    /// The status after a measurement. `before` is the previous status, if there is one. With a `min_free` of 0 the
-    /// level is always [`Level::Enough`].
+    /// Computes the status from a new measurement. `before` is the previous status, if there is one. If `min_free` is
+    /// 0, the level is always [`Level::Enough`].
     pub fn evaluate(before: Option<&SpaceStatus>, measured: Measurement, min_free: u64) -> SpaceStatus {
         let Measurement {
             free,
@@ -89,7 +91,8 @@ impl SpaceStatus {
             state_limit,
             ..
         } = measured;
-        // The next snapshot is written before the current one is removed.
+        // Reserve room for another copy of the state: the next Raft snapshot is written before the current one is
+        // removed.
         let required = match min_free {
             0 => 0,
             _ => min_free.saturating_add(state),
@@ -117,7 +120,7 @@ impl SpaceStatus {
         }
     }
 
-    /// The status of a node with so many free bytes and an empty state.
+    /// Returns the status of a node with `free` bytes of disk space and an empty state.
     #[cfg(any(test, feature = "testing"))]
     pub fn with(free: u64, min_free: u64) -> SpaceStatus {
         let measured = Measurement {
@@ -130,8 +133,8 @@ impl SpaceStatus {
         SpaceStatus::evaluate(None, measured, min_free)
     }
 
-    /// The size that the state can reach: its maximum, or less on a small disk, which must also hold a snapshot. Other
-    /// files on the disk do not count.
+    /// Returns the size in bytes to which the state can grow. That is the configured maximum, or less if the disk is
+    /// too small for both the state and a Raft snapshot of it. Space used by other files is ignored.
     pub fn room_for_state(&self) -> u64 {
         let Measurement {
             disk, state_limit, ..
@@ -139,22 +142,22 @@ impl SpaceStatus {
         (disk.saturating_sub(self.min_free) / 2).min(state_limit)
     }
 
-    /// Whether so many bytes can be written and a quarter of `database.min_free_space` stays free.
+    /// Returns whether a quarter of `database.min_free_space` would still be free after writing `bytes`.
     pub fn fits(&self, bytes: u64) -> bool {
         self.measured.free >= bytes.saturating_add(self.min_free / 4)
     }
 
-    /// Whether it has the space for commands that do not make the state larger, such as deletes.
+    /// Returns whether the node has enough space for commands that do not grow the state, such as deletes.
     pub fn takes_deletes(&self) -> bool {
         self.measured.free >= LAST_BYTES
     }
 
-    /// Whether a failed write is explained by a lack of disk space.
+    /// Returns whether the disk is so full that a failed write can be attributed to the lack of space.
     pub fn is_exhausted(&self) -> bool {
         self.level == Level::Full || self.measured.free < EXHAUSTED_BYTES
     }
 
-    /// Describes the lack of disk space; `None` when there is enough.
+    /// Returns a message that describes the lack of disk space, or `None` if there is enough space.
     pub fn shortage(&self) -> Option<String> {
         (self.level > Level::Enough).then(|| {
             format!(
@@ -167,7 +170,7 @@ impl SpaceStatus {
         })
     }
 
-    /// Describes why the state may not grow; `None` when it may.
+    /// Returns a message saying that the state has reached its maximum size, or `None` if the state may still grow.
     pub fn state_shortage(&self) -> Option<String> {
         self.state_is_full.then(|| {
             format!(
@@ -193,7 +196,7 @@ pub struct SpaceMonitor {
 }
 
 impl SpaceMonitor {
-    /// Measures these directories, each of which may have its own file system, and this state.
+    /// Creates a monitor for `state` and the directories `dirs`, which may be on different file systems.
     pub fn new(dirs: Vec<PathBuf>, min_free: u64, state: StateReader) -> Self {
         SpaceMonitor {
             dirs,
@@ -202,10 +205,11 @@ impl SpaceMonitor {
         }
     }
 
-    /// Measures once. Blocks for a few system calls.
+    /// Takes one measurement and returns the resulting status. Blocks the thread for a few system calls.
     ///
     /// # Errors
-    /// Any error of the system, with the directory's name, and any error of reading the state.
+    /// Fails if the state or a directory's file system cannot be read. In the second case the error names the
+    /// directory.
     pub fn measure(&self, before: Option<&SpaceStatus>) -> io::Result<SpaceStatus> {
         let mut least: Option<(Disk, &Path)> = None;
         for dir in &self.dirs {
@@ -236,7 +240,7 @@ impl SpaceMonitor {
 struct Disk {
     /// Bytes that this process may use.
     free: u64,
-    /// All bytes.
+    /// The total size in bytes.
     size: u64,
 }
 
@@ -249,7 +253,8 @@ fn disk_of(dir: &Path) -> io::Result<Disk> {
     Ok(Disk { free, size })
 }
 
-/// Whether this process can write so many bytes to the disk of `dir`. Root may use blocks that do not count as free.
+/// Returns whether this process can write `bytes` to the file system of `dir`. Root may also use reserved blocks, so if
+/// only reserved blocks are left, the function tries to allocate them.
 pub fn has_room(dir: &Path, bytes: u64) -> bool {
     use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statvfs};
     let is_free = |blocks: fn(&rustix::fs::StatVfs) -> u64| {
@@ -266,7 +271,8 @@ pub fn has_room(dir: &Path, bytes: u64) -> bool {
     is_free(|disk| disk.f_bavail) || (is_free(|disk| disk.f_bfree) && probe().is_ok())
 }
 
-/// Whether a node can start on the disk of `dir`. If its free space cannot be read, the start itself reports the error.
+/// Returns whether the disk of `dir` has enough space and inodes for a node to start. Also returns `true` if the free
+/// space cannot be read, so that the startup continues and reports the real error.
 pub fn can_start_in(dir: &Path) -> bool {
     has_room(dir, LAST_BYTES) && FreeSpace::of(dir).map_or(true, |disk| disk.inodes >= START_INODES)
 }

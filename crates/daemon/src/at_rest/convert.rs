@@ -1,8 +1,12 @@
-//! `minfs encrypt OLD NEW`: copies the data directory of a stopped server into an encrypted one.
+//! Implements `minfs encrypt OLD NEW`, which copies the data directory of a stopped server into a new, encrypted
+//! directory.
 //!
-//! The copy is made in `NEW/converting`, and compared. Then OLD is disabled, and then one rename enables NEW.
+//! The data is copied to `NEW/converting` and compared with the original. Then OLD is disabled, and finally a single
+//! rename enables NEW.
 //!
-//! Invariants: at most one of the two can start, unless the disk of OLD takes no write at all. No data of OLD are deleted. The same call goes on after a kill at any step.
+//! Invariants: a server can start in at most one of the two directories, unless OLD cannot be disabled because its disk
+//! accepts no writes. No data in OLD is deleted. If the command is killed at any step, running it again resumes the
+//! conversion.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, ErrorKind};
@@ -19,10 +23,11 @@ use super::{Error, Result, fscrypt};
 use crate::durable::{self, with_path};
 use crate::free_space::{FreeSpace, NEEDED_INODES};
 
-/// In the `lock` of NEW: the path of OLD.
+/// The name of the file in `NEW/lock/` that contains the path of OLD.
 const SOURCE: &str = "source";
 
-/// Deeper than any data directory. A link that leads in a circle gets there.
+/// The depth at which a walk gives up. No data directory is this deep, so only a cycle of symbolic links reaches the
+/// limit.
 const MAX_DEPTH: usize = 16;
 
 fn refused(why: String) -> Error {
@@ -32,9 +37,10 @@ fn refused(why: String) -> Error {
 /// What a conversion has done.
 #[derive(Debug)]
 pub struct Converted {
-    /// `false`: the disk of OLD takes no write, so OLD could still start.
+    /// Whether OLD was disabled. This is `false` if its disk accepts no writes, in which case a server could still
+    /// start in OLD.
     pub is_old_disabled: bool,
-    /// For the operator.
+    /// Warnings to show to the operator.
     pub warnings: Vec<String>,
 }
 
@@ -45,7 +51,8 @@ fn takes_no_write(error: &io::Error) -> bool {
     )
 }
 
-/// Keeps servers out of a directory. `None`: it has no lock file and can get none, so none runs there.
+/// Locks `dir`, so that no server can start in it. Returns `None` if the lock file is missing and the disk does not
+/// allow creating it; then no server can be running there.
 fn lock(dir: &Path) -> io::Result<Option<File>> {
     match durable::lock_directory(dir) {
         Err(error) if takes_no_write(&error) => match File::open(dir.join(LOCK)) {
@@ -68,10 +75,11 @@ fn size_of(path: &Path, depth: usize) -> (u64, u64) {
     sizes.fold(own, |(bytes, inodes), size| (bytes + size.0, inodes + size.1))
 }
 
-/// Converts.
+/// Copies the data directory `old` into the encrypted directory `new`, and disables `old`.
 ///
 /// # Errors
-/// OLD is in use or is no data directory; NEW has other data or cannot be encrypted; those of both disks.
+/// Fails if `old` is in use or is not a data directory, if `new` contains other data or cannot be encrypted, or if
+/// either disk fails.
 pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converted> {
     let from = Top(old.canonicalize().map_err(|error| with_path(old, &error))?);
     let (whole, existed) = (std::path::absolute(new)?, new.exists());
@@ -101,7 +109,8 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
         let (old, whole) = (old.display(), whole.display());
         return Err(refused(format!("{old} is only a part of {whole}: convert that")));
     }
-    // The servers of a grown `minfs server` lock only their own parts.
+    // After a `minfs server` has grown into a cluster, its MetaServer and DataServer lock only their own
+    // subdirectories. So take those locks, too.
     let locked = ["", "meta", "blocks"].map(|part| data.join(part));
     let locked = Vec::from_iter(
         locked
@@ -121,7 +130,8 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
             warnings: Vec::new(),
         });
     }
-    // Without support this fails before NEW has anything.
+    // Add a dummy key to test for fscrypt support, so that an unsuitable file system is refused before any file is
+    // written to NEW.
     fscrypt::add_key(&to.0, &[0; 64])?;
     let ((needed, files), copied, disk) = (size_of(&data, 0), size_of(&work, 0), FreeSpace::of(&to.0)?);
     let (free, lacking) = (
@@ -158,7 +168,7 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
         .directory(&data, &work, 0)?;
         syncfs(File::open(&work)?).map_err(io::Error::from)?;
     }
-    // After `sudo`, the account of the server must still own everything.
+    // Give NEW the owner of OLD. Even if this command runs under `sudo`, the server's account must own everything.
     let owner = fs::metadata(&from.0)?;
     for entry in fs::read_dir(&to.0)?
         .flatten()
@@ -175,7 +185,8 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
         .chain(locked.iter().filter(|_| data == from.0))
     {
         let disabled = disable(dir, &name).or_else(|error| {
-            // `minfs server` keeps these for a full disk.
+            // Disabling OLD may have failed because its disk is full. Free the space and the inodes that `minfs server`
+            // reserves for that case, and try again.
             let reserve = data.join("meta/raft/reserve");
             let freed = [
                 fs::remove_file(&reserve),
@@ -199,7 +210,8 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
     })
 }
 
-/// Whether NEW may get the data of OLD. `false`: it has them already.
+/// Returns `true` if OLD still has to be copied to NEW, and `false` if the conversion is already complete. Fails if NEW
+/// must not receive the data of OLD.
 fn is_due(from: &Top, to: &Top) -> Result<bool> {
     let (old, new) = (from.0.display(), to.0.display());
     let source = fs::read(to.0.join(LOCK).join(SOURCE)).ok();
@@ -220,7 +232,8 @@ fn is_due(from: &Top, to: &Top) -> Result<bool> {
     }
 }
 
-/// Puts a directory in the place of the lock file, so that no release can start there.
+/// Replaces the lock file of `dir` with a directory. No release of MinFS can then lock `dir`, so no server starts
+/// there.
 fn disable(dir: &Path, moved_to: &str) -> io::Result<()> {
     let (lock, new) = (dir.join(LOCK), dir.join("lock.new"));
     let place = if lock.is_dir() { &lock } else { &new };
@@ -236,7 +249,8 @@ fn disable(dir: &Path, moved_to: &str) -> io::Result<()> {
     durable::sync_dir(dir)
 }
 
-/// Only root can, and needs to.
+/// Gives `path` the owner and group of `original`. Does nothing unless the process runs as root, because only root can
+/// change owners and only root needs to.
 fn own_like(path: &Path, original: &fs::Metadata) -> io::Result<()> {
     match rustix::process::geteuid().is_root() {
         true => {
@@ -248,12 +262,12 @@ fn own_like(path: &Path, original: &fs::Metadata) -> io::Result<()> {
 
 /// One pass over a tree. It makes the copy equal to the original, whatever an earlier run has left.
 struct Copy<'a> {
-    /// Instead, it fails at the first file that differs on the disk.
+    /// If `true`, this pass verifies instead of copying, and fails at the first file whose copy on disk differs.
     is_check: bool,
     is_lock: &'a dyn Fn(&Path) -> bool,
-    /// The data of OLD.
+    /// The directory that contains the data of OLD.
     root: &'a Path,
-    /// The check adds one for each link that leads out of OLD.
+    /// The verifying pass adds a warning here for each symbolic link that leads out of OLD.
     warnings: &'a mut Vec<String>,
 }
 
@@ -271,7 +285,7 @@ impl Copy<'_> {
                 .map(|entry| Ok(entry?.file_name()))
                 .collect::<io::Result<Vec<_>>>()
         };
-        // The server may have run since an earlier try.
+        // Remove copies whose originals are gone. The server may have run and deleted files since an earlier attempt.
         for name in names(to)? {
             if fs::symlink_metadata(from.join(&name)).is_err_and(|error| error.kind() == ErrorKind::NotFound)
             {
@@ -284,7 +298,9 @@ impl Copy<'_> {
                 continue;
             }
             let found = fs::metadata(&from).map_err(|error| with_path(&from, &error))?;
-            // Such as settings in /etc, or a log that is /dev/stdout. Other links are followed: names and content would stay plaintext.
+            // Keep absolute links to files without user data, such as settings in /etc or a log that points to
+            // /dev/stdout. Follow all other links and copy their targets, or users' file names and content would stay
+            // unencrypted.
             let is_kept = |target: &PathBuf| {
                 target.is_absolute() && !found.is_dir() && !from.strip_prefix(self.root).is_ok_and(has_files)
             };
@@ -319,7 +335,8 @@ impl Copy<'_> {
     }
 
     fn file(&self, from: &Path, to: &Path, found: &fs::Metadata) -> io::Result<()> {
-        // An interrupted run of release 0.5.0 may have left one, which leads to the original.
+        // An interrupted conversion by release 0.5.0 may have left a symbolic link to the original here. Replace it
+        // with a real copy.
         if to.is_symlink() {
             fs::remove_file(to)?;
         }
@@ -349,7 +366,7 @@ fn remove(path: &Path) -> io::Result<()> {
     removed.map_err(|error| with_path(path, &error))
 }
 
-/// Reads the copy from its disk, not from the page cache.
+/// Returns whether `copy` has the same content as `original`. The copy is read from its disk, not from the page cache.
 fn is_same(original: &Path, copy: &Path) -> io::Result<bool> {
     let (original, Ok(copy)) = (File::open(original)?, File::open(copy)) else {
         return Ok(false);

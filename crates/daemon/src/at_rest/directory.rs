@@ -1,7 +1,12 @@
-//! An encrypted data directory. `key.1` and `key.2` hold its key, wrapped with the operator's key. The data are in `encrypted/`.
+//! Creates and unlocks an encrypted data directory. The data is in the subdirectory `encrypted/`. The files `key.1` and
+//! `key.2` each hold a copy of the directory key, wrapped with the operator's key.
 //!
-//! Invariants: `encrypted/` appears with its policy, after both copies were flushed and read back. No key is drawn while it
-//! exists. At least one good copy is there at each moment.
+//! Invariants:
+//!
+//! - `encrypted/` appears only with its fscrypt policy already set, and only after both key files were flushed and read
+//!   back.
+//! - A new directory key is never generated while `encrypted/` exists.
+//! - At least one of the two key files is intact at all times.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -15,24 +20,26 @@ use crate::durable::{self, with_path};
 
 const COPIES: [&str; 2] = ["key.1", "key.2"];
 
-/// Has the data. It has one of the other names until it is complete.
+/// The subdirectory that contains the data. Until it is complete, it is called `NEW_DATA` or `CONVERTING`.
 pub(super) const DATA: &str = "encrypted";
 const NEW_DATA: &str = "encrypted.new";
 pub(super) const CONVERTING: &str = "converting";
 
-/// A directory in the place of the lock file. So releases without encryption stop, and do not start empty.
+/// The name of the lock file, which is a directory when the data directory is encrypted. Releases without encryption
+/// therefore fail to start, instead of starting with an empty state.
 pub(super) const LOCK: &str = "lock";
 
-/// In that directory: where `minfs encrypt` has taken the data.
+/// The file in the directory `lock` that says where `minfs encrypt` has copied the data.
 pub(super) const MOVED: &str = "moved";
 
-/// What a directory without data may have.
+/// The entries that a data directory may contain and still count as empty.
 const HARMLESS: [&str; 3] = ["lost+found", "new-disk", LOCK];
 
-/// The directory with the wrapped keys.
+/// The top level of an encrypted data directory, which contains the wrapped keys and `encrypted/`.
 pub(super) struct Top(pub PathBuf);
 
-/// Where the data of a data directory are. They can be read only if a server has opened it since its disk was mounted.
+/// Returns the path of the data in the data directory `dir`: the subdirectory `encrypted/` if `dir` is encrypted,
+/// otherwise `dir` itself. Encrypted data is readable only if it was unlocked since its disk was mounted.
 pub fn data_in(dir: &Path) -> PathBuf {
     match Top(dir.to_owned()).is_encrypted() {
         true => dir.join(DATA),
@@ -40,7 +47,7 @@ pub fn data_in(dir: &Path) -> PathBuf {
     }
 }
 
-/// Whether a server has its data there.
+/// Returns whether `dir` contains the data of a server.
 pub(super) fn has_server(dir: &Path) -> bool {
     let signs = [
         "raft/identity",
@@ -52,16 +59,18 @@ pub(super) fn has_server(dir: &Path) -> bool {
     signs.iter().any(|sign| dir.join(sign).exists())
 }
 
-/// Whether this path in a data directory has names or content. Settings, keys and logs do not count.
+/// Returns whether a path inside a data directory stores users' file names or content, as opposed to settings, keys or
+/// logs.
 pub(super) fn has_files(inside: &Path) -> bool {
     let parts = ["raft", "lmdb", "blocks", "packs"];
     inside.iter().any(|name| parts.iter().any(|part| name == *part))
 }
 
-/// `dir`, the directories that a server has in it, and its files that are links. Each may lead to another disk.
+/// Returns the paths in a data directory that may lead to another disk: `dir` itself, its subdirectories, and data
+/// files that are symbolic links.
 pub(super) fn parts(dir: &Path) -> Vec<PathBuf> {
     const DEPTH: usize = 4;
-    // Blocks are in many directories whose names are numbers.
+    // Skip the many directories with hexadecimal names that hold blocks.
     let is_numbered = |path: &Path| {
         let name = path.file_name().unwrap_or_default();
         path != dir && name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit)
@@ -100,7 +109,9 @@ pub(super) fn check_not_inherited(dir: &Path) -> Result<()> {
 }
 
 impl Top {
-    /// That of `dir`, which may lie inside `encrypted/`: a `minfs server` that has grown keeps its `meta` and `blocks` there.
+    /// Returns the top level of the encrypted data directory that contains `dir`, or else `dir` itself. `dir` can lie
+    /// inside `encrypted/`, because a `minfs server` that has grown into a cluster keeps its `meta` and `blocks`
+    /// directories there.
     pub fn of(dir: &Path) -> Top {
         let whole = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
         let above = whole
@@ -127,7 +138,8 @@ impl Top {
         Some(to.trim_end_matches('\n').to_owned())
     }
 
-    /// Fails for both ends of a conversion: only one of them may ever start.
+    /// Fails if `minfs encrypt` has moved this directory's data elsewhere, or has not finished copying data into it.
+    /// Servers must never start in both the source and the destination.
     pub fn check_usable(&self) -> Result<()> {
         let dir = self.0.display();
         match self.moved_to() {
@@ -151,7 +163,8 @@ impl Top {
         ))
     }
 
-    /// Fails if a directory that is not encrypted has anything.
+    /// Fails unless the directory is empty apart from hidden and harmless entries. Only an empty directory can become
+    /// encrypted.
     pub fn check_empty(&self) -> Result<()> {
         let entries = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -174,7 +187,7 @@ impl Top {
         Ok(())
     }
 
-    /// `None`: it is missing or damaged.
+    /// Reads the wrapped key from the file `name`. Returns `None` if the file is missing or damaged.
     fn copy(&self, name: &str) -> io::Result<Option<Wrapped>> {
         let (path, mut bytes) = (self.0.join(name), Vec::new());
         match File::open(&path).and_then(|file| file.take(key::MAX_BYTES).read_to_end(&mut bytes)) {
@@ -183,7 +196,8 @@ impl Top {
         }
     }
 
-    /// Gives the kernel the key of the directory, and returns it. `None`: none has been drawn. Writes nothing.
+    /// Unwraps the directory key, passes it to the kernel and returns it. Returns `None` if no directory key has been
+    /// generated yet. Writes nothing.
     pub fn unlock(&self, keys: &Keys) -> Result<Option<(DirectoryKey, Identifier)>> {
         let (dir, data) = (self.0.display(), self.0.join(DATA));
         let wanted = match data.try_exists().map_err(|error| with_path(&data, &error))? {
@@ -222,7 +236,8 @@ impl Top {
         }
     }
 
-    /// Unlocks it, and sets up a new one. [`Top::renew`] brings the keys of a used one up to date.
+    /// Unlocks the directory, and first sets up encryption if the directory is new. Updating the wrapped keys of an
+    /// existing directory is left to [`Top::renew`].
     pub fn open(&self, keys: &Keys) -> Result<()> {
         if !self.is_encrypted() {
             self.check_empty()?;
@@ -232,7 +247,7 @@ impl Top {
         check_not_inherited(&self.0)?;
         let (_turn, identifier) = self.prepare(keys)?;
         if !self.0.join(DATA).try_exists()? {
-            // One that a killed start has left is empty.
+            // Remove the temporary directory that an interrupted start may have left. Such a directory is always empty.
             let _ = fs::remove_dir(self.0.join(NEW_DATA));
             self.make_encrypted(NEW_DATA, identifier)?;
             fs::rename(self.0.join(NEW_DATA), self.0.join(DATA))?;
@@ -240,7 +255,8 @@ impl Top {
         Ok(durable::sync_dir(&self.0)?)
     }
 
-    /// Makes all but `encrypted/`. Until the result is dropped, no other process changes the keys.
+    /// Creates everything except `encrypted/`: the directory key, its wrapped copies and the directory `lock`. The
+    /// returned file holds a lock that keeps other processes from changing the keys.
     pub fn prepare(&self, keys: &Keys) -> Result<(File, Identifier)> {
         durable::create_dir_all(&self.0)?;
         let turn = self.take_turn()?;
@@ -267,8 +283,9 @@ impl Top {
         fscrypt::set_policy(&path, identifier).map_err(|error| with_path(&path, &error))
     }
 
-    /// Checks that the keys open it, and brings both copies up to date. If that cannot be written, the inner result has the id of the
-    /// key that is still needed, and the cause.
+    /// Checks that `keys` unlock the directory, and wraps both copies of the directory key with the operator's current
+    /// key. If the copies cannot be written, the inner error contains the id of the key that the operator must keep,
+    /// and the cause.
     pub fn renew(&self, keys: &Keys) -> Result<std::result::Result<(), (String, io::Error)>> {
         let _turn = self.take_turn()?;
         let gone = || io::Error::other(format!("{} has been emptied or unmounted", self.0.display()));
@@ -285,7 +302,8 @@ impl Top {
         dir.map_err(|error| with_path(&self.0, &error))
     }
 
-    /// Writes the copies that are damaged or have a former key, one after the other.
+    /// Rewrites each key file that is damaged or wrapped with an old key. The files are written one at a time, an
+    /// unusable file first, so that a usable copy always remains.
     fn store(&self, key: &DirectoryKey, keys: &Keys) -> io::Result<()> {
         let is_current = |name: &str| {
             let copy = self.copy(name).ok().flatten();
@@ -302,7 +320,8 @@ impl Top {
             let former = File::options().write(true).open(&path);
             let has_other = COPIES.iter().any(|other| *other != name && opens(other));
             match (durable::replace_file(&path, wrapped.as_bytes()), &former) {
-                // A write in place needs no space. If a crash tears it, the other copy opens the directory.
+                // The disk is full, so overwrite the file in place, which needs no space. If a crash interrupts this
+                // write, the other copy still unlocks the directory.
                 (Err(error), Ok(file)) if error.kind() == ErrorKind::StorageFull && has_other => {
                     let _ = fs::remove_file(path.with_extension("tmp"));
                     file.write_all_at(wrapped.as_bytes(), 0)
@@ -312,7 +331,8 @@ impl Top {
                 }
                 (replaced, _) => replaced?,
             }
-            // Root may have started a server once in the directory of another account.
+            // Give the file to the directory's owner, in case root has started the server in another account's
+            // directory.
             let owner = fs::metadata(&self.0)?;
             let _ = std::os::unix::fs::chown(&path, Some(owner.uid()), Some(owner.gid()));
             if !is_current(name) {
@@ -321,14 +341,15 @@ impl Top {
                     path.display()
                 )));
             }
-            // Else the former key would still open the disk: its copy would stay in a free block.
+            // Overwrite the replaced file. Otherwise its content would stay in a free disk block, and the old key could
+            // still unlock the data.
             let _ = former.and_then(wipe);
         }
         Ok(())
     }
 }
 
-/// Overwrites a file that has no name any more.
+/// Overwrites an open file with zeros, provided that the file has been unlinked.
 fn wipe(mut file: File) -> io::Result<()> {
     let found = file.metadata()?;
     if found.nlink() == 0 {

@@ -1,4 +1,5 @@
-//! The calls of the kernel's file system encryption, with the structs of `linux/fscrypt.h`. None needs a privilege.
+//! Wraps the ioctls of fscrypt, the kernel's file system encryption, using the structs of `linux/fscrypt.h`. None of
+//! these calls needs privileges.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +19,7 @@ const SET_POLICY: Opcode = opcode::read::<[u8; 12]>(b'f', 19);
 const GET_POLICY: Opcode = opcode::read_write::<[u8; 9]>(b'f', 22);
 const ADD_KEY: Opcode = opcode::read_write::<[u8; 80]>(b'f', 23);
 
-/// `fscrypt_add_key_arg`.
+/// The kernel's struct `fscrypt_add_key_arg`, followed by the key.
 #[repr(C)]
 struct AddKey {
     kind: [u32; 2],
@@ -29,7 +30,7 @@ struct AddKey {
     key: DirectoryKey,
 }
 
-/// `fscrypt_policy_v2`.
+/// The kernel's struct `fscrypt_policy_v2`.
 #[repr(C)]
 #[derive(Default)]
 struct Policy {
@@ -37,7 +38,7 @@ struct Policy {
     identifier: Identifier,
 }
 
-/// `fscrypt_get_policy_ex_arg`.
+/// The kernel's struct `fscrypt_get_policy_ex_arg`.
 #[repr(C)]
 struct GetPolicy(u64, Policy);
 
@@ -52,7 +53,7 @@ pub(super) fn add_key(dir: &Path, key: &DirectoryKey) -> io::Result<Identifier> 
         reserved: [0; 9],
         key: *key,
     };
-    // SAFETY: the struct is the one of this call, with the `size` bytes of the key behind it.
+    // SAFETY: `argument` has the layout that this ioctl expects, and ends with the `size` bytes of the key.
     match unsafe { ioctl(File::open(dir)?, Updater::<ADD_KEY, _>::new(&mut argument)) } {
         Ok(()) => Ok(argument.identifier),
         Err(Errno::OPNOTSUPP | Errno::NOTTY | Errno::NOSYS) => Err(super::volume::cannot_encrypt(dir)),
@@ -60,7 +61,8 @@ pub(super) fn add_key(dir: &Path, key: &DirectoryKey) -> io::Result<Identifier> 
     }
 }
 
-/// The kernel's own words for these errors point to the wrong cause.
+/// Converts an fscrypt error number into a message that names the real cause. The standard messages for these numbers
+/// would be misleading.
 fn explained(error: Errno) -> io::Error {
     let why = match error {
         Errno::DQUOT => {
@@ -80,17 +82,17 @@ fn explained(error: Errno) -> io::Error {
     io::Error::other(why)
 }
 
-/// Encrypts all that is made in an empty directory.
+/// Sets the encryption policy of the empty directory `dir`, so that everything created in it is encrypted.
 pub(super) fn set_policy(dir: &Path, identifier: Identifier) -> io::Result<()> {
     // Version 2; AES-256-XTS for content; AES-256-CTS for names, which are padded to 32 bytes.
     let modes = [2, 1, 4, 3, 0, 0, 0, 0];
     let (mut policy, dir) = (Policy { modes, identifier }, File::open(dir)?);
-    // SAFETY: the kernel reads the struct of the version that its first byte names.
+    // SAFETY: the first byte tells the kernel to read a version 2 policy, and `policy` has that layout.
     unsafe { ioctl(&dir, Updater::<SET_POLICY, _>::new(&mut policy)) }.map_err(explained)?;
     dir.sync_all()
 }
 
-/// The key that a directory is encrypted with. `None`: it is not.
+/// Returns the identifier of the key that encrypts `dir`, or `None` if `dir` is not encrypted.
 pub(super) fn key_of(dir: &Path) -> io::Result<Option<Identifier>> {
     let mut argument = GetPolicy(size_of::<Policy>() as u64, Policy::default());
     // SAFETY: the kernel writes at most as many bytes of a policy as the first field says.

@@ -1,4 +1,4 @@
-//! The operator's keys, and the key of a directory as they wrap it.
+//! Reads the operator's keys, and uses them to wrap (encrypt) and unwrap the key of a data directory.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -20,7 +20,7 @@ use super::{Error, Result};
 /// How the file with a wrapped key begins. The number is its format.
 const TITLE: &str = "minfs-wrapped-key 1";
 
-/// No file with keys is longer.
+/// The maximum number of bytes that are read from a key file.
 pub(super) const MAX_BYTES: u64 = 64 << 10;
 
 /// A key of the operator.
@@ -40,7 +40,7 @@ pub(super) struct Wrapped {
 }
 
 impl Key {
-    /// Names the key, and tells nothing about it.
+    /// Returns an id that identifies the key without revealing anything about it.
     pub fn id(&self) -> String {
         hex(&hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"key id").as_ref()[..8])
     }
@@ -55,7 +55,8 @@ impl Key {
         )
     }
 
-    /// The text of a file with the wrapped key. Its checksum tells damage from a wrong key.
+    /// Encrypts the directory key, and returns the text of its key file. The text ends with a checksum, so that a
+    /// damaged file can be distinguished from a wrong key.
     pub fn wrap(&self, key: &DirectoryKey) -> String {
         let (nonce, mut sealed): ([u8; NONCE_LEN], _) = (rand::random(), key.to_vec());
         self.cipher()
@@ -71,7 +72,7 @@ fn checksum(line: &str) -> String {
 }
 
 impl Wrapped {
-    /// `None`: it is damaged.
+    /// Parses the content of a file with a wrapped key. Returns `None` if the content is damaged.
     pub fn parse(bytes: &[u8]) -> Option<Wrapped> {
         let (line, sum) = str::from_utf8(bytes).ok()?.trim_end().rsplit_once(' ')?;
         let (key_id, sealed) = line.strip_prefix(TITLE)?.trim_start().split_once(' ')?;
@@ -82,7 +83,8 @@ impl Wrapped {
     }
 }
 
-/// The keys in a file: lines of hex or Base64, or else one key as it is.
+/// Parses an operator's key file, which contains either one hex or Base64 key per line, or a single raw key of 32
+/// bytes.
 fn parse(bytes: &[u8]) -> Option<Vec<Key>> {
     let of_line = |line: &str| {
         let base64 = line.trim_end_matches('=').replace('-', "+").replace('_', "/");
@@ -100,7 +102,8 @@ fn parse(bytes: &[u8]) -> Option<Vec<Key>> {
         let (raw, _) = bytes
             .split_first_chunk::<32>()
             .filter(|(_, rest)| matches!(*rest, b"" | b"\n" | b"\r\n"))?;
-        // Such as a password, or the 16 bytes of `openssl rand -hex 16`.
+        // Reject 32 bytes of text as a raw key. They are probably a password, or the output of `openssl rand -hex 16`,
+        // which has only 16 random bytes.
         let is_text = raw
             .iter()
             .all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
@@ -109,7 +112,8 @@ fn parse(bytes: &[u8]) -> Option<Vec<Key>> {
 }
 
 impl Keys {
-    /// Reads at least one file, for the data directory `dir`.
+    /// Reads the operator's keys from `files`. Fails if there is no key, or if a key file lies inside the data
+    /// directory `dir`.
     pub fn read(files: &[PathBuf], dir: &Path) -> Result<Keys> {
         let mut all = Vec::new();
         for file in files {
@@ -148,7 +152,7 @@ impl Keys {
         &self.all[0]
     }
 
-    /// `None`: none of these keys has wrapped it.
+    /// Decrypts a wrapped directory key. Returns `None` if it was not wrapped with any of these keys.
     pub fn unwrapped(&self, wrapped: &Wrapped) -> Option<DirectoryKey> {
         let key = self.all.iter().find(|key| key.id() == wrapped.key_id)?;
         let (nonce, sealed) = wrapped.sealed.split_first_chunk()?;
@@ -161,7 +165,8 @@ impl Keys {
         .ok()
     }
 
-    /// What makes the encryption of `dir` worth less.
+    /// Returns warnings about key files that weaken the encryption of `dir`, because they are on the same disk or
+    /// readable by every account.
     pub fn warnings(&self, dir: &Path) -> Vec<String> {
         let (mut warnings, disk) = (Vec::new(), super::volume::disk_of(dir));
         for file in &self.files {

@@ -1,12 +1,20 @@
-//! Encryption at rest. The kernel encrypts; this module manages the key, and finds out what is true of a data directory.
-//! `docs/guides/encryption.md` is for operators, and `docs/formats.md` has the files.
+//! Encryption at rest. The kernel does the encrypting. This module manages the keys, and detects whether and how a data
+//! directory is encrypted. `docs/guides/encryption.md` is the operator's guide, and `docs/formats.md` describes the
+//! files.
 //!
-//! Every program calls [`Arguments::open`] before it touches its data directory.
+//! Every program calls [`Arguments::open`] before it touches its data directory. Begin reading there.
 //!
-//! - `key`: the operator's keys, and the directory's key that they wrap. `fscrypt`: the calls to the kernel.
-//! - `directory`: an encrypted data directory. `volume`: dm-crypt. `convert`: `minfs encrypt`.
+//! There are two kinds of keys. The kernel encrypts the data with a random *directory key*. That key is stored beside
+//! the data, *wrapped* (encrypted) with the *operator's key*. So rotating the operator's key rewrites only the wrapped
+//! key, not the data.
 //!
-//! Invariants: a missing or wrong key changes no byte. Nothing falls back to plaintext.
+//! - `key` reads the operator's keys, and wraps and unwraps the directory key.
+//! - `fscrypt` contains the calls to the kernel.
+//! - `directory` creates and unlocks an encrypted data directory.
+//! - `volume` detects volumes that dm-crypt encrypts.
+//! - `convert` implements `minfs encrypt`.
+//!
+//! Invariants: if the key is missing or wrong, nothing on disk is changed. A server never falls back to plaintext.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,10 +41,11 @@ use self::key::Keys;
 pub use self::volume::disk_of;
 use crate::problems::Problems;
 
-/// The variable that stands for `--encryption-key-file`.
+/// The environment variable that can be set instead of `--encryption-key-file`.
 pub const KEY_VARIABLE: &str = "MINFS_ENCRYPTION_KEY_FILE";
 
-/// The time between two looks at the key files. The kernel keeps the key, so else a lost one would show only after a reboot.
+/// The interval at which the key files are read again. The kernel keeps the directory unlocked, so without this check a
+/// lost key file would be noticed only after a reboot.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why a data directory cannot be opened.
@@ -45,19 +54,19 @@ pub enum Error {
     /// The key is missing or wrong, or the directory cannot be used with it. The disk may be healthy.
     #[error("{0}")]
     Key(String),
-    /// The disk, or its file system.
+    /// The disk or its file system has failed.
     #[error(transparent)]
     Disk(#[from] io::Error),
 }
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// The options of all servers.
+/// The encryption options that all servers accept.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 #[group(id = "encryption")]
 pub struct Arguments {
-    /// Encrypt the data directory. The file has 32 random bytes: raw, or as a line of hex or Base64. To rotate, name the new key
-    /// first and the old one behind it, in one file or in two
+    /// Encrypt the data directory with the key in this file: 32 random bytes, either raw or as a line of hex or Base64.
+    /// To rotate the key, give the new key first and the old key second, in one file or in two
     #[arg(long = "encryption-key-file", value_name = "FILE", env = KEY_VARIABLE, hide_env_values = true)]
     pub key_files: Vec<PathBuf>,
     /// Declare that the data directory is on an encrypted volume that cannot be detected, such as ZFS or a cloud disk
@@ -68,28 +77,30 @@ pub struct Arguments {
 /// A data directory that can be used.
 #[derive(Debug)]
 pub struct Opened {
-    /// Where the data are.
+    /// The directory in which the server reads and writes its data.
     pub data: PathBuf,
-    /// How they are encrypted.
+    /// How the data is encrypted, if at all.
     pub at_rest: AtRest,
-    /// For the operator.
+    /// Warnings to show to the operator.
     pub warnings: Vec<String>,
 }
 
-/// How the data of this process are encrypted now. By default they are not.
+/// The current encryption status of this process's data. The default value means "not encrypted".
 #[derive(Clone, Debug)]
 pub struct AtRest {
     status: watch::Receiver<Option<Encryption>>,
     problems: Problems,
-    /// The checks of the key end with its last clone.
+    /// Keeps the thread that checks the key files running. The thread ends when the last clone of this sender is
+    /// dropped.
     _checks: mpsc::Sender<()>,
 }
 
 impl Arguments {
-    /// Opens a data directory. With a key, an empty one becomes encrypted, and the key is checked as long as the result lives.
+    /// Opens a data directory. If a key is given, an empty directory is set up for encryption, and a background thread
+    /// keeps checking the key files as long as the returned [`AtRest`] exists.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// Fails if the key is missing or wrong, if the directory cannot be used with the key, or if the disk fails.
     pub fn open(&self, dir: &Path) -> Result<Opened> {
         let Some((top, keys)) = self.check(dir)? else {
             return Ok(Opened {
@@ -134,12 +145,13 @@ impl Arguments {
         Ok(opened)
     }
 
-    /// How `dir` is encrypted without a key of ours.
+    /// Returns the kind of encryption that protects `dir` without a key managed by MinFS, or `None` if there is none.
     fn kind_of_volume(&self, dir: &Path) -> Option<&'static str> {
         let is_all = |holds: fn(&Path) -> bool| holds(dir) && parts(dir).iter().all(|part| holds(part));
         match () {
             () if is_all(volume::is_dm_crypt) => Some("dm-crypt"),
-            // A new directory inherits the policy of the one above it.
+            // If the path does not exist yet, check its nearest existing ancestor, whose fscrypt policy it will
+            // inherit.
             () if is_all(|path| {
                 path.ancestors()
                     .find(|it| it.exists())
@@ -157,10 +169,10 @@ impl Arguments {
         !self.key_files.is_empty() || self.kind_of_volume(dir).is_some()
     }
 
-    /// Makes the data of a directory readable, and returns where they are or will be. Writes nothing.
+    /// Unlocks `dir` if it is encrypted, and returns the path at which its data is or will be stored. Writes nothing.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// Fails if the key is missing or wrong, if the directory cannot be used with the key, or if the disk fails.
     pub fn unlock(&self, dir: &Path) -> Result<PathBuf> {
         if let Some((top, keys)) = self.check(dir)? {
             top.unlock(&keys)?;
@@ -168,10 +180,11 @@ impl Arguments {
         Ok(data_in(dir))
     }
 
-    /// Makes a file readable if it lies in an encrypted data directory, as the settings of `minfs server` do.
+    /// Unlocks the encrypted data directory that contains `file`, if there is one. For example, `minfs server` keeps
+    /// its settings file in such a directory.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// Fails if the key is missing or wrong, if the directory cannot be used with the key, or if the disk fails.
     pub fn unlock_above(&self, file: &Path) -> Result<()> {
         match Top::of(file).0 == file {
             true => Ok(()),
@@ -179,7 +192,8 @@ impl Arguments {
         }
     }
 
-    /// The directory that has the wrapped keys, or gets them. `None`: no key is given, and none is needed.
+    /// Returns the directory in which the wrapped keys are or will be stored, together with the operator's keys.
+    /// Returns `None` if no key was given and `dir` is not encrypted.
     fn check(&self, dir: &Path) -> Result<Option<(Top, Keys)>> {
         let top = Top::of(dir);
         top.check_usable()?;
@@ -188,7 +202,8 @@ impl Arguments {
             (true, true) => Err(top.needs_key()),
             (false, is_encrypted) => {
                 let keys = Keys::read(&self.key_files, &top.0)?;
-                // A mount point without its disk may have other files. They count only when it is set up.
+                // Refuse only a server's unencrypted data here. Other files may just be lying in a mount point whose
+                // disk is not mounted, and are refused only when encryption is set up.
                 if !is_encrypted && has_server(dir) {
                     top.check_empty()?;
                 }
@@ -206,7 +221,8 @@ fn status(keys: &Keys) -> Encryption {
     }
 }
 
-/// Does what the next start would do with the key files, so it also carries out a rotation.
+/// Reads the key files again, checks that they still unlock the directory, and publishes the result. If the operator
+/// has added a new key, this also carries out the rotation, just as the next start would.
 fn check_again(
     top: &Top,
     files: &[PathBuf],
@@ -244,7 +260,7 @@ fn check_again(
 }
 
 impl AtRest {
-    /// For a kind without a key, which never changes.
+    /// Returns a constant status for a kind of encryption whose key MinFS does not manage, such as dm-crypt.
     pub fn of_kind(kind: &str) -> AtRest {
         let kind = kind.to_owned();
         AtRest::constant(Some(Encryption {
@@ -261,17 +277,18 @@ impl AtRest {
         }
     }
 
-    /// `None`: the data are not encrypted. That stays as long as the process.
+    /// Returns the encryption status, or `None` if the data is not encrypted. Whether the data is encrypted never
+    /// changes while the process runs.
     pub fn status(&self) -> Option<Encryption> {
         self.status.borrow().clone()
     }
 
-    /// A rotation of the key that cannot be written, if there is one.
+    /// Returns a message if a key rotation is pending because the wrapped keys cannot be written.
     pub fn problems(&self) -> Vec<String> {
         self.problems.all()
     }
 
-    /// Registers its metrics.
+    /// Adds the encryption metrics to `registry`.
     pub fn register(&self, registry: &mut Registry) {
         self.problems.register(registry);
         let status = self.status();

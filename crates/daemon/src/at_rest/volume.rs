@@ -1,11 +1,12 @@
-//! What sysfs says about the device below a directory.
+//! Uses sysfs to find out which disk stores a directory, and whether dm-crypt encrypts that disk.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The directory in sysfs of the device that has `path`, or would have it. It is missing for a file system without a device.
+/// Returns the sysfs directory of the device that stores `path` or its nearest existing ancestor. For a file system
+/// without a device, the returned directory does not exist.
 fn device_of(path: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok()?;
     let device = path.ancestors().find_map(|path| fs::metadata(path).ok())?.dev();
@@ -25,7 +26,8 @@ fn whole_disk(device: &Path) -> &Path {
         .unwrap_or(device)
 }
 
-/// A name for the disk that has `path`, or would have it, such as `sda`. Partitions, volumes and datasets count as what they lie on.
+/// Returns the name of the disk that stores `path`, such as `sda`. The path need not exist yet. For a partition, a
+/// logical volume or a ZFS dataset, the result names the underlying disk or pool.
 pub fn disk_of(path: &Path) -> Option<String> {
     // Btrfs and ZFS give each of their volumes a device number of its own.
     let device = match crate::mounts::mount_of(&std::path::absolute(path).ok()?) {
@@ -37,7 +39,7 @@ pub fn disk_of(path: &Path) -> Option<String> {
     Some(disk.file_name()?.to_string_lossy().into_owned())
 }
 
-/// The disk below a device of LVM or dm-crypt. A device on several disks is a disk of its own.
+/// Returns the disk that underlies an LVM or dm-crypt device. A device that spans several disks is returned as it is.
 fn lowest(device: &Path) -> PathBuf {
     let device = whole_disk(device);
     let below = fs::read_dir(device.join("slaves")).into_iter().flatten();
@@ -46,14 +48,14 @@ fn lowest(device: &Path) -> PathBuf {
     first.unwrap_or_else(|| device.to_owned())
 }
 
-/// Whether all that is written there passes dm-crypt: LUKS, also below LVM or RAID.
+/// Returns whether everything written to `path` passes through dm-crypt. LUKS is also detected underneath LVM or RAID.
 pub(super) fn is_dm_crypt(path: &Path) -> bool {
     device_of(path).is_some_and(|device| encrypts(&device))
 }
 
 fn encrypts(device: &Path) -> bool {
     let device = whole_disk(device);
-    // cryptsetup also makes devices that only verify.
+    // Check the exact type, because cryptsetup also creates devices that only verify data and do not encrypt it.
     let uuid = fs::read_to_string(device.join("dm/uuid")).unwrap_or_default();
     if ["CRYPT-LUKS", "CRYPT-PLAIN"]
         .iter()
@@ -66,7 +68,8 @@ fn encrypts(device: &Path) -> bool {
     below.peek().is_some() && below.all(|device| device.is_ok_and(|device| encrypts(&device)))
 }
 
-/// Says that the file system of `dir` lacks fscrypt, and what to do.
+/// Builds the error that tells the operator that the file system of `dir` does not support fscrypt, and how to fix
+/// that.
 pub(super) fn cannot_encrypt(dir: &Path) -> io::Error {
     const EXT4: u64 = 0xef53;
     let device = device_of(dir).filter(|device| device.exists());

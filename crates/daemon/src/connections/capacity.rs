@@ -1,4 +1,4 @@
-//! How many connections this process can serve, by its limit of open files.
+//! Computes how many connections this process can serve within its limit of open files.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -6,15 +6,16 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// etcd, and listeners.
 const RESERVED: u64 = 768;
 
-/// One connection may be open only to be refused for this many that are served.
+/// A port gets one excess connection per this many served connections. An excess connection is accepted only to refuse
+/// its requests with a status.
 const EXCESS_SHARE: u64 = 16;
 
 /// How many clients can be connected at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Capacity {
-    /// Connections that are served.
+    /// The maximum number of connections that are served normally.
     pub served: usize,
-    /// Connections beyond these whose requests are refused with a status.
+    /// The number of additional connections that are accepted only to refuse their requests with a status.
     pub excess: usize,
 }
 
@@ -37,7 +38,7 @@ pub fn capacity_for(wanted: usize, what: &str) -> Capacity {
 pub fn allow_open_files() -> u64 {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let current = maximum;
-    // If this fails, the limit is as it was.
+    // Ignore a failure: the old limit then stays in force.
     let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
     open_files()
 }

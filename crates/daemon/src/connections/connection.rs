@@ -1,4 +1,4 @@
-//! One connection, as the layer, its protocol and the services see it.
+//! The state of one connection, which the connection layer, the protocol and the services share.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -23,9 +23,9 @@ pub struct Connection {
     id: u64,
     pub(super) peer: SocketAddr,
     pub(super) table: Arc<Table>,
-    /// Ends the task that serves it.
+    /// Aborts the task that serves this connection.
     pub(super) abort: AbortHandle,
-    /// Only the table changes these two.
+    /// Only `Table` may change `verified` and `excess`, because it indexes connections by these flags.
     pub(super) verified: AtomicBool,
     pub(super) excess: AtomicBool,
     pub(super) progress: Progress,
@@ -48,7 +48,8 @@ impl Connection {
         }
     }
 
-    /// A random number, never 0. Two connections of a cluster share one with a probability of 1 to 2^64.
+    /// Returns the connection's random id, which is never 0. Two connections have the same id with a probability of 1
+    /// in 2^64.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -58,54 +59,59 @@ impl Connection {
         self.peer.ip().to_canonical()
     }
 
-    /// Whether a relay has opened it for a client at another address.
+    /// Returns whether a relay opened this connection on behalf of a client at another address.
     pub fn is_relayed(&self) -> bool {
         self.caller()
             .is_some_and(|caller| caller.address.to_canonical() != self.peer.ip().to_canonical())
     }
 
-    /// Who opened it. `None`: it is no connection for gRPC.
+    /// Returns who opened the connection, or `None` if it is not a gRPC connection.
     pub fn caller(&self) -> Option<&Caller> {
         self.caller.get()
     }
 
-    /// Whether it is one of [`Port::excess`](super::Port::excess), so that its requests are refused.
+    /// Returns whether this connection is over the port's limit, so that its requests are refused. See
+    /// [`Port::excess`](super::Port::excess).
     pub fn is_excess(&self) -> bool {
         self.excess.load(Ordering::Relaxed)
     }
 
-    /// Whether [`Self::mark_verified`] holds.
+    /// Returns whether the connection is currently marked by [`Self::mark_verified`].
     pub fn is_verified(&self) -> bool {
         self.verified.load(Ordering::Relaxed)
     }
 
-    /// The client has shown that it has business here. Connections without this mark give way first when the port is full.
+    /// Marks the connection as belonging to a legitimate client, for example after a valid request. When the port is
+    /// full, connections without this mark are evicted first.
     pub fn mark_verified(&self) {
         if !self.is_verified() {
             self.table.classify(self, true);
         }
     }
 
-    /// Takes [`Self::mark_verified`] back.
+    /// Removes the mark that [`Self::mark_verified`] has set.
     pub fn mark_unverified(&self) {
         if self.is_verified() {
             self.table.classify(self, false);
         }
     }
 
-    /// A request has come. For a protocol that uses the socket itself: the layer does not see its bytes.
+    /// Records that a request has arrived, and marks the connection as verified. A protocol that reads the socket
+    /// directly must call this, because the connection layer cannot see its traffic.
     pub fn mark_used(&self) {
         self.progress.moved();
         self.mark_verified();
     }
 
-    /// Calls what `make` returns when the client closes the connection or stops answering pings. It is not called
-    /// when this server closes the connection. Only the first use on a connection counts.
+    /// Registers a callback, built by `make`, that runs when the client closes the connection or stops answering pings.
+    /// The callback does not run when this server closes the connection. Only the first registration on a connection
+    /// takes effect.
     pub fn on_disconnect(&self, make: impl FnOnce() -> OnDisconnect) {
         self.on_disconnect.get_or_init(make);
     }
 
-    /// Runs a step of the handshake. `None`: it failed or took longer than `limit`, or the server stops.
+    /// Runs one step of the handshake. Returns `None` if the step fails or takes longer than `limit`, or if the server
+    /// is stopping.
     pub async fn handshake<T>(
         &self,
         limit: Duration,
@@ -118,7 +124,7 @@ impl Connection {
         };
         match ended {
             Ok(Ok(done)) => return Some(done),
-            // Load balancers connect and leave.
+            // Do not count this as a failure: load balancers connect and then disconnect without sending anything.
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Ok(Err(error)) => {
                 log::debug!("the handshake with {} failed: {error}", self.peer);
@@ -129,7 +135,7 @@ impl Connection {
         None
     }
 
-    /// Counts that this server closes it.
+    /// Records in the metrics that this server is closing the connection for `reason`.
     pub(super) fn closed_for(&self, reason: Reason) {
         log::debug!("the connection of {} is closed: {}", self.peer, reason.name());
         self.table.counts.closed(reason);

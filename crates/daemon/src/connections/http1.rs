@@ -1,4 +1,4 @@
-//! HTTP/1.1 on a connection.
+//! Serves HTTP/1.1 on a connection, with timeouts and a graceful close.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -29,7 +29,7 @@ use super::socket::Socket;
 /// The most bytes of a request's headers.
 const MAX_HEADERS: usize = 64 << 10;
 
-/// How long a lingering connection waits for more content.
+/// How long a closing connection waits for more bytes while it discards the rest of a request's body.
 const SILENT_AT_END: Duration = Duration::from_secs(2);
 
 /// The body of a response.
@@ -45,14 +45,15 @@ pub fn boxed(
 /// Answers the requests of one connection.
 pub type Handler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
-/// How long a connection may take.
+/// The timeouts and the keep-alive setting of an HTTP/1.1 connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The time for the headers of a request, and for the pause between two requests.
     pub headers: Duration,
     /// The longest time without a byte in any direction.
     pub silence: Duration,
-    /// How long content that was refused is read at the end of a connection. `None`: requests have no content.
+    /// How long the server keeps reading and discarding the body of a refused request before it closes the connection.
+    /// Use `None` if requests have no body.
     pub linger: Option<Duration>,
     /// Whether a connection serves more than one request.
     pub keep_alive: bool,
@@ -110,15 +111,17 @@ async fn refuse_http2(mut socket: Socket) -> io::Result<()> {
     linger(socket).await
 }
 
-/// Completes when no byte has moved for `limit`. A timer that is set anew for each packet would cost more than the packet.
+/// Completes when no byte has been sent or received for `limit`. The timer is re-armed only when it fires, because
+/// resetting it for each packet would cost more than handling the packet.
 async fn silence(connection: &Connection, limit: Duration) {
     while connection.progress.last_moved().elapsed() < limit {
         sleep_until((connection.progress.last_moved() + limit).into()).await;
     }
 }
 
-/// Ends a connection so that the client gets the last answer. A client may still be sending content that was refused. If that
-/// were not read, it would lose the answer.
+/// Closes a connection so that the client still receives the last response. The client may still be sending the body of
+/// a refused request. That body is read and discarded, because closing a socket with unread data resets the connection
+/// and the response would be lost.
 async fn linger(mut socket: Socket) -> io::Result<()> {
     let mut nothing = vec![0; 16 << 10];
     socket.shutdown().await?;

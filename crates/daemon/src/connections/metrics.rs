@@ -1,4 +1,4 @@
-//! What is counted of connections, by port.
+//! Collects the connection metrics of each port.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +14,7 @@ use crate::metrics::Labeled;
 pub(super) enum Reason {
     /// The port is full.
     Refused,
-    /// It gave way to another one.
+    /// The connection was closed to make room for another connection.
     Evicted,
     /// The client was silent or slow.
     Timeout,

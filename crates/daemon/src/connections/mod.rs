@@ -1,13 +1,17 @@
-//! The connection layer of all servers. A client may be slow, silent, broken or hostile, and there may be too many.
+//! Accepts and serves the network connections of all MinFS servers. This layer protects a server from slow, silent,
+//! broken or hostile clients, and from too many clients.
 //!
-//! A [`Port`] has the one accept loop. It limits the number of connections (`capacity`), chooses which one gives way to a new
-//! one (`table`), counts them ([`ConnectionMetrics`]), and stops gracefully. A [`Protocol`] serves each [`Connection`]:
+//! Begin reading at [`Port`], which runs the accept loop. A port limits the number of connections (`capacity`), chooses
+//! which connection to evict when it is full (`table`), keeps metrics ([`ConnectionMetrics`]), and shuts down
+//! gracefully. A [`Protocol`] serves each [`Connection`]:
 //!
-//! - [`Grpc`]: HTTP/2, for the ports of MetaServers and DataServers. [`Limited`] limits what each call takes.
-//! - [`http1`]: HTTP/1.1, for the S3 gateway and for monitoring.
+//! - [`Grpc`] serves HTTP/2 on the ports of MetaServers and DataServers. [`Limited`] limits the memory and time of each
+//!   call.
+//! - [`http1`] serves HTTP/1.1 for the S3 gateway and for monitoring.
 //!
-//! Invariants: a connection never makes this process hold more than its limits allow. A connection that breaks them is
-//! closed, without a log line for each. Neither connections without a request nor those of one address lock others out.
+//! Invariants: a connection never uses more resources than its limits allow. A connection that exceeds them is closed,
+//! and such closes are not logged one by one. Other clients cannot be locked out, either by connections that send no
+//! request or by many connections from one address.
 
 mod capacity;
 mod connection;

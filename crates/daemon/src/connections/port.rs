@@ -20,13 +20,13 @@ use crate::listener::BACKLOG;
 /// The pause after a failed accept, and while file descriptors are short.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// Wakes all ports when file descriptors are short. These belong to the process, so the port that notices may not be the one
-/// that holds them.
+/// Wakes all ports when file descriptors are running out. All ports share the process's descriptors, so the port that
+/// notices the shortage may not be the port that can free some.
 static SHORT_OF_FILES: Notify = Notify::const_new();
 
-/// What is spoken on a port.
+/// The protocol with which a port serves its connections.
 pub trait Protocol: Send + Sync + 'static {
-    /// Serves one connection until it ends. The future is dropped when the connection gives way to another one.
+    /// Serves one connection until it ends. The future is dropped if the connection is evicted.
     fn serve(
         self: Arc<Self>,
         socket: TcpStream,
@@ -42,11 +42,12 @@ pub struct Port {
     counts: Arc<Counts>,
     /// How many more connections are accepted only to refuse their requests with a status. Default: none.
     pub excess: usize,
-    /// How many connections may lack [`Connection::mark_verified`]. Default: all.
+    /// The maximum number of connections that are not yet marked with [`Connection::mark_verified`]. Unlimited by
+    /// default.
     pub max_unverified: usize,
-    /// Default: [`WhenFull::Refuse`].
+    /// What happens to a new connection when the port is full. The default is [`WhenFull::Refuse`].
     pub when_full: WhenFull,
-    /// The threads that serve the connections. Default: that of the accept loop.
+    /// The threads that serve the connections. By default they are served on the runtime of the accept loop.
     pub threads: Threads,
 }
 
@@ -59,7 +60,8 @@ impl Port {
         connections: usize,
         metrics: &ConnectionMetrics,
     ) -> Port {
-        // With a short queue, a burst costs each further client a second. If this fails, the queue is as it was.
+        // Enlarge the listen backlog. If it overflows in a burst, each further client waits a second before it retries.
+        // If this call fails, the old backlog stays.
         let _ = rustix::net::listen(&listener, BACKLOG.into());
         let connections = capacity_for(connections, &format!("port {name}")).served;
         Port {
@@ -84,7 +86,8 @@ impl Port {
             self.counts,
         );
         Box::pin(async move {
-            // The threads outlive the listener: new clients are refused at once, and the last requests are answered.
+            // Keep the threads alive longer than the listener, so that during shutdown new clients are refused at once
+            // while requests in progress are still answered.
             let threads = self.threads;
             let acceptor = Acceptor {
                 listener: self.listener,
@@ -94,7 +97,7 @@ impl Port {
                 stop: Stop(stopped),
             };
             drop(select(stop, Box::pin(acceptor.run())).await);
-            // It fails when no connection is left.
+            // Sending fails only if no connection is left to notify.
             let _ = stopping.send(());
             stopping.closed().await;
         })
@@ -144,7 +147,7 @@ impl Acceptor<'_> {
 
     /// Serves a new connection, or drops it when there is no place for it.
     async fn admit(&self, socket: TcpStream, peer: SocketAddr) {
-        // Without it a small response waits until the client has acknowledged the one before.
+        // Without TCP_NODELAY, a small response would wait until the client has acknowledged the previous response.
         if socket.set_nodelay(true).is_err() {
             return; // the client has disconnected
         }

@@ -17,14 +17,16 @@ use super::Connection;
 /// The length of the HTTP/2 client preface. h2 checks its content.
 const PREFACE_BYTES: u64 = 24;
 
-/// What a connection has received, when a byte moved last, and whether its socket takes more. The socket writes it, the timeouts read it.
+/// The activity of a connection: how many bytes it has received, when it last transferred a byte, and whether writes
+/// are blocked. The socket updates these values, and the timeouts read them.
 #[derive(Debug)]
 pub(super) struct Progress {
     opened: Instant,
     received: AtomicU64,
-    /// Microseconds after `opened`.
+    /// The time of the last read or write, in microseconds after `opened`.
     moved: AtomicU64,
-    /// Milliseconds after `opened`, plus 1. 0: the socket took the last write.
+    /// The time at which writes became blocked, in milliseconds after `opened`, plus 1. The value 0 means that writes
+    /// are not blocked.
     blocked_since: AtomicU64,
 }
 
@@ -53,7 +55,8 @@ impl Progress {
         self.opened + Duration::from_micros(self.moved.load(Ordering::Relaxed))
     }
 
-    /// Since when the socket is full: the client reads nothing.
+    /// Returns since when writes have been blocked because the client is not reading, or `None` if they are not
+    /// blocked.
     pub(super) fn blocked_since(&self) -> Option<Instant> {
         let after = self.blocked_since.load(Ordering::Relaxed).checked_sub(1)?;
         Some(self.opened + Duration::from_millis(after))
@@ -63,7 +66,7 @@ impl Progress {
         self.blocked_since.load(Ordering::Relaxed) != 0
     }
 
-    /// Records whether the socket took a write.
+    /// Records whether the socket accepted a write or was full.
     fn wrote(&self, taken: bool) {
         match (taken, self.is_blocked()) {
             (true, true) => self.blocked_since.store(0, Ordering::Relaxed),
@@ -80,12 +83,13 @@ impl Progress {
 pub(super) struct Socket {
     stream: Stream,
     connection: Arc<Connection>,
-    /// Bytes that were read from `stream` already. They come first.
+    /// Bytes that were already read from `stream`. Reads return these bytes first.
     pub(super) begun: Bytes,
-    /// While the client reads nothing, the server reads nothing from it. Else responses that need no permit (refusals,
-    /// acknowledgements of pings) pile up behind the full socket. Not for bulk data, which keep the socket full.
+    /// Whether the server stops reading from a client that is not reading its responses. Otherwise responses that need
+    /// no permit, such as refusals and ping acknowledgements, would pile up in memory. This is off for bulk transfers,
+    /// where a full socket is normal.
     pub(super) pauses_reads: bool,
-    /// The task to wake when the socket takes writes again: it tried to read meanwhile.
+    /// The task whose read was paused. It is woken when the socket accepts writes again.
     reader: Option<Waker>,
 }
 

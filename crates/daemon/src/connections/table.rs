@@ -1,10 +1,15 @@
-//! The open connections of a port by address, and which one gives way when the port is full.
+//! Tracks the open connections of a port by client address, and chooses which connection to evict when the port is
+//! full.
 //!
-//! 1. First an unverified one, of the address that has most of these.
-//! 2. Then a verified one of the address that has most, if that is at least two more than the new client's address has.
-//! 3. Else [`WhenFull`] decides.
+//! A connection is *verified* once its client has proved legitimate, for example by a valid request. To make room for a
+//! new connection:
 //!
-//! Within an address, the connection goes that has been silent for longest.
+//! 1. Evict an unverified connection of the address with the most unverified connections.
+//! 2. Otherwise evict a verified connection of the address with the most verified connections, if that address has at
+//!    least two more connections than the new client's address.
+//! 3. Otherwise act as [`WhenFull`] says.
+//!
+//! Among the connections of the chosen address, the one that has been idle longest is evicted.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -16,29 +21,33 @@ use super::connection::Connection;
 use super::metrics::{Counts, Reason};
 use crate::logging::LogThrottle;
 
-/// With [`WhenFull::Wait`], and when file descriptors are short, a connection may be silent for so long before it gives way.
+/// How long an unverified connection must be idle before it can be evicted. Applies with [`WhenFull::Wait`], and when
+/// file descriptors are running out.
 pub(super) const GRACE: Duration = Duration::from_millis(20);
 
-/// The same when the new client's address has more connections. So a flood does not break the handshakes of others.
+/// How long an unverified connection must be idle before it can be evicted in favour of an address that has more
+/// connections. This keeps a flood from one address from breaking other clients' handshakes.
 const HANDSHAKE_GRACE: Duration = Duration::from_secs(1);
 
-/// So many connections of an address are compared to find a silent one. This bounds the cost of an accept.
+/// The maximum number of an address's connections that are examined to find the one idle longest. This bounds the cost
+/// of an accept.
 const COMPARED: usize = 1024;
 
-/// So many unverified connections are closed at once when file descriptors are short.
+/// The maximum number of unverified connections that are closed in one step when file descriptors are running out.
 const SHED: usize = 32;
 
-/// The connections of all ports of this process.
+/// The number of open connections on all ports of this process.
 static OPEN_IN_PROCESS: AtomicUsize = AtomicUsize::new(0);
 
-/// What happens to a new connection when the port is full, and all others have as good a right to stay.
+/// What happens to a new connection when the port is full and no existing connection has a lower priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhenFull {
-    /// It is closed. For clients that hold one connection for long.
+    /// Close the new connection. This suits clients that keep one connection for a long time.
     Refuse,
-    /// A verified connection is closed for it. For clients that keep pools of idle connections.
+    /// Close a verified connection to make room. This suits clients that keep pools of idle connections.
     Evict,
-    /// It waits, and no verified connection is closed. For connections that are verified only for a moment.
+    /// Let the new connection wait, and never close a verified connection. This suits ports whose connections are
+    /// verified only briefly.
     Wait,
 }
 
@@ -46,7 +55,7 @@ pub enum WhenFull {
 enum Class {
     Unverified,
     Served,
-    /// Verified when no place was free. It ends soon by itself.
+    /// The connection was verified while the port was full. Its requests are refused, and a timeout soon closes it.
     Excess,
 }
 
@@ -60,7 +69,7 @@ impl Class {
     }
 }
 
-/// The connections of one address: for each [`Class`], by id.
+/// The connections of one address, as one map per [`Class`], keyed by connection id.
 type Held = [HashMap<u64, Arc<Connection>>; 3];
 
 fn count(held: &Held) -> usize {
@@ -80,7 +89,7 @@ impl Open {
         self.by_address.entry(connection.address()).or_default()[class].insert(connection.id(), connection);
     }
 
-    /// `None`: it was evicted, or has ended.
+    /// Removes `connection` and returns it. Returns `None` if it was already evicted or has ended.
     fn remove(&mut self, connection: &Connection) -> Option<Arc<Connection>> {
         let class = Class::of(connection) as usize;
         let held = self.by_address.get_mut(&connection.address())?;
@@ -96,9 +105,9 @@ impl Open {
         self.by_address.get(&address).map_or(0, count)
     }
 
-    /// Closes a connection of the address that has most of this class. `grace` gets the number of all connections of that
-    /// address, and says how long the connection must have been silent; `None`: the address keeps all. Returns whether one was
-    /// closed.
+    /// Evicts a connection of `class` from the address with the most such connections, and returns whether it did.
+    /// `grace` receives that address's total number of connections. It returns how long a connection must have been
+    /// idle to be evicted, or `None` to evict nothing.
     fn evict(&mut self, class: Class, grace: impl Fn(usize) -> Option<Duration>) -> bool {
         let choose = || {
             let all = self.by_address.values();
@@ -118,7 +127,7 @@ impl Open {
     }
 }
 
-/// See the [module](self).
+/// The open connections of one port, and the limits on their number.
 pub(super) struct Table {
     connections: usize,
     excess: usize,
@@ -152,18 +161,19 @@ impl Table {
     }
 
     fn lock(&self) -> MutexGuard<'_, Open> {
-        // Nothing panics while it is held.
+        // No code panics while it holds this lock, so poisoning can be ignored.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Finds a place for a new connection. Another one may be closed for it.
+    /// Reserves a slot for a new connection, evicting another connection if necessary. Returns `None` if no slot can be
+    /// freed.
     pub fn admit(&self, connection: &Arc<Connection>) -> Option<Place> {
         let mut open = self.lock();
         let has_too_many_unverified = open.by_class[Class::Unverified as usize] >= self.max_unverified;
         if has_too_many_unverified || open.by_class.iter().sum::<usize>() >= self.connections + self.excess {
             let own = open.held_by(connection.address());
             let grace = |held| match self.when_full {
-                // While it waits, the port accepts nobody else.
+                // Keep the grace period short, because the port accepts no other client while the new connection waits.
                 WhenFull::Wait => Some(GRACE),
                 WhenFull::Refuse | WhenFull::Evict if held < own => Some(HANDSHAKE_GRACE),
                 WhenFull::Refuse | WhenFull::Evict => Some(Duration::ZERO),
@@ -181,7 +191,8 @@ impl Table {
         Some(Place(connection.clone()))
     }
 
-    /// Closes a verified connection for an address that has `own` connections with its new one.
+    /// Tries to evict a verified connection to make room for a new client. `own` is the number of connections from that
+    /// client's address, including the new connection.
     fn evict_served(&self, open: &mut Open, own: usize) -> bool {
         open.evict(Class::Served, |held| match self.when_full {
             WhenFull::Refuse => (held > own).then_some(Duration::ZERO),
@@ -190,7 +201,8 @@ impl Table {
         })
     }
 
-    /// Marks a connection as verified or not. A verified one for which no place is free is an excess connection.
+    /// Marks a connection as verified or unverified. If no slot is free for another verified connection, it becomes an
+    /// excess connection, whose requests are refused.
     pub fn classify(&self, connection: &Connection, is_verified: bool) {
         let mut open = self.lock();
         let own = open.held_by(connection.address());
@@ -207,7 +219,7 @@ impl Table {
         open.insert(connection);
     }
 
-    /// Counts and logs that a connection has found no place.
+    /// Counts and logs that a connection was refused because the port is full.
     pub fn refused(&self) {
         self.counts.closed(Reason::Refused);
         let limit = self.connections;
@@ -222,7 +234,7 @@ impl Table {
         }
     }
 
-    /// Frees some file descriptors.
+    /// Closes some idle connections to free file descriptors.
     pub fn shed(&self) {
         let mut open = self.lock();
         let closed = (0..SHED).take_while(|_| open.evict(Class::Unverified, |_| Some(GRACE)));
@@ -232,7 +244,7 @@ impl Table {
     }
 }
 
-/// A connection's place in its table. Dropping it frees the place.
+/// A connection's slot in its port's table. Dropping this value frees the slot.
 pub(super) struct Place(Arc<Connection>);
 
 impl Drop for Place {

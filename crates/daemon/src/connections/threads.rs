@@ -1,7 +1,7 @@
-//! Threads that serve connections.
+//! A pool of threads that serve connections.
 //!
-//! HTTP/2 is most of the cost of a request. On a machine with enough processors these threads do that work, and the
-//! thread of the actors has more time for the actors. Every connection stays on one thread.
+//! Most of a request's CPU time goes into HTTP/2. On a machine with enough CPUs, these threads take over that work from
+//! the single thread that runs the MetaServer's actors. Each connection stays on one thread.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{io, thread};
@@ -16,7 +16,7 @@ const MAX_THREADS: usize = 8;
 /// With fewer processors than this, further threads only compete with the thread of the actors.
 const MIN_PROCESSORS: usize = 4;
 
-/// Threads with one runtime each. Dropping this ends them, and all work on them.
+/// A set of threads, each with its own Tokio runtime. Dropping the set stops the threads and cancels their tasks.
 pub struct Threads {
     handles: Vec<Handle>,
     next: AtomicUsize,

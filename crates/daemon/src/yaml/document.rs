@@ -1,7 +1,8 @@
-//! Keeps the text of a YAML file as it was typed, and knows the line of each field.
+//! Parses YAML so that values keep the spelling that was typed, and records the line of each field for error messages.
 //!
-//! YAML parsers read `NO` as false, `007` as 7 and `1.10` as 1.1 before they know what a field expects. So each such word is put into
-//! quotes first, and a field that expects a number or a truth value converts the text.
+//! YAML parsers read `NO` as false, `007` as 7 and `1.10` as 1.1 before they know which type a field expects. So this
+//! module first puts each such word into quotes. A field that expects a number or a boolean then converts the quoted
+//! text.
 
 use std::collections::BTreeSet;
 
@@ -12,28 +13,29 @@ use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 #[derive(Debug, Clone, Default)]
 pub struct Document {
     text: String,
-    /// In the order of the text.
+    /// All fields, in the order in which they appear in the text.
     fields: Vec<Field>,
 }
 
 #[derive(Debug, Clone)]
 struct Field {
-    /// Such as `raft.peers[1].id`.
+    /// The field's full name, such as `raft.peers[1].id`.
     name: String,
-    /// Its own key; empty for an item of a list.
+    /// The last key in the field's name, or an empty string for an item of a list.
     key: String,
-    /// Where it begins in the text with quotes, both from 1.
+    /// The line and column at which the field begins, both counted from 1, in the text after quotes were added.
     at: (usize, usize),
 }
 
-/// A mapping or a list that has not ended, with its name.
+/// A mapping or list whose end the parser has not reached yet. The first value is its full name.
 enum Open {
-    /// With the name of the field whose value comes next.
+    /// A mapping. The second value is the name of the field whose value comes next, once its key has been read.
     Mapping(String, Option<String>),
     List(String, usize),
 }
 
-/// Whether a parser could turn this word into a value that is written differently. `null` means "nothing" only as a field's value.
+/// Returns whether a YAML parser might convert `word` into a value with a different spelling. `null` stays unquoted
+/// only if `may_be_null` is set, that is, when it is a field's value.
 fn needs_quotes(word: &str, may_be_null: bool) -> bool {
     let is_exact = ["true", "false", ""].contains(&word)
         || may_be_null && ["null", "Null", "NULL"].contains(&word)
@@ -44,10 +46,11 @@ fn needs_quotes(word: &str, may_be_null: bool) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(&byte))
 }
 
-/// An error of the syntax ends the events. The parser that reads the result reports it.
+/// Returns `typed` with quotes around the words that a parser might alter. After a syntax error the rest is copied
+/// unchanged, and the parser that reads the result reports the error.
 fn with_quotes(typed: &str) -> String {
     let (mut text, mut copied) = (String::new(), 0);
-    // Keys and the items of lists.
+    // Collect the positions of keys and list items, where `null` is an ordinary word.
     let starts = BTreeSet::from_iter(fields_of(typed).into_iter().map(|field| field.at));
     for (event, span) in Parser::new_from_str(typed).map_while(Result::ok) {
         if let Event::Scalar {
@@ -112,7 +115,7 @@ fn fields_of(text: &str) -> Vec<Field> {
 }
 
 impl Document {
-    /// Takes any text.
+    /// Prepares `typed` for parsing. This never fails; syntax errors are reported by [`Document::parse`].
     pub fn new(typed: &str) -> Document {
         let text = with_quotes(typed);
         Document {
@@ -121,22 +124,24 @@ impl Document {
         }
     }
 
-    /// The text for any YAML parser. It has the same lines as the typed one.
+    /// Returns the text with the added quotes, which any YAML parser can read. Its line numbers match the original
+    /// text.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Its content.
+    /// Deserializes the document into a `T`.
     ///
     /// # Errors
     /// The message names the field and the line.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, String> {
         let options = serde_saphyr::options! {
-            // It would quote the lines around the error.
+            // A snippet would quote the lines around the error, which may contain a secret.
             with_snippet: false,
             coerce_quoted_scalars: true,
             reject_unsupported_tags: true,
-            // Many users may share one anchor. The limits of the whole size stay.
+            // Allow many aliases per anchor, because many user entries may refer to one anchor. The limits on the total
+            // size still apply.
             budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
         };
         serde_saphyr::from_str_with_options(&self.text, options).map_err(|error| {
@@ -147,7 +152,7 @@ impl Document {
             else {
                 return why;
             };
-            // The quotes have moved the columns.
+            // Remove the column from the message: the added quotes have shifted it.
             let why = why.replace(
                 &format!("line {}, column {}", at.0, at.1),
                 &format!("line {}", at.0),
@@ -159,13 +164,15 @@ impl Document {
         })
     }
 
-    /// The line of the field with this name, such as `raft.peers[1].id`, or of the nearest field above it.
+    /// Returns the line of the field `name`, such as `raft.peers[1].id`. If that field is missing, returns the line of
+    /// its nearest ancestor.
     pub fn line(&self, name: &str) -> Option<usize> {
         let above = self.fields.iter().filter(|field| is_within(name, &field.name));
         above.max_by_key(|field| field.name.len()).map(|field| field.at.0)
     }
 
-    /// Adds the line to a message about the field `name`. If the message names a key below that field, it is the line of that key.
+    /// Appends a line number to the message `why` about the field `name`. If the message mentions a key nested in that
+    /// field, the line of that key is used.
     pub fn with_line(&self, name: &str, why: &str) -> String {
         // A message may spell `NoncurrentDays` as `noncurrent_days`.
         let plain = |word: &str| word.to_lowercase().replace('_', "");
@@ -175,7 +182,7 @@ impl Document {
         );
         let is_named = |field: &&Field| !field.key.is_empty() && words.contains(&plain(&field.key));
         let mut found = name;
-        // Each step goes deeper, to the first such key.
+        // Descend repeatedly to the first nested key that the message mentions.
         while let Some(below) = self
             .fields
             .iter()
@@ -191,7 +198,7 @@ impl Document {
     }
 }
 
-/// Whether a field is the field `above`, or lies below it.
+/// Returns whether the field `name` is the field `above` or is nested in it.
 fn is_within(name: &str, above: &str) -> bool {
     let rest = name.strip_prefix(above);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))

@@ -1,4 +1,4 @@
-//! The settings of buckets and the locks of objects, to and from the messages of `minfs.proto`.
+//! Converts S3 bucket settings and object locks to and from the messages of `minfs.proto`.
 
 use minfs_proto::limits::{MAX_ACCESS_BYTES, MAX_RETENTION_YEARS};
 use minfs_proto::object_keys::{CHANGING_FIELDS, MAX_KEY_BYTES};
@@ -9,7 +9,7 @@ use super::{DecodeError, invalid};
 use crate::domain::command::{ClientOp, VersionChange};
 use crate::domain::state::{BucketLock, ObjectLock, Period, RetentionMode};
 
-/// Encodes the mode of a retention.
+/// Encodes the retention mode of an object lock.
 pub fn retention_mode_to_proto(mode: Option<RetentionMode>) -> i32 {
     i32::from(match mode {
         None => v1::RetentionMode::None,
@@ -18,10 +18,10 @@ pub fn retention_mode_to_proto(mode: Option<RetentionMode>) -> i32 {
     })
 }
 
-/// Decodes the same.
+/// Decodes the retention mode of an object lock. Returns `None` if no retention is set.
 ///
 /// # Errors
-/// When it is unknown.
+/// Fails if the mode is unknown.
 pub fn retention_mode_from_proto(mode: i32) -> Result<Option<RetentionMode>, DecodeError> {
     match v1::RetentionMode::try_from(mode) {
         Ok(v1::RetentionMode::None) => Ok(None),
@@ -31,7 +31,7 @@ pub fn retention_mode_from_proto(mode: i32) -> Result<Option<RetentionMode>, Dec
     }
 }
 
-/// Encodes the object lock of a bucket.
+/// Encodes a bucket's object lock configuration.
 pub fn bucket_lock_to_proto(lock: BucketLock) -> v1::BucketLock {
     let (days, years) = match lock.default {
         None => (0, 0),
@@ -42,10 +42,10 @@ pub fn bucket_lock_to_proto(lock: BucketLock) -> v1::BucketLock {
     v1::BucketLock { mode, days, years }
 }
 
-/// Decodes the same.
+/// Decodes a bucket's object lock configuration.
 ///
 /// # Errors
-/// When its period is not possible.
+/// Fails if the default retention is invalid. It needs a mode, and a period within the limit in either days or years.
 pub fn bucket_lock_from_proto(lock: v1::BucketLock) -> Result<BucketLock, DecodeError> {
     const MAX_DAYS: u32 = MAX_RETENTION_YEARS * 365;
     let default = match (retention_mode_from_proto(lock.mode)?, lock.days, lock.years) {
@@ -61,7 +61,8 @@ pub fn bucket_lock_from_proto(lock: v1::BucketLock) -> Result<BucketLock, Decode
     Ok(BucketLock { default })
 }
 
-/// The lock of a version as clients see it. `None`: it never had one.
+/// Encodes the lock of an object version for clients. Returns `None` if neither a retention nor a legal hold status is
+/// set.
 pub fn object_lock_to_proto(lock: ObjectLock) -> Option<v1::ObjectLock> {
     let retention = lock
         .retention

@@ -1,8 +1,9 @@
-//! Which format of the state a command needs. The leader asks before it proposes a command, so that no member gets a command
-//! that it cannot apply during a rolling upgrade.
+//! Determines which format version of the state a command needs. The leader checks this before it proposes a command,
+//! so that no member receives a command that it cannot apply during a rolling upgrade.
 //!
-//! Invariant: the matches of [`format_of`] name every operation. A new operation does not compile until it has its gate from
-//! [`formats`](crate::domain::formats).
+//! Invariant: the `match` expressions behind [`format_of`] list every operation and have no wildcard arm. So a new
+//! operation does not compile until it is given a gate: a constant in [`formats`](crate::domain::formats) that names
+//! the first format with that operation.
 
 use minfs_leases::Manner;
 use minfs_proto::metadata::ANONYMOUS;
@@ -15,7 +16,7 @@ use crate::domain::command::{
 };
 use crate::domain::formats::*;
 
-/// The oldest format that has this command. A server that reads only older ones cannot apply it.
+/// Returns the oldest format that supports `command`. A server that reads only older formats cannot apply the command.
 pub fn format_of(command: &Command) -> u32 {
     let of_subject = match &command.caller.subject {
         Subject::Anyone => OLDEST_FORMAT,
@@ -184,14 +185,16 @@ fn format_of_mount_op(op: &MountOp) -> u32 {
     }
 }
 
-/// Removes what members of this format cannot read from a client's command, if the command can do without.
+/// Removes optional fields that are newer than `format` from a client's command, so that members of an older release
+/// can apply the command. Fields that the command depends on stay.
 pub fn drop_newer_fields(command: &mut Command, format: u32) {
     if format < WITH_KEY_LIMITS
         && let Subject::User(credential) = &mut command.caller.subject
     {
         credential.limits.retain(|limit| !is_by_key(limit));
     }
-    // There is one user then, who may do everything.
+    // Before the format that added users, the only user is the administrator, who may do everything. `Subject::Anyone`
+    // means the same, and older members can read it.
     if let Subject::User(Credential {
         user,
         key: None,
@@ -230,7 +233,8 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
             {
                 checksums.crc32c = None;
             }
-            // `format_of` holds back every other command that is too new.
+            // Other operations have no optional fields to drop. If one is too new, the leader's check with `format_of`
+            // keeps it out of the log.
             _ => {}
         }
     }

@@ -1,4 +1,4 @@
-//! Commands and their answers to and from the messages of `raft.proto`.
+//! Converts commands and their outcomes to and from the messages of `raft.proto`, and computes request digests.
 
 use minfs_leases::table::Revocation;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
@@ -58,13 +58,18 @@ fn op_to_proto(op: &Op) -> pb::command::Op {
     }
 }
 
-/// A digest of what a client asks for. Repeats of a request have the same digest. Two different requests have the same
-/// one with a probability of 1 in 2^64. Never 0, except for upkeep, which clients do not repeat, and for the
-/// requests of sessions, which have numbers.
+/// Returns a digest of a client's request, which tells a retry from a different request with the same request id.
 ///
-/// It is the XXH3-64 of the encoded operations. The leader's plans and encrypted secrets are left out, because they differ
-/// at every attempt, and the CRC-32C, `before` and the purpose of a copy, because old members do not see them. The replicated state stores the digest, so
-/// it must not change.
+/// Retries have the same digest, and two different requests collide with a probability of 1 in 2^64. The digest is 0
+/// only where none is needed: for upkeep, which no client retries, and for requests of mount sessions, which have
+/// sequence numbers.
+///
+/// The digest is the XXH3-64 of the encoded operations, without these fields:
+///
+/// - The leader's allocation plans and encrypted secrets, because they differ in every attempt.
+/// - The CRC-32C, `before` and the purpose of a copy, because members of older releases do not know these fields.
+///
+/// The replicated state stores digests, so the way they are computed must never change.
 pub fn digest(op: &Op) -> u64 {
     let mut bytes = match op {
         Op::Upkeep(_) | Op::Session(_) => return 0,
@@ -86,7 +91,7 @@ pub fn digest(op: &Op) -> u64 {
             }
             Some(Operation::Put(put)) => {
                 put.plan = None;
-                // Its hash is as good, and the content is not copied.
+                // Substitute the content's hash, which identifies the content just as well and avoids copying it.
                 put.content = xxh3_64(&put.content).to_be_bytes().to_vec().into();
             }
             Some(Operation::Lease(v1::Lease {
@@ -104,7 +109,8 @@ pub fn digest(op: &Op) -> u64 {
     xxh3_64(&bytes).max(1)
 }
 
-/// The digest of a request by `subject`. So nobody gets the answer to another user's request.
+/// Returns the digest of a request together with the name of the user who sent it. So a user who reuses another user's
+/// request id does not get that user's stored answer.
 pub fn digest_by(subject: &Subject, op: &Op) -> u64 {
     match subject {
         Subject::User(Credential { user, .. }) if user != ADMIN => {
@@ -247,7 +253,7 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
 /// Decodes a command.
 ///
 /// # Errors
-/// When a part is missing or impossible.
+/// Fails if a required field is missing or a value is invalid.
 pub fn command_from_proto(command: pb::Command) -> Result<Command, DecodeError> {
     let op = command
         .op
@@ -454,7 +460,7 @@ pub fn applied_to_proto(applied: &Applied) -> pb::Outcome {
 /// Decodes the answer to a command.
 ///
 /// # Errors
-/// When a part is missing or impossible.
+/// Fails if a required field is missing or a value is invalid.
 pub fn applied_from_proto(outcome: pb::Outcome) -> Result<Applied, DecodeError> {
     use pb::outcome::Result as P;
     Ok(
@@ -542,7 +548,7 @@ pub fn refusal_to_proto(refusal: &Refusal) -> pb::Refusal {
 /// Decodes a refusal.
 ///
 /// # Errors
-/// When its kind is unknown.
+/// Fails if the kind of refusal is unknown.
 pub fn refusal_from_proto(refusal: pb::Refusal) -> Result<Refusal, DecodeError> {
     let kind = match refusal.kind {
         1 => RefusalKind::InvalidArgument,

@@ -1,4 +1,4 @@
-//! The operations on leases, to and from their messages.
+//! Converts lease operations to and from their protobuf messages.
 
 use minfs_leases::records::Room;
 use minfs_leases::table::MAX_GIVEN_BACK;
@@ -86,7 +86,8 @@ pub(super) fn need_from_proto(need: u32) -> Result<Need, DecodeError> {
     known.ok_or_else(|| invalid(format!("unknown need of a directory: {need}")))
 }
 
-/// The answer to a write lease below the quota of a directory.
+/// Encodes the answer to a request for a write lease in a tree with a quota. The answer names the directory that has
+/// the quota, and the bytes and files of it that are booked for the mount.
 pub fn booked_to_proto(InodeId(quota): InodeId, Room { bytes, files }: Room) -> v1::Booked {
     v1::Booked { quota, bytes, files }
 }

@@ -1,6 +1,7 @@
-//! The operations of mounts, to and from the messages of `minfs.proto`.
+//! Converts the operations of mounts to and from the messages of `minfs.proto`.
 //!
-//! Decoding refuses what is wrong in every state, with a message for the client.
+//! Decoding rejects requests that are invalid regardless of the file system's state. The error messages are meant for
+//! the client.
 
 use minfs_proto::blocks::MAX_INLINE_BYTES;
 use minfs_proto::ids::{BlockId, InodeId};
@@ -45,10 +46,10 @@ pub(super) fn session_group_to_proto(group: &SessionGroup) -> v1::SessionRequest
     }
 }
 
-/// Decodes a request of a session.
+/// Decodes a numbered request of a mount's session.
 ///
 /// # Errors
-/// When a part is missing or wrong.
+/// Fails if a required field is missing or a value is invalid.
 pub fn session_group_from_proto(request: v1::SessionRequest) -> Result<SessionGroup, DecodeError> {
     if request.number == 0 || request.steps.len() > MAX_OPERATIONS {
         return Err(invalid(format!(
@@ -135,7 +136,7 @@ pub(super) fn handle_from_proto(handle: Option<v1::Handle>) -> Result<Handle, De
     }
 }
 
-/// Encodes the kind of a special file, and its device.
+/// Encodes the kind of a special file and its device number. The number is 0 unless the file is a device.
 pub fn special_to_proto(special: Option<Special>) -> (v1::Special, u64) {
     match special {
         None => (v1::Special::None, 0),
@@ -146,7 +147,7 @@ pub fn special_to_proto(special: Option<Special>) -> (v1::Special, u64) {
     }
 }
 
-/// Decodes the same.
+/// Decodes the kind of a special file and its device number. Returns `None` if the file is not special.
 ///
 /// # Errors
 /// When the kind is unknown.
@@ -281,7 +282,8 @@ pub(super) fn lock_from_proto(lock: v1::Lock) -> Result<MountOp, DecodeError> {
     Ok(MountOp::Lock { file, lock, action })
 }
 
-/// Encodes a lock that is in the way. Its owner and its kind are left out.
+/// Encodes the existing file lock that conflicts with a requested lock. The message omits the lock's owner and whether
+/// it is a `flock` lock.
 pub fn conflict_to_proto(session: SessionId, lock: &Lock) -> v1::LockConflict {
     v1::LockConflict {
         session: session.0,

@@ -1,7 +1,8 @@
-//! The operations of clients, to and from the messages of `minfs.proto`. The log stores the same messages that clients
-//! send.
+//! Converts client operations to and from the messages of `minfs.proto`. The Raft log stores the same messages that
+//! clients send.
 //!
-//! Decoding refuses what is wrong in every state, with a message for the client.
+//! Decoding rejects requests that are invalid regardless of the file system's state. The error messages are meant for
+//! the client.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,8 @@ use crate::domain::command::{
 };
 use crate::domain::state::{Checksums, Quota, Stamp};
 
-/// The longest `md5`. An MD5 in hexadecimal has 32 bytes. A client may send something else, and it is kept.
+/// The maximum length of the `md5` field, in bytes. A hexadecimal MD5 takes only 32 bytes, but a client may send any
+/// other text, which is stored as it is.
 const MAX_MD5_BYTES: usize = 256;
 
 /// The longest name of a snapshot.
@@ -244,7 +246,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
 /// Decodes an operation.
 ///
 /// # Errors
-/// When a part is missing or wrong.
+/// Fails if a required field is missing or a value is invalid.
 pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, DecodeError> {
     let operation = operation.operation;
     Ok(match operation.ok_or_else(|| invalid("an operation is empty"))? {
@@ -381,10 +383,10 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
     })
 }
 
-/// Checks the key of an object.
+/// Validates the key of an S3 object and returns it.
 ///
 /// # Errors
-/// No object can have it.
+/// Fails if the key is empty, is too long or contains a NUL character.
 pub fn key_from_proto(key: String) -> Result<String, DecodeError> {
     match (1..=MAX_KEY_BYTES).contains(&key.len()) && !key.contains('\0') {
         true => Ok(key),
@@ -450,7 +452,8 @@ pub(super) fn plan_to_proto(plan: &AllocationPlan) -> v1::AllocationPlan {
     }
 }
 
-/// Without wishes, a command has the bytes that it has in every release.
+/// Returns `None` if the client has no placement wishes. The field is then omitted, so the command encodes to the same
+/// bytes as in releases without that field.
 fn wishes_to_proto(wishes: &v1::Wishes) -> Option<v1::Wishes> {
     Some(wishes.clone()).filter(|wishes| *wishes != v1::Wishes::default())
 }
@@ -624,7 +627,7 @@ pub(super) fn target_to_proto(target: &Target) -> v1::Target {
     }
 }
 
-/// Decodes what a request is about.
+/// Decodes the target of a request: a starting directory and a path below it. Directory 0 means the root.
 ///
 /// # Errors
 /// When the path is not valid.
@@ -643,7 +646,7 @@ pub fn target_from_proto(target: Option<v1::Target>) -> Result<Target, DecodeErr
     })
 }
 
-/// Encodes a moment.
+/// Encodes a moment in the history. The present is encoded as 0.
 pub fn moment_to_proto(at: Stamp) -> u64 {
     match at {
         Stamp::PRESENT => 0,
@@ -651,7 +654,7 @@ pub fn moment_to_proto(at: Stamp) -> u64 {
     }
 }
 
-/// Decodes a moment.
+/// Decodes a moment in the history. 0 means the present.
 pub fn moment_from_proto(at: u64) -> Stamp {
     match at {
         0 => Stamp::PRESENT,
@@ -659,7 +662,8 @@ pub fn moment_from_proto(at: u64) -> Stamp {
     }
 }
 
-/// `None` when nothing changes: most files have no attributes of their own.
+/// Encodes a change of attributes. Returns `None` for an empty change, which is common because most files keep the
+/// default attributes.
 pub(super) fn attributes_to_proto(change: &AttributeChange) -> Option<v1::AttributeChange> {
     let mut message = v1::AttributeChange {
         mode: change.mode,

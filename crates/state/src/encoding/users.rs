@@ -1,4 +1,5 @@
-//! Who asks, and changes of users, to and from the messages of `raft.proto` and `admin.proto`.
+//! Converts callers' credentials and changes to user accounts to and from the messages of `raft.proto` and
+//! `admin.proto`.
 
 use minfs_proto::admin as pb;
 use minfs_proto::admin::user_change::Change as P;
@@ -9,7 +10,7 @@ use super::{DecodeError, invalid};
 use crate::domain::command::{Credential, Limit, Subject, UserChange, UserOp};
 use crate::domain::state::Right;
 
-/// Encodes a right at a path.
+/// Encodes a grant, which is a right and the path at which the right applies.
 pub fn grant_to_proto(path: &str, right: Right) -> pb::Grant {
     let right = match right {
         Right::Read => pb::Right::Read,
@@ -22,7 +23,7 @@ pub fn grant_to_proto(path: &str, right: Right) -> pb::Grant {
     }
 }
 
-/// Decodes a right at a path.
+/// Decodes a grant into its path and its right.
 ///
 /// # Errors
 /// When the path is not valid, or the right is unknown.
@@ -33,7 +34,7 @@ pub fn grant_from_proto(grant: &pb::Grant) -> Result<(CleanPath, Right), DecodeE
 /// Decodes a right.
 ///
 /// # Errors
-/// When it is unknown.
+/// Fails if the right is unknown.
 pub fn right_from_proto(right: i32) -> Result<Right, DecodeError> {
     match pb::Right::try_from(right) {
         Ok(pb::Right::Read) => Ok(Right::Read),
@@ -47,7 +48,7 @@ fn path(path: &str) -> Result<CleanPath, DecodeError> {
     CleanPath::parse(path).map_err(|error| invalid(error.0))
 }
 
-/// Encodes a change of a user.
+/// Encodes a change to a user account.
 pub fn user_op_to_proto(op: &UserOp) -> pb::UserChange {
     let change = match &op.change {
         UserChange::Add { uid, groups } => P::Add(pb::NewUser {
@@ -69,10 +70,10 @@ pub fn user_op_to_proto(op: &UserOp) -> pb::UserChange {
     }
 }
 
-/// Decodes a change of a user.
+/// Decodes a change to a user account.
 ///
 /// # Errors
-/// When a part is missing or impossible.
+/// Fails if a required field is missing or a value is invalid.
 pub fn user_op_from_proto(change: pb::UserChange) -> Result<UserOp, DecodeError> {
     let pb::UserChange { user, change } = change;
     let change = match change {
@@ -95,7 +96,8 @@ pub fn user_op_from_proto(change: pb::UserChange) -> Result<UserOp, DecodeError>
     Ok(UserOp { user, change })
 }
 
-/// Encodes whose rights count. `None`: everything is allowed.
+/// Encodes the subject of a command: the identity whose rights are checked. Returns `None` for `Subject::Anyone`, who
+/// may do everything.
 pub(super) fn subject_to_proto(subject: &Subject) -> Option<raft::Subject> {
     let limit = |limit: &Limit| {
         let limit = match limit {
@@ -132,10 +134,11 @@ pub(super) fn subject_to_proto(subject: &Subject) -> Option<raft::Subject> {
     }
 }
 
-/// Decodes whose rights count.
+/// Decodes the subject of a command: the identity whose rights are checked.
 ///
 /// # Errors
-/// When a limit is unknown: to ignore it would allow too much.
+/// Fails if the credential contains an unknown restriction. Ignoring the restriction would give the caller too many
+/// rights.
 pub(super) fn subject_from_proto(subject: Option<raft::Subject>) -> Result<Subject, DecodeError> {
     let Some(raft::Subject {
         user,

@@ -1,9 +1,10 @@
-//! The names that changed lately, for clients that watch a directory; and the recalls of leases, for mounts.
+//! Keeps the recently changed names in memory, for clients that watch a directory. Also wakes the tasks that wait for
+//! the recall of a mount's lease.
 //!
-//! The writer publishes them after each transaction. Each node does so for itself, and stamps are the same on all nodes:
-//! a client can continue at another node.
+//! The writer of the state publishes changes and recalls after each transaction. Each node keeps its own list of
+//! changes. Stamps are the same on all nodes, so a watching client can resume at another node from its last stamp.
 //!
-//! Invariant: between `RecentChanges::floor` and the last stamp no changed name is missing.
+//! Invariant: the list contains every name that changed after the stamp `RecentChanges::floor`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use tokio::sync::Notify;
 
 use crate::domain::state::{SessionId, Stamp};
 
-/// The most names that are remembered: some MiB.
+/// The maximum number of changed names that are kept. They take a few MiB of memory.
 const MAX_NAMES: usize = 100_000;
 
 /// The names that one log entry changed.
@@ -21,13 +22,14 @@ const MAX_NAMES: usize = 100_000;
 pub struct ChangedNames {
     /// The stamp of the last change in the entry.
     pub stamp: Stamp,
-    /// A directory and a name in it. It stands for something else now, or for nothing.
+    /// The names that were created, changed or removed, each with the inode of its directory.
     pub names: Vec<(InodeId, String)>,
-    /// Those of them that were directories with content, and are deleted. It may have others, too.
+    /// The subset of `names` that were non-empty directories and have been deleted. The list may also contain false
+    /// positives.
     pub deleted_trees: Vec<(InodeId, String)>,
 }
 
-/// The last changed names, oldest first.
+/// The most recently changed names, oldest first.
 #[derive(Debug, Default)]
 pub struct RecentChanges {
     /// Changes up to this stamp are forgotten.
@@ -37,7 +39,7 @@ pub struct RecentChanges {
 }
 
 impl RecentChanges {
-    /// Remembers nothing of the changes up to `floor`.
+    /// Creates an empty list that will record the changes after the stamp `floor`.
     pub(super) fn since(floor: Stamp) -> Self {
         RecentChanges {
             floor,
@@ -56,7 +58,8 @@ impl RecentChanges {
         }
     }
 
-    /// The changes of up to `most` entries after `stamp`; `None` if some of them are forgotten.
+    /// Returns the names that changed after `stamp`, for up to `most` log entries. Returns `None` if the list does not
+    /// reach back to `stamp`.
     pub fn after(&self, stamp: Stamp, most: usize) -> Option<Vec<Arc<ChangedNames>>> {
         if stamp < self.floor {
             return None;
@@ -66,7 +69,8 @@ impl RecentChanges {
     }
 }
 
-/// Wakes those who wait for the recall of a lease. Sessions share the places, so nothing has to be removed.
+/// Wakes the tasks that wait for the recall of a lease. Sessions share a fixed number of notifiers, chosen by session
+/// id, so nothing has to be cleaned up when a session ends.
 pub(super) struct Recalls([Notify; 251]);
 
 impl Default for Recalls {

@@ -1,4 +1,9 @@
-//! The records' encoding, in protobuf. The keys are in [`super::tables`]. An incompatible change needs a new
+//! Encodes and decodes the values of the state's records as protobuf messages.
+//!
+//! [`super::tables`] defines the keys, and calls this module for every record that it reads or writes. This file
+//! handles blocks, DataServers, counters and stored requests. Begin with `names` for files and directories.
+//!
+//! The state hash covers these bytes, so all nodes must encode a record identically. An incompatible change needs a new
 //! [`FORMAT`](encoding::FORMAT).
 
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
@@ -28,19 +33,19 @@ pub use names::{
 };
 pub use users::{decode_user, encode_user};
 
-/// The block size that runs leave out.
+/// The default block size in bytes. To save space, a run with this block size does not store it.
 const USUAL_BLOCK_SIZE: u64 = 4 << 20;
 
-/// The key has the first block.
+/// The stored form of a run of blocks. The number of the first block is in the record's key.
 #[derive(Clone, PartialEq, Message)]
 struct RunRecord {
     /// The number of blocks beyond the first.
     #[prost(uint64, tag = "1")]
     more_blocks: u64,
-    /// 0: [`USUAL_BLOCK_SIZE`].
+    /// The block size in bytes. 0 stands for [`USUAL_BLOCK_SIZE`].
     #[prost(uint64, tag = "2")]
     block_size: u64,
-    /// 0: the number of servers.
+    /// The replication factor. 0 means that it equals the length of `servers`.
     #[prost(uint32, tag = "3")]
     replication: u32,
     #[prost(uint32, repeated, tag = "4")]
@@ -51,10 +56,10 @@ struct RunRecord {
     size: u64,
     #[prost(uint64, tag = "7")]
     more_references: u64,
-    /// Absent: the write is finalized.
+    /// The details of the write while it is open. Absent once the write is finalized.
     #[prost(message, optional, tag = "8")]
     open: Option<OpenRecord>,
-    /// Since format 15. 0: replicas.
+    /// The number of the erasure coding scheme, or 0 if the blocks are replicated. Added in format 15.
     #[prost(uint32, tag = "9")]
     scheme: u32,
 }
@@ -73,19 +78,20 @@ struct OpenRecord {
     size: u64,
     #[prost(uint64, tag = "6")]
     inode: u64,
-    /// Since format 12, like the next two. Empty: there is no reservation.
+    /// The directories in which the write has reserved quota; empty if it has no reservation. This field and the two
+    /// `growth_` fields were added in format 12.
     #[prost(uint64, repeated, tag = "7")]
     reserved_in: Vec<u64>,
     #[prost(uint64, tag = "8")]
     growth_bytes: u64,
     #[prost(uint64, tag = "9")]
     growth_files: u64,
-    /// Since format 13.
+    /// Added in format 13.
     #[prost(bool, tag = "10")]
     for_write: bool,
 }
 
-/// Since format 12.
+/// A list of pieces (ranges of blocks) whose references have yet to be released. Added in format 12.
 #[derive(Clone, PartialEq, Message)]
 struct PiecesRecord {
     #[prost(uint64, repeated, tag = "1")]
@@ -124,13 +130,13 @@ struct DataServerRecord {
     zone: String,
     #[prost(enumeration = "pb::DataServerMode", tag = "6")]
     mode: i32,
-    /// The end of a maintenance.
+    /// The time at which maintenance mode ends, in Unix milliseconds.
     #[prost(int64, tag = "7")]
     until_ms: i64,
-    /// Since format 13.
+    /// Added in format 13.
     #[prost(bool, tag = "8")]
     assembles: bool,
-    /// Since format 15, like the next one.
+    /// This field and `encryption` were added in format 15.
     #[prost(bool, tag = "9")]
     assembles_wide: bool,
     #[prost(message, optional, tag = "10")]
@@ -163,31 +169,31 @@ struct CountersRecord {
     epoch_from: u64,
     #[prost(uint32, tag = "12")]
     format: u32,
-    /// Since format 11, like the next one.
+    /// This field and `adoption_last` were added in format 11.
     #[prost(fixed64, tag = "13")]
     adoption_done: u64,
     #[prost(fixed64, tag = "14")]
     adoption_last: u64,
-    /// Since format 12, like the next one. 0: none.
+    /// An inode number, or 0 for `None`. This field and `latest_horizon` were added in format 12.
     #[prost(uint64, tag = "15")]
     uncounted_from: u64,
     #[prost(fixed64, tag = "16")]
     latest_horizon: u64,
-    /// Since format 13.
+    /// Added in format 13.
     #[prost(uint64, tag = "17")]
     sessions: u64,
     #[prost(uint64, tag = "24")]
     patched_blocks: u64,
     #[prost(message, optional, tag = "25")]
     lock_clock: Option<object_lock::ClockRecord>,
-    /// Since format 15, like the next ones.
+    /// This field, `coded_below` and `encryption_required` were added in format 15.
     #[prost(message, optional, tag = "26")]
     erasure: Option<pb::Erasure>,
     #[prost(uint64, tag = "27")]
     coded_below: u64,
     #[prost(bool, tag = "28")]
     encryption_required: bool,
-    /// Since format 16.
+    /// Added in format 16.
     #[prost(fixed64, tag = "29")]
     last_erased: u64,
     #[prost(message, repeated, tag = "30")]

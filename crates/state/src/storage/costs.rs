@@ -1,6 +1,7 @@
-//! Measures whose commands take long to apply. The queue of proposals slows these callers down.
+//! Measures which callers' commands are slow to apply, so that the leader's queue of proposals can throttle these
+//! callers.
 //!
-//! The times are this node's own. They never change what a command does.
+//! The measurements are local to this node and are not replicated. They never affect the result of a command.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,27 +11,28 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::domain::command::Command;
 
-/// Commands that take less are not reported.
+/// A caller's commands are reported only if applying them takes at least this much CPU time.
 const NOTICEABLE: Duration = Duration::from_millis(5);
 
 /// The most callers that are reported at once.
 const MAX_CALLERS: usize = 1024;
 
-/// What the commands of one caller in one log entry took.
+/// The cost of applying one caller's consecutive commands in one log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cost {
-    /// CPU time.
+    /// The CPU time spent on applying the commands.
     pub time: Duration,
-    /// How many operations they had.
+    /// The number of operations in the commands.
     pub operations: usize,
 }
 
-/// The last noticeable cost of each caller, by [`Caller::tenant`](crate::domain::command::Caller::tenant). Clones share them.
+/// The latest reported cost of each caller, keyed by [`Caller::tenant`](crate::domain::command::Caller::tenant). All
+/// clones share the same map.
 #[derive(Clone, Debug, Default)]
 pub struct ApplyCosts(Arc<Mutex<HashMap<String, Cost>>>);
 
 impl ApplyCosts {
-    /// Runs `apply` for each command in order, and measures it.
+    /// Calls `apply` for each command in order, and reports the tenants whose commands took noticeable CPU time.
     pub(super) fn measure<T, E>(
         &self,
         commands: &[Command],
@@ -54,7 +56,7 @@ impl ApplyCosts {
         Ok(outcomes)
     }
 
-    /// Records a cost.
+    /// Records `cost` as the latest cost of `tenant`, unless the map is full.
     pub fn report(&self, tenant: &str, cost: Cost) {
         let mut costs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if costs.len() < MAX_CALLERS {
@@ -62,13 +64,14 @@ impl ApplyCosts {
         }
     }
 
-    /// Removes what was recorded.
+    /// Returns all recorded costs and clears the map.
     pub fn take(&self) -> HashMap<String, Cost> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// Not the time of day: a thread that waits for a processor has not worked meanwhile.
+/// Returns the CPU time of the current thread. Wall-clock time would also charge a caller for the time in which the
+/// thread waited for a CPU.
 fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }

@@ -8,14 +8,15 @@ use minfs_proto::state_hash::StateHash;
 
 use crate::encoding::DecodeError;
 
-/// What an operator does about a damaged file that the node cannot rebuild.
+/// The advice that error messages give the operator when a file is damaged and the node cannot rebuild it.
 pub const REFILL_HINT: &str =
     "to refill this node from its peers, stop it, move its data directory away and start it";
 
-/// An error of the state on disk. Every one is fatal to the node, because its state no longer follows the log.
+/// An error in reading or writing the state on disk. All variants except `OverBudget` are fatal to the node, because
+/// its state may not match the Raft log afterwards.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// An error of LMDB.
+    /// LMDB returned an error.
     #[error("state database: {0}")]
     Database(#[from] heed::Error),
     /// A file operation failed.
@@ -32,12 +33,13 @@ pub enum StorageError {
     /// A record does not decode.
     #[error("{what}: {source}")]
     Decode {
-        /// The record.
+        /// A description of the record, for the error message.
         what: String,
-        /// Why it does not decode.
+        /// The decoder's error.
         source: DecodeError,
     },
-    /// A read has used up the budget that its caller gave it. This one is not fatal.
+    /// A read has used up the work budget that its caller set. Unlike the other errors, this one does not stop the
+    /// node.
     #[error("the read exceeds its budget")]
     OverBudget,
     /// Something required is missing, or a value is impossible.
@@ -61,7 +63,7 @@ impl StorageError {
         }
     }
 
-    /// The error of a file whose records do not have the expected state hash.
+    /// Creates the error for a file whose records do not add up to the expected state hash.
     pub(super) fn hash_mismatch(path: &Path, expected: StateHash, found: StateHash) -> StorageError {
         StorageError::Damaged {
             path: path.to_owned(),
@@ -69,7 +71,8 @@ impl StorageError {
         }
     }
 
-    /// Whether bytes on disk are damaged. `false` means a problem of the system or of its configuration.
+    /// Returns whether this error means that bytes on disk are damaged, as opposed to a problem with the system or its
+    /// configuration.
     pub(super) fn is_damage(&self) -> bool {
         match self {
             StorageError::Damaged { .. } | StorageError::Decode { .. } => true,

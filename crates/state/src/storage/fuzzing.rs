@@ -34,9 +34,9 @@ pub fn command(data: &[u8]) {
     }
 }
 
-/// Installs a received snapshot. The first byte, modulo 5, selects the case: a sound snapshot (0), the rest of the
-/// input as its metadata (1), or data that are cut (2), lengthened (3) or changed (4). Checks that the storage
-/// installs a sound snapshot, refuses every other one, and leaves no files of a refused one.
+/// Installs a received snapshot. The first input byte, modulo 5, selects the case: a valid snapshot (0), the rest of
+/// the input as the snapshot's metadata (1), or data that is truncated (2), extended (3) or altered (4). Checks that
+/// the storage installs a valid snapshot, and that it refuses an invalid snapshot without leaving files behind.
 pub fn snapshot(data: &[u8]) {
     let Some((how, rest)) = data.split_first() else {
         return;
@@ -81,12 +81,12 @@ pub fn snapshot(data: &[u8]) {
             assert_eq!(names(&dir.path().join("raft/snapshots")), before);
         }
     }
-    // In every case the storage still applies entries.
+    // Whether the snapshot was installed or refused, the storage must still be able to apply entries.
     let answers = storage.apply(&[record(2, RecordContent::Batch(encode_batch(&sample_commands())))]);
     assert!(answers.is_ok(), "{answers:?}");
 }
 
-/// The metadata and the data of a sound snapshot.
+/// Returns the metadata and the data of a valid snapshot.
 fn good_snapshot() -> &'static (pb::SnapshotMeta, Vec<u8>) {
     static GOOD: OnceLock<(pb::SnapshotMeta, Vec<u8>)> = OnceLock::new();
     GOOD.get_or_init(|| {
@@ -136,7 +136,7 @@ fn record(index: u64, content: RecordContent) -> LogRecord {
     }
 }
 
-/// A new state, in memory if the system has `/dev/shm`.
+/// Creates an empty state. Its files are in memory if the system has `/dev/shm`.
 fn empty() -> (TempDir, Storage) {
     let memory = Path::new("/dev/shm");
     let dir = match memory.is_dir() {
@@ -153,7 +153,7 @@ fn empty() -> (TempDir, Storage) {
     (dir, storage)
 }
 
-/// A state after [`sample_commands`].
+/// Creates a state and applies [`sample_commands`] to it.
 fn sample_state() -> (TempDir, Storage) {
     let (dir, mut storage) = empty();
     let applied = storage.apply(&[record(1, RecordContent::Batch(encode_batch(&sample_commands())))]);
@@ -218,7 +218,7 @@ pub fn sample_commands() -> Vec<Command> {
         .collect()
 }
 
-/// The target of a valid path.
+/// Converts a path into a request target. Panics if the path is invalid.
 pub fn target(raw: &str) -> Target {
     CleanPath::parse(raw).expect("invalid path").into()
 }

@@ -1,9 +1,10 @@
-//! One LMDB database that holds the state: opening, verifying, copying and removing it.
+//! Opens, verifies, copies and removes a *generation*: one LMDB database that holds the whole state.
 //!
-//! [`StateDir`](super::state_dir::StateDir) decides which generation is the current one.
+//! [`StateDir`](super::state_dir::StateDir) decides which generation is current. The header of its module explains why
+//! there can be more than one.
 //!
-//! LMDB has no checksums of pages. So damage shows in one of three ways: LMDB refuses a page, the records do not have
-//! the recorded state hash, or the process crashes on an invalid page.
+//! LMDB does not checksum its pages. So damage shows in one of three ways: LMDB rejects a page, the records do not add
+//! up to the recorded state hash, or the process crashes on an invalid page.
 
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
@@ -24,19 +25,20 @@ use crate::background::{Throttle, ThrottledWriter};
 /// The name that LMDB gives to its data file.
 pub(super) const DATA_FILE: &str = "data.mdb";
 
-/// The most concurrent read transactions; each has a slot in LMDB's reader table.
+/// The maximum number of concurrent read transactions. Each takes a slot in LMDB's reader table.
 const MAX_READERS: u32 = 4096;
 
 /// Size of LMDB's reader table: a cache line for each reader, and a page for the header.
 const READER_TABLE_BYTES: u64 = 64 * MAX_READERS as u64 + 4096;
 
-/// The smallest map, in bytes of address space. Larger than any state, so that the map's end is never reached.
+/// The minimum size of LMDB's memory map, in bytes of address space. It is larger than any state, so the map never
+/// fills up.
 const MIN_MAP_BYTES: u64 = 1 << 40;
 
-/// The smallest map where the address space is limited (`ulimit -v`).
+/// The minimum size of LMDB's memory map when the address space is limited (`ulimit -v`).
 const MIN_LIMITED_MAP_BYTES: u64 = 1 << 30;
 
-/// One database.
+/// One LMDB database that holds the whole state, in a directory of its own.
 pub struct Generation {
     env: Env<WithoutTls>,
     layout: Layout,
@@ -50,9 +52,9 @@ impl Generation {
     /// Opens or creates the database in `dir`, for a state of at most `map_size` bytes.
     pub(super) fn open(dir: &Path, map_size: u64) -> Result<Self, StorageError> {
         fs::create_dir_all(dir).map_err(StorageError::io(dir))?;
-        // Each reader writes to its slot of the reader table through a memory map. If the disk is full and a page of
-        // the file has no block yet, that write kills the process. So allocate all blocks now. (Not after the
-        // database is open: closing the file would release LMDB's lock on it.)
+        // Each reader writes to its slot of the reader table through a memory map. If the disk is full and that page of
+        // the file has no disk block yet, the write kills the process. So allocate all blocks up front. This must
+        // happen before LMDB opens the file, because closing our descriptor would release LMDB's lock on it.
         let lock = dir.join("lock.mdb");
         allocate(&lock, READER_TABLE_BYTES).map_err(StorageError::io(&lock))?;
         let (env, map_bytes) = open_env(dir, map_size)?;
@@ -68,7 +70,8 @@ impl Generation {
         })
     }
 
-    /// Reads the progress of the database in `dir` and scans it, throttled. Nobody may write to the database.
+    /// Opens the database in `dir` read-only, and returns its applied log position and the result of a throttled scan.
+    /// The database must not be written meanwhile.
     pub(super) fn scan_dir(dir: &Path) -> Result<(Progress, ScanResult), StorageError> {
         let mut options = EnvOpenOptions::new().read_txn_without_tls();
         options.max_dbs(TABLES);
@@ -91,8 +94,9 @@ impl Generation {
             .copy_to_file(&mut file, heed::CompactionOption::Enabled)?)
     }
 
-    /// Reads the file into the page cache, before all of it is needed. LMDB reads missing pages one by one in the order of their
-    /// keys, which takes many times as long. The kernel copies nothing for this.
+    /// Reads the database file sequentially into the page cache, before a job that needs the whole state. Otherwise
+    /// LMDB would load the pages one by one in key order, which is many times slower. `sendfile` to `/dev/null` loads
+    /// the pages without copying them.
     pub(super) fn preload(&self) {
         let read = || {
             let (data, null) = (
@@ -102,7 +106,8 @@ impl Generation {
             while rustix::fs::sendfile(&null, &data, None, 1 << 30)? > 0 {}
             io::Result::Ok(())
         };
-        // Whoever needs the pages reports a failure of the disk.
+        // Preloading is only an optimization. If the disk is failing, the job that reads the pages will report the
+        // error.
         if let Err(error) = read() {
             log::debug!("the state was not read ahead: {error}");
         }
@@ -117,7 +122,7 @@ impl Generation {
         StateView::open(&self.env, self.layout)
     }
 
-    /// A view that lasts longer than the call that opens it.
+    /// Opens a view that does not borrow from `self`, so the caller can keep it for a long time.
     pub(super) fn owned_view(&self) -> Result<StateView<'static>, StorageError> {
         StateView::open_owned(&self.env, self.layout)
     }
@@ -134,10 +139,10 @@ impl Generation {
         StateTxn::begin(&self.env, self.layout)
     }
 
-    /// The state hash that the database recorded.
+    /// Returns the state hash that is stored in the database, without verifying it.
     ///
     /// # Errors
-    /// `Damaged` when there is none, and any error of LMDB.
+    /// Returns `Damaged` if no hash is stored, or an LMDB error.
     pub(super) fn recorded_hash(&self) -> Result<StateHash, StorageError> {
         self.view()?.state_hash()?.ok_or_else(|| StorageError::Damaged {
             path: self.data_file(),
@@ -145,7 +150,7 @@ impl Generation {
         })
     }
 
-    /// Reads all records and returns the state hash.
+    /// Reads all records, checks that they add up to the stored state hash, and returns that hash.
     ///
     /// # Errors
     /// `Damaged` when the records do not have the recorded hash, and any error of LMDB.
@@ -153,7 +158,8 @@ impl Generation {
         self.verify_on(1)
     }
 
-    /// The same with several threads. Nobody may write to the state meanwhile.
+    /// Verifies the state hash using `threads` threads. With more than one thread the state must not be written
+    /// meanwhile, because each thread opens its own view.
     pub(super) fn verify_on(&self, threads: u64) -> Result<StateHash, StorageError> {
         let begun = Instant::now();
         self.preload();
@@ -162,7 +168,7 @@ impl Generation {
             computed,
             records,
         } = match threads {
-            // One view for the whole scan, because writes are possible.
+            // A single thread scans one consistent view, so concurrent writes do no harm.
             0 | 1 => self.view()?.scan(|_| ())?,
             parts => self.scan_on(parts)?,
         };
@@ -178,7 +184,7 @@ impl Generation {
         Ok(recorded)
     }
 
-    /// Scans the state with several threads; each has a part of the keys.
+    /// Scans the state with `parts` threads, each of which reads its own range of keys.
     fn scan_on(&self, parts: u64) -> Result<ScanResult, StorageError> {
         let part = move |n| self.view()?.scan_part(n, parts, |_| ());
         thread::scope(|scope| {
@@ -206,7 +212,8 @@ impl Generation {
             let copying =
                 scope.spawn(move || self.env.copy_to_file(&mut pipe, heed::CompactionOption::Enabled));
             let written = writer.copy_from(&mut copy);
-            // After a write error this ends LMDB's copy, which otherwise waits for a reader of the pipe.
+            // Close the read end of the pipe. After a write error, LMDB's thread would otherwise block forever on the
+            // full pipe.
             drop(copy);
             let copied = copying.join();
             written.map_err(at())?;
@@ -226,13 +233,14 @@ impl Generation {
         self.env.real_disk_size().unwrap_or(0)
     }
 
-    /// Flushes the data and the names of the files.
+    /// Flushes the database and its directory to disk.
     pub(super) fn flush(&self) -> Result<(), StorageError> {
         self.env.force_sync()?;
         Ok(durable::sync_dir(&self.dir)?)
     }
 
-    /// Removes the files when the last reader is done: another generation has replaced this one.
+    /// Arranges for this generation's files to be removed when its last reader finishes. Called after another
+    /// generation has replaced it.
     pub(super) fn remove_when_unused(&self) {
         self.remove_on_drop.store(true, Ordering::Relaxed);
     }
@@ -260,8 +268,8 @@ fn open_env(dir: &Path, map_size: u64) -> Result<(Env<WithoutTls>, u64), Storage
             .map_size(usize::try_from(bytes).unwrap_or(usize::MAX))
             .max_dbs(TABLES)
             .max_readers(MAX_READERS);
-        // SAFETY: this process has the lock of the data directory, so nobody else changes the file under the map.
-        // NO_SYNC is safe because of the rule in `state_dir`.
+        // SAFETY: this process holds the lock on the data directory, so no other process changes the mapped file.
+        // NO_SYNC is safe because `state_dir` discards the database after a crash of the machine.
         let opened = unsafe {
             options
                 .flags(EnvFlags::NO_SYNC | EnvFlags::NO_READ_AHEAD)
@@ -288,9 +296,11 @@ fn open_env(dir: &Path, map_size: u64) -> Result<(Env<WithoutTls>, u64), Storage
     }
 }
 
-/// Extends the data file to the length that the database records. Reading a missing page of a truncated file kills the
-/// process; LMDB refuses a page of zeros. A sound file may be shorter, too: it lacks pages that were freed before they
-/// were written.
+/// Pads the data file with zeros up to the length that the database header records.
+///
+/// Reading a mapped page beyond the end of a truncated file would kill the process, whereas a page of zeros only makes
+/// LMDB return an error. A short file is not proof of damage: a healthy file can lack pages that were freed before they
+/// were ever written.
 fn extend_to_last_page(env: &Env<WithoutTls>, data: &Path) -> Result<(), StorageError> {
     let info = env.info();
     let page = u64::from(env.unnamed_database_stat().page_size);
@@ -327,7 +337,7 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     }
 }
 
-/// Removes a replaced generation; logs an error.
+/// Removes the directory of a replaced generation. A failure is only logged.
 pub(super) fn remove_dir(dir: &Path) {
     if let Err(error) = fs::remove_dir_all(dir) {
         log::warn!("cannot remove the replaced state {}: {error}", dir.display());

@@ -1,18 +1,21 @@
-//! The replicated state on disk. No other module uses LMDB, except `convert` for the files of format 3.
+//! Stores the replicated state on disk, in LMDB. No other module uses LMDB, except `convert` for the files of format 3.
+//!
+//! Begin reading at [`Storage::apply`], which applies committed log entries.
 //!
 //! - [`Storage`] is the only writer. The store actor owns it.
-//! - [`StateReader`] reads. It opens an LMDB read transaction on the calling thread. The caller needs a read permit
-//!   first, see `actors::raft_node`.
-//! - [`tables`] defines the tables and keys, `codec` the records.
-//! - `generation` is one LMDB database; `state_dir` decides which one is current and whether it can be trusted.
-//! - [`snapshot`] writes the files from which a new or lagging node gets its state.
-//! - [`scratch`] is a temporary state, to look into a backup.
+//! - [`StateReader`] reads the state in an LMDB read transaction on the calling thread. The caller first needs a read
+//!   permit from `actors::raft_node`, which confirms that this node is up to date.
+//! - [`tables`] defines the tables and keys, and explains how the history is stored. `codec` encodes the values.
+//! - `generation` wraps one LMDB database. `state_dir` decides which database is current and whether it can be trusted.
+//! - [`snapshot`] writes the Raft snapshots from which a new or lagging node gets its state.
+//! - [`scratch`] provides a temporary state for inspecting a backup.
 //!
-//! LMDB does not flush its writes. The database is a cache of the newest snapshot and the Raft log, and those are
-//! flushed. After a crash of the process the kernel still has all pages; after a crash of the machine the database is
-//! removed and rebuilt (see `state_dir`). So the log must never be purged beyond a flushed snapshot.
+//! LMDB is configured not to flush its writes. That is safe because the database can be rebuilt from the newest Raft
+//! snapshot and the Raft log, which are both flushed. If only the process crashes, the kernel still holds all written
+//! pages. If the machine crashes, the database is removed and rebuilt (see `state_dir`). So log entries must never be
+//! purged until a flushed snapshot covers them.
 //!
-//! Invariant: a node never serves a state that was found damaged, and never builds a snapshot of it.
+//! Invariant: a node never serves a state that was found damaged, and never builds a snapshot of such a state.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -61,7 +64,7 @@ pub struct LogRecord {
 /// The content of a [`LogRecord`].
 #[derive(Clone, Debug)]
 pub enum RecordContent {
-    /// Nothing: the first entry of a new leader.
+    /// An empty entry, which a new leader appends at the start of its term.
     Blank,
     /// An encoded `CommandBatch`.
     Batch(bytes::Bytes),
@@ -69,7 +72,7 @@ pub enum RecordContent {
     Membership(pb::Membership),
 }
 
-/// Up to which log entry the state is applied.
+/// How much of the Raft log has been applied to the state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Progress {
     /// The last applied entry.
@@ -94,7 +97,7 @@ pub struct Storage {
 /// The size of the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateSize {
-    /// Bytes of its records. The file may be larger; a snapshot is not.
+    /// The bytes that the records occupy. The database file may be larger than this, but a Raft snapshot is not.
     pub bytes: u64,
     /// The most bytes that the records may take.
     pub limit: u64,
@@ -108,26 +111,27 @@ pub struct StorageOptions {
     /// The maximum size of the state in bytes. LMDB's map is larger, so a caller that respects this limit never reaches
     /// the end of the map. The map is address space; it uses neither memory nor disk.
     pub map_size: u64,
-    /// Whether to verify the state and the newest snapshot.
+    /// Whether to verify the state and the newest Raft snapshot when the storage is opened.
     pub verify: bool,
 }
 
 impl Storage {
-    /// Opens the state. Creates a new one, with only the root directory, if there is none or if it is damaged; openraft
-    /// then fills it from the newest snapshot and the log.
+    /// Opens the state. If the state is missing or damaged, creates a new state that contains only the root directory;
+    /// openraft then fills it from the newest snapshot and the log.
     ///
     /// # Errors
-    /// The directory cannot be used, its format is another one, or its snapshot is damaged.
+    /// Fails if the directory cannot be used, the state is in an unsupported format, or the Raft snapshot is damaged.
     pub fn open(options: &StorageOptions) -> Result<Self, StorageError> {
         let (storage, _) = Self::open_with(options, VerifyWhen::BeforeUse)?;
         Ok(storage)
     }
 
-    /// The same, but does not verify a state of more than `small` bytes that was closed cleanly. In that case the
-    /// caller must call [`UnverifiedState::verify`] while the state is in use, and stop the node if it fails.
+    /// Opens the state like [`Storage::open`], but postpones the verification if the state was closed cleanly and is
+    /// larger than `small` bytes. It then also returns an [`UnverifiedState`]. The caller must run
+    /// [`UnverifiedState::verify`] while the state is in use, and stop the node if the verification fails.
     ///
     /// # Errors
-    /// Those of [`Storage::open`].
+    /// Fails for the same reasons as [`Storage::open`].
     pub fn open_verify_later(
         options: &StorageOptions,
         small: u64,
@@ -173,12 +177,12 @@ impl Storage {
         Ok((storage, unverified))
     }
 
-    /// Whose commands took long to apply.
+    /// Returns a handle to the list of callers whose commands were slow to apply.
     pub fn costs(&self) -> costs::ApplyCosts {
         self.costs.clone()
     }
 
-    /// A handle for readers.
+    /// Returns a handle for reading the state.
     pub fn reader(&self) -> StateReader {
         StateReader {
             current: self.current.clone(),
@@ -188,7 +192,7 @@ impl Storage {
         }
     }
 
-    /// Up to which log entry the state is applied.
+    /// Returns how much of the Raft log has been applied to the state.
     ///
     /// # Errors
     /// The state cannot be read.
@@ -201,7 +205,7 @@ impl Storage {
     /// commands.
     ///
     /// # Errors
-    /// Nothing was applied, and the node must stop.
+    /// Fails if an entry cannot be decoded or the database fails. No entry is applied then, and the node must stop.
     pub fn apply(&mut self, records: &[LogRecord]) -> Result<Vec<Vec<Applied>>, StorageError> {
         let generation = self.current.load();
         let mut txn = generation.write()?;
@@ -232,6 +236,7 @@ impl Storage {
         let (format, recalled) = (txn.format(), std::mem::take(&mut txn.recalled));
         let blocks = std::mem::take(&mut txn.changed_blocks);
         txn.commit()?;
+        // Notify others only after the commit, so that a task that wakes up and reads the state sees the changes.
         if !blocks.is_empty() {
             self.changed_blocks.send_modify(|changed| changed.add(&blocks));
         }
@@ -246,12 +251,12 @@ impl Storage {
         Ok(outcomes)
     }
 
-    /// The format of the state: all members can read it.
+    /// Returns the current format of the state. Every member of the cluster can read this format.
     pub fn format(&self) -> u32 {
         self.dir.format()
     }
 
-    /// The state as it is now, for a backup. It stays as it is while others write.
+    /// Returns a long-lived view of the current state, for a backup. Later writes do not change the view.
     ///
     /// # Errors
     /// LMDB cannot open a transaction.
@@ -259,8 +264,8 @@ impl Storage {
         self.current.load().owned_view()
     }
 
-    /// Writes records of a backup into a new state: each is a table, a key and a value. Nobody may use the state before it
-    /// has all of them.
+    /// Writes records from a backup into a new state. Each record is a table number, a key and a value. The state must
+    /// not be used until all records of the backup are written.
     ///
     /// # Errors
     /// The disk is full, or a table does not exist.
@@ -269,14 +274,15 @@ impl Storage {
         records: impl Iterator<Item = (u8, &'r [u8], &'r [u8])>,
     ) -> Result<(), StorageError> {
         self.current.load().put_records(records)?;
-        // A release that cannot read the backup must not start with this state either.
+        // Record the backup's format, so that a release that is too old for it refuses to start with the restored
+        // state.
         self.dir.set_format(self.progress()?.format)
     }
 
-    /// Lets `write` fill a new state, as if the log entries up to `applied` had done it.
+    /// Calls `write` to fill a new state, and marks the log as applied up to the entry `applied`.
     ///
     /// # Errors
-    /// Those of `write`, or the disk is full. The state stays empty.
+    /// Fails if `write` fails or the disk is full. The state then stays empty.
     pub fn fill(
         &mut self,
         applied: &pb::LogId,
@@ -289,14 +295,15 @@ impl Storage {
         txn.commit()
     }
 
-    /// A job that builds a snapshot of the current state. Run it on a background thread, see
-    /// [`snapshot::BuildSnapshot::run`].
+    /// Returns a job that builds a Raft snapshot of the current state. Call [`snapshot::BuildSnapshot::run`] on a
+    /// background thread.
     pub fn build_snapshot(&self) -> snapshot::BuildSnapshot {
         self.snapshots.build(self.current.load_full())
     }
 
-    /// A job that verifies a received snapshot, keeps it as the newest one, and creates a database from it. Run it on a
-    /// background thread, see [`snapshot::PrepareSnapshot::run`]. [`Storage::install`] then replaces the state.
+    /// Returns a job that verifies a received Raft snapshot, keeps it as the newest snapshot, and creates a database
+    /// from it. Call [`snapshot::PrepareSnapshot::run`] on a background thread, and pass the result to
+    /// [`Storage::install`].
     pub fn prepare_install(&self, received: snapshot::SnapshotFile) -> snapshot::PrepareSnapshot {
         self.snapshots.prepare(received, self.dir.next())
     }
@@ -304,7 +311,7 @@ impl Storage {
     /// Replaces the state with a prepared one. Reads that have started continue on the old state.
     ///
     /// # Errors
-    /// The switch cannot be recorded; the old state stays.
+    /// Fails if the file `STATE` cannot be rewritten. The old state then stays in use.
     pub fn install(&mut self, prepared: snapshot::PreparedSnapshot) -> Result<(), StorageError> {
         let view = prepared.generation.view()?;
         self.dir.switch_to(prepared.number, view.progress()?.format)?;
@@ -312,13 +319,13 @@ impl Storage {
         drop(view);
         let old = self.current.swap(Arc::new(prepared.generation));
         old.remove_when_unused();
-        // Nobody told this node which names changed between the two states.
+        // A snapshot does not say which names differ from the old state, so start a new, empty list of recent changes.
         self.changes.send_replace(RecentChanges::since(last_stamp));
         self.changed_blocks.send_modify(RecordChanges::forget);
         Ok(())
     }
 
-    /// The newest snapshot on disk.
+    /// Returns the newest Raft snapshot on disk, if there is one.
     ///
     /// # Errors
     /// The directory cannot be read.
@@ -326,27 +333,30 @@ impl Storage {
         self.snapshots.current()
     }
 
-    /// Flushes the state and records that it is complete. The next start then trusts it, also after a restart of the
-    /// machine.
+    /// Flushes the state and records a clean shutdown. The next start can then use the state even if the machine has
+    /// rebooted.
     ///
     /// # Errors
-    /// The state cannot be flushed. The next start then compares the boot ids, which is safe.
+    /// Fails if the state cannot be flushed. That is safe: the next start then trusts the state only if the machine has
+    /// not rebooted.
     pub fn close(self) -> Result<(), StorageError> {
         self.dir.close_cleanly(&self.current.load())
     }
 }
 
-/// A state that is in use, and the newest snapshot, before both are verified.
+/// A postponed verification of the state, which is already in use, and of the newest Raft snapshot.
 pub struct UnverifiedState {
     generation: Arc<Generation>,
     snapshots: snapshot::SnapshotStore,
 }
 
 impl UnverifiedState {
-    /// Verifies both. Run it on a background thread. Marks a damaged state, so that the next start rebuilds it.
+    /// Verifies the state and the newest Raft snapshot. Call this on a background thread. A damaged state is marked, so
+    /// that the next start rebuilds it.
     ///
     /// # Errors
-    /// `Damaged` when one of them is damaged; the node must stop. Any error of LMDB and of the system.
+    /// Returns `Damaged` if the state or the snapshot is damaged; the node must then stop. Also returns LMDB and I/O
+    /// errors.
     pub fn verify(&self) -> Result<(), StorageError> {
         let state = self
             .generation
@@ -383,7 +393,7 @@ impl StateReader {
     /// block.
     ///
     /// # Errors
-    /// Those of `read`, or LMDB cannot open a transaction.
+    /// Fails if `read` fails or LMDB cannot open a transaction.
     pub fn read<R>(
         &self,
         read: impl FnOnce(&StateView<'_>) -> Result<R, StorageError>,
@@ -393,22 +403,23 @@ impl StateReader {
         read(&view)
     }
 
-    /// The names that changed lately, always up to date.
+    /// Returns a channel with the recently changed names, which the writer updates after each transaction.
     pub fn changes(&self) -> watch::Receiver<RecentChanges> {
         self.changes.clone()
     }
 
-    /// See [`RecordChanges::since`].
+    /// Returns which block records have changed since an earlier call. [`RecordChanges::since`] explains the argument.
     pub fn changed_blocks(&self, since: Option<u64>) -> ChangedRecords {
         self.changed_blocks.borrow().since(since)
     }
 
-    /// Completes when a lease of `session` is recalled after this call, and sometimes without that.
+    /// Returns a future that completes the next time a lease of `session` is recalled. It may also complete spuriously,
+    /// so the caller must check the state.
     pub fn next_recall(&self, session: SessionId) -> impl Future<Output = ()> {
         self.recalls.of(session).notified()
     }
 
-    /// The size of the state and its maximum.
+    /// Returns the current size and the maximum size of the state.
     ///
     /// # Errors
     /// The state cannot be read.

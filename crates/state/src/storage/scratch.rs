@@ -1,4 +1,5 @@
-//! A state that is filled with the records of a backup, and is gone when it is dropped or its process dies.
+//! A temporary state that is filled with the records of a backup, so that the backup can be inspected. The state
+//! disappears when it is dropped or its process dies.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
@@ -14,7 +15,8 @@ use super::tables::StateView;
 pub struct ScratchState(Generation);
 
 impl ScratchState {
-    /// Creates one on the disk of the directory `below`. Its files have no names.
+    /// Creates an empty temporary state on the file system of the directory `below`. Its files are unlinked at once, so
+    /// a crash leaves nothing behind.
     ///
     /// # Errors
     /// The directory cannot be written.
@@ -37,7 +39,7 @@ impl ScratchState {
         self.0.put_records(records)
     }
 
-    /// Reads it.
+    /// Opens a read-only view of the temporary state.
     ///
     /// # Errors
     /// LMDB cannot open a transaction.

@@ -1,9 +1,9 @@
-//! Snapshots, in `<data dir>/raft/snapshots/`: compact copies of the database. A new or lagging node gets its state
-//! from them, and the log can be purged up to them.
+//! Builds, stores and installs Raft snapshots: compact copies of the database, in `<data dir>/raft/snapshots/`. A new
+//! or lagging node gets its state from a snapshot, and the log entries that a snapshot covers can be purged.
 //!
-//! A snapshot is two files: `<name>.mdb` has the data, `<name>.meta` their log id, length and checksum. Both are
-//! written under temporary names and flushed. The snapshot exists as soon as the `.meta` file has its final name.
-//! Then older snapshots are removed.
+//! A snapshot consists of two files. `<name>.mdb` contains the data, and `<name>.meta` contains the id of the last log
+//! entry and the data's length and checksum. Both files are written under temporary names and flushed. The snapshot
+//! counts as complete once the `.meta` file has its final name. Only then are older snapshots removed.
 
 use std::fs;
 use std::io::{self, Read};
@@ -28,9 +28,9 @@ use crate::encoding::OtherFormat;
 /// A snapshot on disk.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SnapshotFile {
-    /// Its last log entry, length, checksum, format and state hash.
+    /// The snapshot's last log entry, length, checksum, format and state hash.
     pub meta: pb::SnapshotMeta,
-    /// The data.
+    /// The path of the snapshot's data file.
     pub path: PathBuf,
 }
 
@@ -51,7 +51,8 @@ impl SnapshotFile {
         })
     }
 
-    /// Compares the state hash of `copy`, a database made from the data, with `meta`.
+    /// Verifies `copy`, a database that was created from this snapshot, and checks that its state hash is the one in
+    /// `meta`.
     fn verify_hash(&self, copy: &Generation) -> Result<(), StorageError> {
         let damaged = |what| StorageError::Damaged {
             path: self.path.clone(),
@@ -108,7 +109,7 @@ impl SnapshotStore {
             };
             let path = self.dir.join(format!("{name}.meta"));
             let bytes = match fs::read(&path) {
-                // A newer snapshot replaced it since the directory was read.
+                // A newer snapshot has replaced this one since the directory was listed, so list the directory again.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 read => read.map_err(StorageError::io(&path))?,
             };
@@ -130,7 +131,7 @@ impl SnapshotStore {
                 return Ok(());
             };
             match current.verify_checksum() {
-                // A newer snapshot replaced it meanwhile.
+                // A newer snapshot has replaced this one in the meantime, so verify the newer snapshot instead.
                 Err(StorageError::Io { source, .. })
                     if source.kind() == io::ErrorKind::NotFound
                         && self.current()?.is_some_and(|newest| newest != current) => {}
@@ -187,7 +188,7 @@ impl SnapshotStore {
         fs::rename(data, &path).map_err(StorageError::io(&path))?;
         durable::sync_dir(&self.dir)?;
         if let Err(error) = durable::replace_file(&meta_path, &encode_meta(&meta)) {
-            // The caller can remove the file or try again.
+            // Move the data file back, so that the caller can remove it or try again.
             let _ = fs::rename(&path, data);
             return Err(error.into());
         }
@@ -199,7 +200,7 @@ impl SnapshotStore {
             if stem.starts_with("snapshot-") && stem < name.as_str() {
                 let path = self.dir.join(&old);
                 match fs::remove_file(&path) {
-                    // Another call of this function removed it meanwhile.
+                    // A concurrent call of this function has already removed the file.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     removed => removed.map_err(StorageError::io(&path))?,
                 }
@@ -270,8 +271,8 @@ impl BuildSnapshot {
         })
     }
 
-    /// Copies the state and verifies the copy. Returns the copy's progress and hash, because writes continue and LMDB
-    /// chooses the moment of the copy.
+    /// Copies the state and verifies the copy. Returns the applied log position and the state hash as read from the
+    /// copy. They cannot be taken from the live state, which keeps changing while LMDB copies it.
     fn copy_and_verify(&self, data: &Path) -> Result<(Progress, StateHash), StorageError> {
         self.generation.copy_to(data)?;
         let (progress, scan) = scan_copy(data)?;
@@ -304,8 +305,8 @@ impl PrepareSnapshot {
     /// Verifies the snapshot, creates a database from a copy of it, and keeps it as the newest snapshot.
     ///
     /// # Errors
-    /// `Damaged` when the data do not match their checksum or the records their hash. `Corrupt` when the data have
-    /// another last log entry than `meta`. The snapshot is not kept then.
+    /// Returns `Damaged` if the data does not match its checksum or the records do not match their state hash. Returns
+    /// `Corrupt` if the data and `meta` disagree about the last log entry. In both cases the snapshot is not kept.
     pub fn run(self) -> Result<PreparedSnapshot, StorageError> {
         OtherFormat::check(self.received.meta.version).map_err(|other| {
             StorageError::Corrupt(format!("snapshot {}: {other}", self.received.path.display()))
@@ -324,7 +325,8 @@ impl PrepareSnapshot {
             received: received @ SnapshotFile { meta, path },
             next,
         } = self;
-        // The copy comes first, because the disk may be full. Nothing has changed then, and the caller can try again.
+        // Copy the snapshot before publishing it. If the copy fails because the disk is full, nothing has changed yet
+        // and the caller can try again.
         let generation = next.create_from(path)?;
         let Progress {
             applied, membership, ..
@@ -369,7 +371,7 @@ impl NextGeneration {
     }
 }
 
-/// Scans a compact copy of the state, and reads its progress.
+/// Scans a compact copy of the state. Returns the copy's applied log position and the result of the scan.
 fn scan_copy(data: &Path) -> Result<(Progress, ScanResult), StorageError> {
     // LMDB opens a directory with a file of a fixed name, so link the copy into one.
     let dir = data.with_extension("open");

@@ -1,22 +1,41 @@
-//! The state's directory, `<data dir>/lmdb/`: which database in it is current, and whether it can be trusted.
+//! Manages the directory `<data dir>/lmdb/`: decides which database in it is current, and whether that database can be
+//! trusted at startup.
 //!
-//! Each database is a *generation* ([`Generation`]) in a directory of its own. The file `STATE` names the current
-//! generation, the boot id of the machine that writes to it, and whether it was closed cleanly. Installing a snapshot
-//! creates a new generation beside the old one and then rewrites `STATE`. That rewrite is the moment of the switch.
+//! # Generations
 //!
-//! LMDB does not flush its writes. They survive a crash of the process, because the kernel has the pages, but not a
-//! crash of the machine. So at start a generation is complete if it was closed cleanly, or if the machine has not been
-//! restarted since. Otherwise it is removed, and openraft fills an empty one from the newest snapshot and the log.
+//! A node sometimes has to replace its whole state, for example with a Raft snapshot from the leader. Overwriting the
+//! database would break reads in progress, and a crash could leave it half replaced. So each database, called a
+//! *generation* ([`Generation`]), has its own directory, and the small file `STATE` names the current generation. For
+//! example, a node that uses generation 3 installs a snapshot in these steps:
 //!
-//! A complete generation is then verified against its state hash (see `verify`). A damaged one is removed in the same
-//! way. Two more files record problems across restarts:
+//! ```text
+//! step                                     STATE names   after a crash of the process
+//! 1. copy the snapshot to generation-4/    3             generation-4/ is removed
+//! 2. verify generation-4/                  3             generation-4/ is removed
+//! 3. replace STATE atomically              4             generation-3/ is removed
+//! 4. remove generation-3/ when its last reader has finished
+//! ```
 //!
-//! - `VERIFYING` names the generation that is being verified. LMDB can crash the process on a damaged page; if the file
-//!   exists at the next start, the generation counts as damaged.
-//! - `REFUSED` says why the node must not start with its state: the state differs from that of the node's peers.
+//! Invariant: `STATE` never names a half-installed generation. The price is disk space for two states during the
+//! switch.
 //!
-//! A large state that was closed cleanly is verified while it is in use. `STATE` then says `clean no`, so after a crash
-//! the next start verifies the state first.
+//! # Trusting a generation at startup
+//!
+//! LMDB does not flush its writes. They survive a crash of the process, because the kernel holds the pages, but not a
+//! crash of the machine. `STATE` therefore also records the kernel's boot id and whether the database was closed
+//! cleanly. A generation is complete if it was closed cleanly or the machine has not rebooted since. Otherwise it is
+//! removed, and openraft fills an empty generation from the newest snapshot and the log.
+//!
+//! A complete generation is then verified against its state hash, and is rebuilt in the same way if it is damaged. Two
+//! more files record problems across restarts:
+//!
+//! - `VERIFYING` names the generation that is being verified. LMDB can crash the process on a damaged page, so if this
+//!   file exists at the next start, the generation is treated as damaged.
+//! - `REFUSED` exists if this node's state differs from its peers' states. It contains the reason, and prevents the
+//!   node from starting.
+//!
+//! To start quickly, a node verifies a large, cleanly closed state in the background while it is already serving. By
+//! then `STATE` says `clean no`, so after a crash the next start verifies the state before using it.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io, thread};
@@ -27,7 +46,7 @@ use super::error::{REFILL_HINT, StorageError};
 use super::generation::{DATA_FILE, Generation, remove_dir};
 use crate::encoding::{OLDEST_FORMAT, OtherFormat};
 
-/// The first line of `STATE` is this and the format of the state.
+/// The beginning of the first line of the file `STATE`. The state's format number follows.
 const TITLE: &str = "minfs-state ";
 
 /// The file that names the generation that is being verified, or that was found damaged.
@@ -36,7 +55,8 @@ const VERIFYING: &str = "VERIFYING";
 /// The file that says why this state must not be used.
 const REFUSED: &str = "REFUSED";
 
-/// The most threads that verify a state at once. With more, memory is the bottleneck.
+/// The maximum number of threads that verify a state. More threads would not help, because memory becomes the
+/// bottleneck.
 const MAX_VERIFY_THREADS: usize = 8;
 
 /// The content of the file `STATE`.
@@ -95,7 +115,7 @@ pub struct StateDir {
     writer: Writer,
 }
 
-/// The thread that writes `STATE`, if one does. Its drop waits for it.
+/// The background thread that is rewriting `STATE`, if any. Dropping this value waits for the thread to finish.
 #[derive(Default)]
 struct Writer(Option<thread::JoinHandle<()>>);
 
@@ -116,19 +136,21 @@ pub(super) struct Opened {
 /// When to verify a state that is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum VerifyWhen {
-    /// Not at all.
+    /// Do not verify the state.
     Never,
-    /// Before it is used.
+    /// Verify the state before it is used.
     BeforeUse,
-    /// While it is in use, if it was closed cleanly and has more bytes than this; otherwise before it is used.
+    /// Verify the state while it is in use if it was closed cleanly and is larger than this many bytes. Otherwise
+    /// verify it before it is used.
     LaterIfLarger(u64),
 }
 
 impl VerifyWhen {
-    /// Decides for a state of so many bytes. `LaterIfLarger` then means: while it is in use.
+    /// Decides when to verify a state of size `bytes`. The result is `LaterIfLarger` only if the verification is really
+    /// postponed.
     fn resolve(self, bytes: u64, closed_cleanly: bool) -> VerifyWhen {
         match self {
-            // A damaged state may be the reason why the last process did not close it.
+            // After an unclean shutdown, always verify first: damage in the state may be what crashed the last process.
             VerifyWhen::LaterIfLarger(limit) if !closed_cleanly || bytes <= limit => VerifyWhen::BeforeUse,
             other => other,
         }
@@ -147,8 +169,9 @@ pub struct NextGeneration {
 }
 
 impl StateDir {
-    /// Opens the current generation. If there is none, or it cannot be trusted, creates an empty one. Removes no
-    /// generation before `verify_snapshot` has succeeded.
+    /// Opens the current generation, or creates an empty one if the current generation is missing or cannot be trusted.
+    /// An untrusted generation is removed only after `verify_snapshot` has confirmed that the snapshot to rebuild it
+    /// from is intact.
     pub(super) fn open(
         dir: &Path,
         map_size: u64,
@@ -219,7 +242,8 @@ impl StateDir {
             Some(trusted) => trusted,
             None => {
                 let next = state_dir.generation_dir(state_dir.state.generation);
-                // A directory that exists here was never current, and may be incomplete.
+                // If the new generation's directory already exists, it is a leftover that never became current and may
+                // be incomplete.
                 remove_dir_if_exists(&next)?;
                 (Generation::open(&next, map_size)?, false)
             }
@@ -287,10 +311,12 @@ impl StateDir {
                 );
                 Ok(None)
             }
-            // `VERIFYING` stays: after the operator has repaired the snapshot, the next start rebuilds the state.
+            // Both the state and the snapshot are damaged. Leave `VERIFYING` in place, so that the state is rebuilt at
+            // the first start after the operator has repaired the snapshot.
             (Err(error), Err(damaged_snapshot)) if error.is_damage() => Err(damaged_snapshot),
             (Err(error), _) | (Ok(_), Err(error)) => {
-                // The state itself is not known to be damaged.
+                // This error does not show that the state is damaged, so remove the marker that would trigger a
+                // rebuild.
                 let _ = fs::remove_file(&verifying);
                 Err(error)
             }
@@ -317,7 +343,8 @@ impl StateDir {
             Ok(generation)
         };
         match verify {
-            // Both at once: they read two files, and most machines have more than one processor.
+            // Verify the state and the snapshot in parallel: they are separate files, and most machines have more than
+            // one CPU.
             VerifyWhen::BeforeUse => thread::scope(|scope| {
                 let snapshot = scope.spawn(verify_snapshot);
                 let opened = open();
@@ -347,7 +374,7 @@ impl StateDir {
         }
     }
 
-    /// Makes another generation the current one. Its state has this format.
+    /// Makes `generation` the current generation, and records that its state is in `format`.
     pub(super) fn switch_to(&mut self, generation: u64, format: u32) -> Result<(), StorageError> {
         self.record(StateFile {
             generation,
@@ -368,8 +395,9 @@ impl StateDir {
         }
     }
 
-    /// The same without waiting: Raft's thread would send no heartbeats during two flushes. If the write fails or is lost, the
-    /// next start finds the format in the database.
+    /// Records the state's format on a background thread. Rewriting `STATE` takes two flushes, during which Raft's
+    /// thread could not send heartbeats. If the write fails or is lost, the next start still finds the format in the
+    /// database.
     pub(super) fn set_format_soon(&mut self, format: u32) {
         if std::mem::replace(&mut self.state.format, format) != format {
             let (path, text, earlier) = (

@@ -1,11 +1,11 @@
-//! Admission: the layer in front of a gRPC service that limits what each call may take.
+//! Admission control: a layer in front of a gRPC service that refuses calls or limits their memory and time.
 //!
-//! Both ports of a MetaServer use it. Each brings its own [`AdmissionPolicy`]: the clients' port that of the gateway, the
-//! peers' port that of `raft`.
+//! Both ports of a MetaServer use this layer, each with its own [`AdmissionPolicy`]. The gateway actor supplies the
+//! policy for the client port, and `raft` supplies the policy for the peer port.
 //!
-//! Invariants: a call that is refused is refused at once, before its message is read. A call that is admitted is
-//! answered before its deadline. It counts until its response is sent; the connection's timeouts bound how long
-//! that takes.
+//! Invariants: a refusal is sent at once, before the request's message is read. An admitted call is answered by its
+//! deadline. It counts as in flight until its response is sent, and the connection's timeouts limit how long sending
+//! can take.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -27,7 +27,7 @@ use super::encoded::Replacement;
 use super::requests::{MemoryShare, OneMessage};
 use super::responses::UntilSent;
 
-/// Decides which calls are admitted, and what each may take.
+/// Decides which calls are admitted, and sets the limits of each admitted call.
 pub trait AdmissionPolicy {
     /// How long a client may take to read a large [`Encoded`](super::encoded::Encoded) response, which holds memory meanwhile.
     const LARGE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -42,30 +42,30 @@ pub trait AdmissionPolicy {
     fn deadline_exceeded(&self) -> Status;
 }
 
-/// What one admitted call may take.
+/// The limits of one admitted call.
 #[derive(Debug)]
 pub struct CallLimits {
-    /// Its place among the calls that are under way. Held until the response is sent.
+    /// The call's slot among the calls in flight. The slot is held until the response is sent.
     pub permit: UntilSent,
-    /// Limits of its message. `None` for a stream of messages.
+    /// The limits for the request's message, or `None` if the request is a stream of messages.
     pub message: Option<MessageLimits>,
     /// When the service must have answered. `None` for a stream that may stay open.
     pub deadline: Option<Instant>,
-    /// Whether the deadline holds for the end of the response, and not only for its begin.
+    /// Whether the whole response must be finished by the deadline. Otherwise the response only has to begin by then.
     pub whole_response: bool,
 }
 
-/// What the message of a unary call may take.
+/// The size and memory limits for the request message of a unary call.
 #[derive(Clone, Debug)]
 pub struct MessageLimits {
-    /// Its largest size in bytes.
+    /// The maximum size of the message, in bytes.
     pub max_bytes: usize,
-    /// The memory that it shares with the other large messages.
+    /// The memory budget that all large request messages share.
     pub memory: ByteBudget,
-    /// The part of it that the messages of its tenant may take. `None`: all.
+    /// The tenant's own budget, which caps how much of `memory` that tenant can use. `None` means no cap.
     pub own_memory: Option<Arc<ByteBudget>>,
-    /// More memory, for when a few tenants hold all of `memory`: the tenant's small part of it, and the whole. So tenants that
-    /// announce messages and do not send them cannot hold up the others.
+    /// Spare memory for when a few tenants hold all of `memory`: this tenant's small allowance, and the whole reserve.
+    /// With it, tenants that announce large messages and never send them cannot block other tenants.
     pub reserve: Option<(Arc<ByteBudget>, ByteBudget)>,
 }
 
@@ -123,7 +123,7 @@ where
                 Some(deadline) => timeout_at(deadline.into(), response).await,
                 None => Ok(response.await),
             };
-            // The service has decoded the message, or it is dropped.
+            // Release the message's memory budget: by this point the message has been decoded or dropped.
             drop(share);
             let mut response = match response {
                 Ok(Ok(response)) => response,
@@ -192,7 +192,7 @@ impl http_body::Body for EndsInTime {
 /// The last frame of a response that ends with `status`.
 pub(super) fn status_trailers(status: &Status) -> Frame<Bytes> {
     let mut trailers = HeaderMap::new();
-    // It fails only for a message that no header can hold. Our messages are plain text.
+    // `add_header` fails only if the message cannot be put into a header. Our messages are plain text, so it succeeds.
     let _ = status.add_header(&mut trailers);
     Frame::trailers(trailers)
 }

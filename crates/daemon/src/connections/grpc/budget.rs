@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The unit of a budget: one permit of the semaphore. A semaphore has fewer permits than memory has bytes.
+/// The number of bytes per semaphore permit. Budgets count in KiB, because a semaphore has too few permits to count
+/// single bytes.
 pub(super) const KIB: usize = 1 << 10;
 
-/// A number of bytes that its users share. A user that needs more than the whole budget takes the whole budget. Clones
-/// share one budget.
+/// A shared memory budget. A request for more than the whole budget is granted by taking the whole budget. All clones
+/// draw on the same budget.
 #[derive(Clone, Debug)]
 pub struct ByteBudget {
     free: Arc<Semaphore>,
@@ -32,10 +33,10 @@ impl ByteBudget {
             .min(self.size)
     }
 
-    /// Waits for a share and takes it. Shares are given in the order of the calls.
+    /// Waits until `bytes` are free and reserves them. Callers are served in the order of their arrival.
     pub(super) async fn take(self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let permits = self.permits(bytes);
-        // It fails only when the semaphore is closed, and nothing closes it.
+        // Acquiring fails only if the semaphore is closed, which never happens.
         self.free.acquire_many_owned(permits).await.ok()
     }
 

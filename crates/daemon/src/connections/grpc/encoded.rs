@@ -1,9 +1,10 @@
-//! A response that is encoded while it is built, within a memory budget.
+//! Builds a large response directly in its protobuf encoding, within a memory budget.
 //!
-//! A response with a million elements takes several times its size as structs, and tonic would encode and drop them on the
-//! thread that serves all others. Protobuf allows the fields of a message in any order, so elements can be appended one by one.
+//! As Rust structs, a response with a million elements would take several times its encoded size. tonic would also
+//! encode and drop those structs on the thread that serves all other requests. Protobuf allows a message's fields in
+//! any order, so this module encodes and appends the elements one by one instead.
 //!
-//! Invariant: all but its first [`UNCOUNTED`] bytes are in the budget before they are allocated.
+//! Invariant: once a response exceeds [`UNCOUNTED`] bytes, its memory is reserved in the budget before it is allocated.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,10 +19,11 @@ use tonic::Status;
 use super::admission::status_trailers;
 use super::fairness::{Exhausted, Share};
 
-/// So many bytes take nothing from the budget: the limit on the number of requests limits them.
+/// A response of up to this many bytes is not charged to the budget. The limit on concurrent requests already bounds
+/// the total size of such responses.
 pub const UNCOUNTED: usize = 16 << 10;
 
-/// A chunk is closed at this size, in bytes.
+/// The size in bytes at which the current buffer is finished and a new buffer is started.
 const CHUNK: usize = 256 << 10;
 
 /// The bytes of a protobuf message.
@@ -34,7 +36,7 @@ pub struct Encoded {
 }
 
 impl Encoded {
-    /// A message without fields. It takes its memory from `share`.
+    /// Creates an empty message whose memory is charged to `share`.
     pub fn new(share: Share) -> Self {
         Encoded {
             closed: Vec::new(),
@@ -44,20 +46,21 @@ impl Encoded {
         }
     }
 
-    /// Another message without fields, of the same tenant.
+    /// Creates another empty message whose memory is charged to the same tenant.
     pub fn sibling(&self) -> Self {
         Encoded::new(self.share.sibling())
     }
 
-    /// Its size in bytes.
+    /// Returns the encoded size of the message in bytes.
     pub fn bytes(&self) -> usize {
         self.len
     }
 
-    /// Checks that `bytes` more would fit now, so that work which cannot end does not begin.
+    /// Checks that the budget currently has room for `bytes` more, without reserving them. Callers use this to avoid
+    /// starting a response that could not be completed.
     ///
     /// # Errors
-    /// They would not.
+    /// Fails if the budget has too little room.
     pub fn expect(&self, bytes: u64) -> Result<(), Exhausted> {
         match usize::try_from(bytes).map_err(|_| Exhausted)? {
             ..=UNCOUNTED => Ok(()),
@@ -74,7 +77,7 @@ impl Encoded {
         Ok(())
     }
 
-    /// Adds `message` as the field `tag`, or as its next element.
+    /// Appends `message` as the field with the number `tag`. For a repeated field, this adds one element.
     ///
     /// # Errors
     /// The budget is exhausted.
@@ -84,7 +87,7 @@ impl Encoded {
         Ok(())
     }
 
-    /// The same for a message that is encoded already.
+    /// Appends the already encoded message `inner` as the field with the number `tag`.
     ///
     /// # Errors
     /// The budget is exhausted.
@@ -100,7 +103,7 @@ impl Encoded {
         Ok(())
     }
 
-    /// A message that has this one as its field `tag`.
+    /// Wraps this message in a new message, as the field with the number `tag`.
     ///
     /// # Errors
     /// The budget is exhausted.
@@ -110,7 +113,8 @@ impl Encoded {
         Ok(outer)
     }
 
-    /// Writes the key and the length of a field. Returns room for `next` bytes of it.
+    /// Writes the key and the length of a field. Returns the buffer to which the caller must append the first `next`
+    /// bytes of the field's value.
     fn begin_field(&mut self, tag: u32, len: usize, next: usize) -> Result<&mut Vec<u8>, Exhausted> {
         let bytes = prost::encoding::key_len(tag) + prost::length_delimiter_len(len);
         let room = self.room(bytes + next)?;
@@ -129,7 +133,7 @@ impl Encoded {
         }
     }
 
-    /// Counts `bytes`, and returns where the caller must append exactly so many.
+    /// Charges `bytes` to the budget, and returns the buffer to which the caller must append exactly that many bytes.
     fn room(&mut self, bytes: usize) -> Result<&mut Vec<u8>, Exhausted> {
         self.count(bytes)?;
         if !self.open.is_empty() && self.open.len() + bytes > CHUNK {
@@ -142,7 +146,8 @@ impl Encoded {
         Ok(&mut self.open)
     }
 
-    /// A response that [`Limited`](super::admission::Limited) sends with these bytes in place of its message, which is an `M`.
+    /// Converts this encoded `M` into a tonic response. The response contains an empty placeholder message, which
+    /// [`Limited`](super::admission::Limited) replaces with the encoded bytes.
     pub fn into_response<M: Message + Default>(self) -> tonic::Response<M> {
         let mut response = tonic::Response::new(M::default());
         let replacement = Replacement(Arc::new(Mutex::new(Some(self))));
@@ -151,7 +156,7 @@ impl Encoded {
     }
 }
 
-/// The real message, among the extensions of a response.
+/// The encoded message that replaces a response's placeholder. It travels in the response's extensions.
 #[derive(Clone)]
 pub(super) struct Replacement(Arc<Mutex<Option<Encoded>>>);
 
@@ -161,7 +166,8 @@ impl Replacement {
         let encoded = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
         let mut chunks = encoded.closed;
         chunks.push(encoded.open);
-        // gRPC's prefix: not compressed, and the length. Budgets are far below 4 GiB.
+        // Prepend gRPC's message prefix: a zero byte for "not compressed", then the length. The length fits into 32
+        // bits, because budgets are far below 4 GiB.
         let [a, b, c, d] = u32::try_from(encoded.len).unwrap_or(u32::MAX).to_be_bytes();
         chunks[0].splice(..0, [0, a, b, c, d]);
         Some(EncodedBody {
@@ -172,7 +178,7 @@ impl Replacement {
     }
 }
 
-/// One message, and the status OK.
+/// A response body that sends one encoded message, followed by the status OK.
 pub(super) struct EncodedBody {
     chunks: std::vec::IntoIter<Vec<u8>>,
     ended: bool,
@@ -180,7 +186,7 @@ pub(super) struct EncodedBody {
 }
 
 impl EncodedBody {
-    /// Whether it is sent in several frames.
+    /// Returns whether the message is sent in more than one frame.
     pub(super) fn is_large(&self) -> bool {
         self.chunks.len() > 1
     }

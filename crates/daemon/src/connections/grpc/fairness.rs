@@ -1,19 +1,23 @@
-//! Budgets that callers share, of which no caller can take all.
+//! Resource budgets that tenants share in such a way that one tenant cannot starve the others.
 //!
-//! Invariant: however much one caller holds, each other one can still take a sixteenth of a budget, until the reserve is used
-//! up, too.
+//! Each budget has a reserve of a quarter on top of its size, which only light users may draw on. For example, one
+//! tenant may take all of a budget of 160 requests. Every other tenant can then still take up to 10 requests, until the
+//! reserve of 40 is used up.
+//!
+//! Invariant: however much one tenant holds, each other tenant can take a sixteenth of the budget while the reserve
+//! lasts.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A caller that holds less than the budget divided by this may use the reserve.
+/// A tenant may use the reserve as long as it holds at most `1 / GUARANTEED` of the budget.
 const GUARANTEED: usize = 16;
 
-/// The reserve is the budget divided by this.
+/// The size of the reserve is `1 / RESERVE` of the budget.
 const RESERVE: usize = 4;
 
-/// Whose share a request uses: that of a user, or else of an address.
+/// The party to which a request is charged: its user or, if there is no user, its client address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Tenant(u64);
 
@@ -26,8 +30,8 @@ impl Tenant {
     }
 }
 
-/// An amount that tenants share: requests or bytes. One tenant alone may take all of it. A reserve beyond it is for those that
-/// hold little. Clones share one budget.
+/// A number of requests or bytes that tenants share. A single tenant may take the whole amount, but an additional
+/// reserve stays available to tenants that hold little. All clones draw on the same budget.
 #[derive(Clone, Debug)]
 pub struct FairBudget {
     size: usize,
@@ -47,12 +51,12 @@ impl FairBudget {
         FairBudget { size, taken }
     }
 
-    /// The most that is ever taken of a budget of `size`.
+    /// Returns the maximum that can be taken from a budget of `size`, including its reserve.
     pub const fn with_reserve(size: usize) -> usize {
         size.saturating_add(size / RESERVE)
     }
 
-    /// An empty share, which can grow.
+    /// Returns an empty share for `tenant`, which can be enlarged with [`Share::grow_to`].
     pub fn share(&self, tenant: Tenant) -> Share {
         Share {
             budget: self.clone(),
@@ -61,7 +65,7 @@ impl FairBudget {
         }
     }
 
-    /// Takes `amount`, or the whole budget if that is less. `None`: too little is free.
+    /// Takes `amount`, capped at the size of the budget. Returns `None` if too little is free.
     pub fn try_take(&self, tenant: Tenant, amount: usize) -> Option<Share> {
         let mut share = self.share(tenant);
         share.grow_to(amount.min(self.size.max(1))).ok()?;
@@ -89,7 +93,7 @@ impl FairBudget {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exhausted;
 
-/// A part of a [`FairBudget`]. Dropping it gives it back.
+/// The part of a [`FairBudget`] that one holder has taken. Dropping the share returns it to the budget.
 #[derive(Debug)]
 pub struct Share {
     budget: FairBudget,
@@ -98,10 +102,10 @@ pub struct Share {
 }
 
 impl Share {
-    /// Makes it `amount` at least.
+    /// Enlarges the share to `amount`, unless it is already that large.
     ///
     /// # Errors
-    /// Too little is free. It stays as it is.
+    /// Fails if too little of the budget is free. The share is then unchanged.
     pub fn grow_to(&mut self, amount: usize) -> Result<(), Exhausted> {
         let more = amount.saturating_sub(self.amount);
         if more == 0 {
@@ -117,7 +121,7 @@ impl Share {
         Ok(())
     }
 
-    /// Checks that it could grow by `more` now.
+    /// Checks whether the share could currently grow by `more`, without taking anything.
     ///
     /// # Errors
     /// Too little is free.
@@ -148,7 +152,7 @@ impl Drop for Share {
     }
 }
 
-/// A value for each key, made on first use. Values that nobody holds are dropped when there are many.
+/// A map of shared values that are created on first use. When the map is full, it drops the values that are not in use.
 #[derive(Debug)]
 pub struct Keyed<K, T>(Mutex<HashMap<K, Arc<T>>>);
 
@@ -159,12 +163,13 @@ impl<K, T> Default for Keyed<K, T> {
 }
 
 impl<K: Eq + Hash, T> Keyed<K, T> {
-    /// The value of `key`.
+    /// Returns the value for `key`, and calls `make` to create it if it is missing.
     pub fn get(&self, key: K, make: impl FnOnce() -> T) -> Arc<T> {
         let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if values.len() == values.capacity() {
             values.retain(|_, value| Arc::strong_count(value) > 1);
-            // So the next cleanup is as far away as this one was long.
+            // Leave room for as many new values as remain, so that the cost of each cleanup is spread over that many
+            // insertions.
             let used = values.len();
             values.reserve(used + 1);
         }

@@ -1,12 +1,14 @@
-//! gRPC on a connection.
+//! Serves gRPC on a connection, for the ports of MetaServers and DataServers.
 //!
-//! [`Grpc`] limits what a connection takes ([`ConnectionLimits`]): the time of each phase (`timeouts`), and the bytes of
-//! responses that wait to be read (`responses`). `admission` limits what each call takes.
+//! Begin reading at [`Grpc`], which enforces the [`ConnectionLimits`]: how long each phase of a connection may take
+//! (`timeouts`), and how many bytes of responses may wait for the client to read them (`responses`). `admission` limits
+//! the individual calls.
 //!
-//! tonic's own server (0.14.9) limits requests, streams and the age of connections. It does not limit the number of
-//! connections. It spins when no file descriptor is left. It waits without end for a connection's first byte. It
-//! keeps responses that nobody reads, and cannot close a single connection. Layers of tower see requests, not
-//! connections. So this module serves tonic's services on hyper's HTTP/2 (`docs/decisions/0010-overload.md`).
+//! This module runs tonic's services directly on hyper's HTTP/2 server, because tonic's own server (0.14.9) limits only
+//! requests, streams and the age of connections. That server accepts any number of connections, spins when no file
+//! descriptor is left, waits forever for a connection's first byte, keeps responses that nobody reads, and cannot close
+//! an individual connection. Tower middleware cannot fix this, because it sees requests and not connections. See
+//! `docs/decisions/0010-overload.md`.
 
 pub(super) mod admission;
 pub(super) mod budget;
@@ -48,41 +50,44 @@ use super::socket::Socket;
 /// The longest header block of a request, in bytes, as HTTP/2 counts them.
 const MAX_HEADER_BYTES: u32 = 16 << 10;
 
-/// How many streams of one connection may be reset before the server handles them, and how many for protocol
-/// errors of the client. More close the connection (CVE-2023-44487, RUSTSEC-2024-0003).
+/// Limits on reset streams per connection. The first constant counts streams that are reset before the server has
+/// accepted them, and the second counts resets caused by the client's protocol errors. A connection that exceeds either
+/// limit is closed (CVE-2023-44487, RUSTSEC-2024-0003).
 const MAX_PENDING_RESETS: usize = 100;
 const MAX_ERROR_RESETS: usize = 1024;
 
-/// What each connection of a port may take.
+/// The resource limits and timeouts that apply to each connection of a port.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimits {
-    /// Requests at once on one connection.
+    /// The maximum number of concurrent requests on one connection.
     pub streams: u32,
-    /// HTTP/2 flow control: bytes on their way to this server on one stream.
+    /// The HTTP/2 flow control window of a stream: how many bytes may be in flight to this server.
     pub stream_window: u32,
-    /// HTTP/2 flow control: bytes on their way to this server on one connection.
+    /// The HTTP/2 flow control window of a whole connection, in bytes.
     pub connection_window: u32,
     /// The largest frame, in bytes. Each frame takes a system call, and each connection has a buffer for one.
     pub max_frame: u32,
-    /// HTTP/2 keepalive: after which silence the server sends a ping, and how long the client may take to answer.
+    /// The HTTP/2 keepalive settings: the idle time after which the server sends a ping, and how long the client may
+    /// take to answer.
     pub keepalive: (Duration, Duration),
     /// How long a client may take for its TLS handshake, and then to send the HTTP/2 preface.
     pub preface_timeout: Duration,
-    /// How long a connection may stay without a call of [`Connection::mark_verified`]. `None`: its first request
-    /// verifies it, whenever that comes.
+    /// How long a connection may stay open before a service calls [`Connection::mark_verified`]. With `None` there is
+    /// no such deadline, and the first request marks the connection as verified.
     pub verify_timeout: Option<Duration>,
-    /// How long an excess connection may stay.
+    /// How long a connection over the port's limit, whose requests are refused, may stay open.
     pub excess_timeout: Duration,
     /// How long a response may wait for its client to read it. The connection is closed between this time and twice
     /// this time.
     pub response_timeout: Duration,
-    /// Bytes of responses that wait to be read. `None`: the services count and time these themselves, and
-    /// `response_timeout` holds only for a socket that takes no bytes.
+    /// Limits on the bytes of responses that clients have not read yet. With `None`, the services must limit the size
+    /// and age of their responses themselves, and `response_timeout` applies only when the socket accepts no more
+    /// bytes.
     pub responses: Option<ResponseLimits>,
 }
 
-/// What all gRPC connections of a port share. The identity of a client that showed a certificate is among the extensions of
-/// its requests.
+/// The gRPC server of one port, shared by all its connections. If a client presents a certificate, its identity is
+/// added to the extensions of its requests.
 pub struct Grpc {
     handler: Box<dyn Handler>,
     tls: Tls,
@@ -107,7 +112,7 @@ impl Protocol for Grpc {
 }
 
 impl Grpc {
-    /// Gives the calls to `handler`: usually [`Routes`](routes::Routes).
+    /// Creates a server that passes every call to `handler`, which is usually [`Routes`](routes::Routes).
     pub fn new(tls: Tls, handler: impl Handler, limits: ConnectionLimits) -> Arc<Grpc> {
         let mut builder = Builder::new(TokioExecutor::new());
         builder
@@ -130,7 +135,8 @@ impl Grpc {
         })
     }
 
-    /// Finds out who the client is. `None`: the connection is closed.
+    /// Performs the TLS handshake, if any, and identifies the client. Returns `None` if the handshake does not
+    /// complete; the connection is then closed.
     pub fn accept<'a>(
         &'a self,
         socket: TcpStream,
@@ -140,7 +146,7 @@ impl Grpc {
         Box::pin(connection.handshake(self.limits.preface_timeout, stop, self.tls.accept(socket)))
     }
 
-    /// Serves an accepted connection until it ends. `begun`: what was read from `stream` already.
+    /// Serves an accepted connection until it ends. `begun` contains the bytes that were already read from `stream`.
     pub fn run(
         self: Arc<Self>,
         (begun, stream): (Bytes, Stream),
@@ -171,7 +177,7 @@ impl Grpc {
                         return Poll::Ready(!stopping && !sent_goaway);
                     }
                     let action = timeouts.check(&connection, Instant::now());
-                    // An excess connection has counted as refused.
+                    // An excess connection was already counted as refused, so do not count it again as timed out.
                     if matches!(action, Action::Close | Action::GoAway)
                         && !sent_goaway
                         && !connection.is_excess()
@@ -215,7 +221,7 @@ impl Grpc {
         if self.limits.verify_timeout.is_none() {
             connection.mark_verified();
         }
-        // Behind a relay, the caller has another address than the socket.
+        // Prefer the caller's address. For a relayed connection, the socket's peer is the relay and not the client.
         let address = connection
             .caller()
             .map_or(connection.peer.ip(), |caller| caller.address);
@@ -228,7 +234,7 @@ impl Grpc {
     }
 }
 
-/// The response with a body that counts against the connection's limits until it is sent.
+/// Waits for the response, and wraps its body so that unsent bytes count against the connection's limits.
 async fn counted(answer: Answer, limits: Option<PerConnection>) -> Result<Response<Body>, Infallible> {
     let mut response = answer.await?;
     let Some(limits) = limits else {

@@ -1,8 +1,8 @@
-//! The body of a unary call: one message, up to a size, within a memory budget.
+//! Restricts the request body of a unary call to one message of limited size, within a memory budget.
 //!
-//! tonic allocates the length that a message announces before its bytes have come. It also reads everything that a
-//! client sends behind the message. So this module first reads the prefix of the message: 5 bytes (gRPC over HTTP/2,
-//! "Length-Prefixed-Message").
+//! tonic allocates the length that a message announces before the bytes have arrived, and it reads everything that a
+//! client sends after the message. So this module checks the message's 5-byte prefix before tonic sees it
+//! ("Length-Prefixed-Message" in the specification of gRPC over HTTP/2).
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -17,10 +17,11 @@ use tonic::body::Body;
 use super::admission::MessageLimits;
 use super::budget::ByteBudget;
 
-/// A flag, and the length in four bytes, big-endian.
+/// The size of a gRPC message prefix: one byte for the compression flag, and four big-endian bytes for the length.
 const PREFIX: usize = 5;
 
-/// Messages up to this size take nothing from the budget: the limit on the number of requests limits them.
+/// A message of up to this many bytes is not charged to the budget. The limit on concurrent requests already bounds the
+/// total size of such messages.
 const SMALL: usize = 16 << 10;
 
 /// A message's share of the memory budget. Hold it as long as the message exists.
@@ -34,7 +35,8 @@ type Taken = (
 
 type TakingShare = Pin<Box<dyn Future<Output = Option<Taken>> + Send>>;
 
-/// The tenant's own budget comes first: so its messages do not fill the queue of the common one.
+/// Reserves `bytes` first in the tenant's own budget and then in the common budget. In this order, one tenant's
+/// messages cannot fill the queue of the common budget.
 async fn take_from(own: Option<Arc<ByteBudget>>, common: ByteBudget, bytes: usize) -> Option<Taken> {
     let own = match own {
         Some(own) => Some((ByteBudget::clone(&own).take(bytes).await?, own)),
@@ -64,7 +66,7 @@ pub(super) struct OneMessage {
     share: MemoryShare,
     prefix: [u8; PREFIX],
     received: usize,
-    /// The future of the share, and the bytes that wait for it.
+    /// The pending reservation of memory, and the received bytes that are held back until it succeeds.
     waiting: Option<(TakingShare, Bytes)>,
 }
 
@@ -93,7 +95,7 @@ impl OneMessage {
             return Ok(None);
         }
         let [_, length @ ..] = self.prefix;
-        // Lossless: pointers have at least 32 bits wherever there are sockets.
+        // The cast is lossless, because `usize` has at least 32 bits on every platform with sockets.
         let length = u32::from_be_bytes(length) as usize;
         if length > self.limits.max_bytes {
             return Err(Status::invalid_argument(format!(
@@ -143,7 +145,7 @@ impl http_body::Body for OneMessage {
         let bytes = std::mem::take(bytes);
         self.waiting = None;
         if let Some(share) = share {
-            // It fails when a share is set already. A body waits for one share only.
+            // `set` fails only if a share is already set, which cannot happen: a body reserves memory only once.
             let _ = self.share.set(share);
         }
         Poll::Ready(Some(Ok(Frame::data(bytes))))

@@ -1,8 +1,9 @@
-//! Responses that wait to be read: what they hold, and how many bytes they may take.
+//! Tracks and limits the responses that clients have not read yet.
 //!
-//! A response stays in memory until its last byte is in the socket, however slowly the client reads. So the bytes
-//! themselves hold what must be released then: the permit of their request, their share of the limits, and a marker of
-//! the period in which they were made. By the markers the connection's timeouts see how long a response waits.
+//! A response stays in memory until its last byte is written to the socket, however slowly the client reads. So each
+//! response buffer owns the things that must be released at that moment: the request's permit, a share of the byte
+//! limits, and a marker of the time period in which the buffer was created. From the markers that are still alive, the
+//! connection's timeouts can tell how long a response has been waiting.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -18,16 +19,17 @@ use super::admission::status_trailers;
 use super::budget::{ByteBudget, KIB};
 use super::fairness::{FairBudget, Share, Tenant};
 
-/// Bytes of responses that are made and not yet sent. A response that is larger than a limit takes all of it.
+/// Limits on the bytes of responses that are built but not yet sent. A single response that is larger than a limit is
+/// allowed, and uses up that whole limit.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseLimits {
-    /// On one connection.
+    /// The limit for one connection, in bytes.
     pub per_connection: usize,
-    /// On all connections together, as a [`FairBudget`].
+    /// The limit for all connections together, in bytes. Tenants share it as a [`FairBudget`].
     pub total: usize,
 }
 
-/// A request's permit, among the extensions of its response: held until the response is sent.
+/// Holds a request's permit until the response is sent. It travels in the response's extensions.
 #[derive(Clone, Debug)]
 pub struct UntilSent {
     _permit: Arc<dyn std::fmt::Debug + Send + Sync>,
@@ -35,7 +37,7 @@ pub struct UntilSent {
 }
 
 impl UntilSent {
-    /// Holds `permit`. The response counts for `tenant`.
+    /// Wraps `permit`. The bytes of the response are charged to `tenant`.
     pub fn new(permit: impl std::fmt::Debug + Send + Sync + 'static, tenant: Tenant) -> Self {
         let _permit = Arc::new(permit);
         UntilSent { _permit, tenant }
@@ -56,7 +58,7 @@ impl AllConnections {
         }
     }
 
-    /// For a new connection.
+    /// Creates the tracker of unsent responses for a new connection.
     pub(super) fn connection(&self) -> PerConnection {
         PerConnection {
             total: self.total.clone(),
@@ -89,7 +91,8 @@ impl PerConnection {
         Arc::strong_count(&periods.present) > 1 || periods.previous.strong_count() > 0
     }
 
-    /// Begins a new period. Returns whether a response is still unsent that was made before the period that ends now.
+    /// Starts a new period. Returns `true` if a response is overdue, which means that it has stayed unsent throughout
+    /// the period that just ended.
     pub(super) fn next_period(&self) -> bool {
         let mut periods = self.periods.lock().unwrap_or_else(PoisonError::into_inner);
         let overdue = periods.previous.strong_count() > 0;
@@ -104,7 +107,7 @@ impl PerConnection {
     }
 }
 
-/// Unsent bytes of a response, and what they hold.
+/// A buffer of unsent response bytes, with the resources that are released when the buffer is dropped.
 struct Unsent {
     bytes: Bytes,
     _marker: Arc<()>,
@@ -136,7 +139,8 @@ impl ResponseBody {
         }
     }
 
-    /// The same bytes, counted until they are dropped. `None` when a limit is reached.
+    /// Wraps `bytes` so that they count against the limits until they are dropped. Returns `None` if a limit is
+    /// reached.
     fn count(&self, bytes: Bytes) -> Option<Bytes> {
         let tenant = self.permit.as_ref().map(|permit| permit.tenant);
         let PerConnection { own, total, .. } = &self.connection;

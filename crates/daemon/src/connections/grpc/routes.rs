@@ -1,4 +1,5 @@
-//! Finds the service of a call. Behind this, the types of the services are erased, so hyper's server is compiled once.
+//! Routes each gRPC call to its service. The services are stored as trait objects, so that hyper's generic server is
+//! compiled only once.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -12,7 +13,7 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::server::NamedService;
 use tonic_reflection::server::Builder as Reflection;
 
-/// The answer to a call, when it is ready.
+/// A future that yields the response to a call.
 pub type Answer = BoxFuture<Response<Body>, Infallible>;
 
 /// Answers calls.
@@ -21,7 +22,7 @@ pub trait Handler: Send + Sync + 'static {
     fn call(&self, request: Request<Body>) -> Answer;
 }
 
-/// A service of tonic. These are always ready.
+/// Adapts a tonic service to `Handler`. tonic's services are always ready, so `poll_ready` need not be called.
 struct Tonic<S>(S);
 
 impl<S> Handler for Tonic<S>
@@ -34,7 +35,7 @@ where
     }
 }
 
-/// The services of a port. A call of another one gets `UNIMPLEMENTED`. Clones share the services.
+/// The services of a port. A call to an unknown service gets `UNIMPLEMENTED`. Clones share the services.
 #[derive(Clone, Default)]
 pub struct Routes(Vec<(&'static str, Arc<dyn Handler>)>);
 
@@ -62,7 +63,8 @@ impl Handler for Routes {
     }
 }
 
-/// Builds the reflection service, which describes our services and that for health checks.
+/// Returns a builder for the gRPC reflection service, which describes the MinFS services and the standard health
+/// service.
 pub fn reflection() -> Reflection<'static> {
     let ours =
         Reflection::configure().register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);

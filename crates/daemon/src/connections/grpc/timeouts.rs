@@ -1,5 +1,5 @@
-//! The timeouts of one connection. They do no input or output: they read the connection's state and the time that
-//! the caller gives.
+//! Decides when a gRPC connection has timed out. This code does no I/O: it only looks at the connection's state and at
+//! the time that the caller passes in.
 
 use std::time::{Duration, Instant};
 
@@ -12,20 +12,20 @@ const GOAWAY_TIMEOUT: Duration = Duration::from_secs(5);
 /// What the server does with a connection now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Nothing. Check again at this time at the latest.
+    /// Keep the connection open. If a time is given, check again no later than then.
     CheckAgain(Option<Instant>),
-    /// Send GOAWAY: the connection closes after the requests that are under way. Returned once.
+    /// Send GOAWAY, so that the connection closes after the requests in progress. This action is returned only once.
     GoAway,
-    /// Close it at once.
+    /// Close the connection immediately.
     Close,
 }
 
-/// When which timeout of a connection ends. `None`: it does not apply, or no longer.
+/// The deadlines of one connection. A deadline is `None` while it does not apply.
 pub(super) struct Timeouts {
     preface: Option<Instant>,
     verification: Option<Instant>,
     excess: Option<Instant>,
-    /// `None` from when `excess` is set.
+    /// How long an excess connection may stay open. It becomes `None` once the deadline `excess` has been set from it.
     excess_timeout: Option<Duration>,
     after_goaway: Option<Instant>,
     /// The end of the present period of [`PerConnection::next_period`].

@@ -1,4 +1,4 @@
-//! The records of patched blocks. Since format 13.
+//! Encodes the records of patched blocks, which consist of byte ranges (extents) of other blocks. Added in format 13.
 
 use minfs_proto::ids::{BlockId, ID_LIMIT};
 use minfs_proto::raft as pb;
@@ -8,10 +8,11 @@ use super::{decode, encode};
 use crate::domain::state::{BlockRun, Extent};
 use crate::storage::StorageError;
 
-/// The key has the block. Each list has one number for each extent.
+/// The extents of one patched block, whose number is in the record's key. The lists are parallel: each has one element
+/// per extent.
 #[derive(Clone, PartialEq, Message)]
 struct ExtentsRecord {
-    /// The bytes between an extent and the one before it.
+    /// The distance in bytes from the end of the previous extent, or from the start of the block for the first extent.
     #[prost(uint64, repeated, tag = "1")]
     gaps: Vec<u64>,
     #[prost(uint64, repeated, tag = "2")]
@@ -51,7 +52,7 @@ pub fn decode_extents(bytes: &[u8]) -> Result<Vec<Extent>, StorageError> {
     extents.ok_or_else(|| StorageError::Corrupt("extents: invalid record".to_owned()))
 }
 
-/// A run without DataServers.
+/// Decodes a run that lists no DataServers. Only a run of patched blocks may do that, so any other run is corrupt.
 pub(super) fn patched_run(run: &pb::BlockRun) -> Result<BlockRun, StorageError> {
     let (first, count) = (BlockId(run.first), run.count);
     if !first.is_patched() || count > ID_LIMIT.saturating_sub(first.0) {

@@ -1,4 +1,5 @@
-//! Sessions, their holds, and the names of files.
+//! Encodes the records that mounts need: sessions, their holds (pins and locks) on files, and the list of each tracked
+//! file's names.
 
 use minfs_proto::ids::InodeId;
 use prost::Message;

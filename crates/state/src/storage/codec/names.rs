@@ -1,4 +1,4 @@
-//! Entries, past entries and directories.
+//! Encodes the records of the namespace: directory entries, past entries and directories.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ use crate::encoding::{
 };
 use crate::storage::StorageError;
 
-/// Leaves out what is usual, because there may be a billion of them.
+/// The stored form of a directory entry. Fields with their usual value are omitted, because a state may contain a
+/// billion entries.
 #[derive(Clone, PartialEq, Message)]
 struct EntryRecord {
     #[prost(uint64, tag = "1")]
@@ -31,23 +32,23 @@ struct EntryRecord {
     /// 0: a file; 1: a directory; 2: a symbolic link.
     #[prost(uint32, tag = "4")]
     kind: u32,
-    /// An MD5 as clients usually write it, 32 lower-case hexadecimal digits, in 16 bytes.
+    /// The MD5 packed into 16 bytes, if the client sent it in the usual form of 32 lower-case hexadecimal digits.
     #[prost(bytes = "vec", tag = "5")]
     md5: Vec<u8>,
-    /// Any other.
+    /// The client's MD5 text, if it is not 32 lower-case hexadecimal digits.
     #[prost(string, tag = "6")]
     unusual_md5: String,
-    /// The first block; 0: no blocks.
+    /// The number of the file's first block, or 0 if the file has no blocks.
     #[prost(uint64, tag = "7")]
     first_block: u64,
     #[prost(uint64, repeated, tag = "8")]
     open: Vec<u64>,
     #[prost(string, tag = "9")]
     link_to: String,
-    /// Absent: the time of `since`.
+    /// The modification time in Unix milliseconds. Omitted if it equals the time of the stamp `since`.
     #[prost(int64, optional, tag = "10")]
     mtime_ms: Option<i64>,
-    /// Absent: that of a new entry.
+    /// The permission bits. Omitted if they are the default for this kind of entry.
     #[prost(uint32, optional, tag = "11")]
     mode: Option<u32>,
     #[prost(uint32, tag = "12")]
@@ -56,36 +57,38 @@ struct EntryRecord {
     gid: u32,
     #[prost(btree_map = "string, bytes", tag = "14")]
     extended: BTreeMap<String, Vec<u8>>,
-    /// The number of blocks in the first piece, then the first block and the number of blocks of each other piece. Empty:
-    /// one piece with as many blocks of the usual size as the file needs.
+    /// The file's pieces (ranges of blocks): the block count of the first piece, then the first block and the block
+    /// count of each further piece. The list is empty in the common case of a single piece whose count follows from the
+    /// file size and the default block size.
     #[prost(uint64, repeated, tag = "15")]
     pieces: Vec<u64>,
     #[prost(bool, tag = "16")]
     uneven: bool,
-    /// Since format 7.
+    /// Added in format 7.
     #[prost(fixed32, optional, tag = "17")]
     crc32c: Option<u32>,
-    /// Since format 11, like the next two. Stamps before `since`; 0: none.
+    /// The stamp `Origin::stored`, encoded as its distance before `since`; 0 means `None`. This field and the next two
+    /// were added in format 11.
     #[prost(uint64, tag = "18")]
     stored_earlier: u64,
     #[prost(bool, tag = "19")]
     has_id: bool,
-    /// Stamps before `since`; 0: none.
+    /// The stamp `Origin::stands_in_from`, encoded as its distance before `since`; 0 means `None`.
     #[prost(uint64, tag = "20")]
     stands_in_earlier: u64,
-    /// Since format 13, like all that follow.
+    /// This field and the fields below it were added in format 13 or later.
     #[prost(uint32, tag = "21")]
     mtime_ns: u32,
     #[prost(message, optional, tag = "22")]
     atime: Option<TimeRecord>,
     #[prost(message, optional, tag = "23")]
     ctime: Option<TimeRecord>,
-    /// A `minfs.v1.Special`.
+    /// The kind of special file, as a value of the enum `minfs.v1.Special`.
     #[prost(int32, tag = "24")]
     special: i32,
     #[prost(uint64, tag = "25")]
     device: u64,
-    /// 0: none.
+    /// The id of the mount session in `Origin::writer`, or 0 if there is none.
     #[prost(uint64, tag = "26")]
     writer: u64,
     #[prost(bool, tag = "27")]
@@ -115,18 +118,19 @@ struct SummaryRecord {
     mtime_ms: Option<i64>,
 }
 
-/// What a short list shows of a file. It is much faster to read than an [`Entry`].
+/// The attributes of a file that a brief directory listing shows. They are much faster to decode than a whole
+/// [`Entry`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct FileSummary {
-    /// In bytes.
+    /// The file's size in bytes.
     pub size: u64,
     /// The time of the last change, in Unix milliseconds.
     pub mtime_ms: i64,
-    /// As its writer gave it.
+    /// The MD5 of the content, exactly as the writing client supplied it.
     pub md5: String,
 }
 
-/// A child of a directory in a short list.
+/// One entry of a brief directory listing.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Listed {
     /// A file.
@@ -143,7 +147,7 @@ struct PastRecord {
     ended_by: u32,
     #[prost(string, tag = "3")]
     caller: String,
-    /// Since format 11, like the others of a [`Role`].
+    /// This field and the next three belong to the entry's [`Role`]. They were added in format 11.
     #[prost(bool, tag = "4")]
     kept: bool,
     #[prost(bool, tag = "5")]
@@ -152,7 +156,7 @@ struct PastRecord {
     no_marker: bool,
     #[prost(bool, tag = "7")]
     null_marker: bool,
-    /// Since format 15.
+    /// Added in format 15.
     #[prost(bool, tag = "8")]
     by_restore: bool,
 }
@@ -177,14 +181,14 @@ struct DirectoryRecord {
     quota_files: Option<u64>,
     #[prost(bool, tag = "9")]
     keeps_versions: bool,
-    /// Since format 11, like the next two.
+    /// This field and the next two were added in format 11.
     #[prost(uint64, tag = "10")]
     version_bytes: u64,
     #[prost(uint64, tag = "11")]
     version_files: u64,
     #[prost(bool, tag = "12")]
     retained: bool,
-    /// Since format 12, like the next six.
+    /// The fields from here to `open_writes` were added in format 12.
     #[prost(uint64, tag = "13")]
     height: u64,
     #[prost(uint64, tag = "14")]
@@ -199,7 +203,7 @@ struct DirectoryRecord {
     open_bytes: u64,
     #[prost(uint64, tag = "19")]
     open_writes: u64,
-    /// Since format 13, like all that follow.
+    /// The fields from here to `locked_until` were added in format 13.
     #[prost(uint32, tag = "20")]
     mtime_ns: u32,
     #[prost(bool, tag = "21")]
@@ -210,10 +214,10 @@ struct DirectoryRecord {
     object_lock: Option<v1::BucketLock>,
     #[prost(message, optional, tag = "24")]
     locked_until: Option<LockRecord>,
-    /// Since format 15.
+    /// Added in format 15.
     #[prost(fixed64, tag = "25")]
     arrived: u64,
-    /// Since format 16.
+    /// Added in format 16.
     #[prost(fixed64, tag = "26")]
     renamed: u64,
 }
@@ -355,7 +359,7 @@ fn entry_from_record(record: EntryRecord) -> Result<Entry, StorageError> {
     })
 }
 
-/// The number of blocks of a file without a piece of another kind.
+/// Returns how many blocks of the default size a file of `size` bytes needs.
 fn usual_count(size: u64) -> u64 {
     size.div_ceil(USUAL_BLOCK_SIZE)
 }
@@ -381,14 +385,15 @@ fn pieces_from_record(record: &EntryRecord) -> Result<Vec<Piece>, StorageError> 
     }
 }
 
-/// The bytes of an MD5 in 32 lower-case hexadecimal digits.
+/// Packs an MD5 of 32 lower-case hexadecimal digits into 16 bytes. Returns `None` for any other text.
 fn packed_md5(text: &str) -> Option<Vec<u8>> {
-    // Upper case would not come back as it was written.
+    // Do not pack upper-case digits: unpacking yields lower case, and the client must get back the exact text that it
+    // sent.
     let is_usual = text.len() == 32 && !text.bytes().any(|digit| digit.is_ascii_uppercase());
     is_usual.then(|| from_hex(text)).flatten()
 }
 
-/// The same as text again. Without `bytes` it is `unusual`.
+/// Returns a stored MD5 as text: `bytes` in hexadecimal, or the text `unusual` if `bytes` is empty.
 fn md5_text(bytes: &[u8], unusual: String) -> String {
     if bytes.is_empty() { unusual } else { hex(bytes) }
 }

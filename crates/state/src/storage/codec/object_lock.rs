@@ -1,23 +1,23 @@
-//! The parts of records that object lock needs.
+//! Encodes the fields that S3 object lock adds to the state's records.
 
 use prost::Message;
 
 use crate::domain::state::{LockClock, LockTime, ObjectLock, Tenure};
 use crate::encoding::{DecodeError, retention_mode_from_proto, retention_mode_to_proto};
 
-/// An [`ObjectLock`], or only a [`LockTime`].
+/// The stored form of an [`ObjectLock`]. A bare [`LockTime`] uses the same message with only the two time fields.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct LockRecord {
     #[prost(int64, tag = "1")]
     date_ms: i64,
     #[prost(uint64, tag = "2")]
     clock_ms: u64,
-    /// A `minfs.v1.RetentionMode`.
+    /// The retention mode, as a value of the enum `minfs.v1.RetentionMode`.
     #[prost(int32, tag = "3")]
     mode: i32,
     #[prost(bool, optional, tag = "4")]
     legal_hold: Option<bool>,
-    /// Since format 15.
+    /// Added in format 15.
     #[prost(bool, tag = "5")]
     is_default: bool,
 }

@@ -1,4 +1,4 @@
-//! The records of users.
+//! Encodes the records of user accounts.
 
 use minfs_proto::admin as pb;
 use prost::Message;
@@ -7,7 +7,7 @@ use super::{StorageError, decode, encode};
 use crate::domain::state::{Key, Right, User};
 use crate::encoding;
 
-/// The key has the name.
+/// The stored form of a user. The user's name is in the record's key.
 #[derive(Clone, PartialEq, Message)]
 struct UserRecord {
     #[prost(uint32, tag = "1")]

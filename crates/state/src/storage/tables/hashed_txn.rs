@@ -1,18 +1,37 @@
 //! The write transaction that keeps the state hash up to date.
 //!
-//! [`HashedTxn`] owns LMDB's write transaction. Every write and every removal goes through it, so no record can change
-//! without the state hash.
+//! All MetaServers apply the same log, so their states must be identical. A bug or a flipped bit can break that
+//! unnoticed. Nodes therefore compare a hash of the whole state at the same log index. Hashing all records again after
+//! every log entry would be far too slow, so the hash is updated incrementally.
 //!
-//! The hash is the sum modulo 2^128 of the records' hashes (XXH3-128 of table number, key length, key and value), as
-//! in Bellare and Micciancio's AdHash. The sum does not depend on the order of the writes, so a scan computes the
-//! same value, and changing a record costs one subtraction and one addition. The hash detects accidents. It does not
-//! protect against somebody who chooses records so that two sums are equal.
+//! The state hash is the sum, modulo 2^128, of the hashes of all records, as in Bellare and Micciancio's AdHash. A
+//! record's hash is the XXH3-128 of its table number, key length, key and value. To change a record, subtract its old
+//! hash and add its new hash. With small numbers in place of real hashes:
 //!
-//! The counters and the applied index change with every log entry. They are [`DeferredRecord`]s: they stay in memory,
-//! are part of the hash at once, and are written when the transaction commits.
+//! ```text
+//! operation     record hashes      state hash
+//! put a = 1     h(a, 1) = 17       0 + 17       = 17
+//! put b = 5     h(b, 5) = 40       17 + 40      = 57
+//! put a = 2     h(a, 2) = 23       57 - 17 + 23 = 63
+//! delete b                         63 - 40      = 23
+//! ```
 //!
-//! The table `hashes` has the hash after each of the last [`HASHES_KEPT`] entries. It is a ring: the entry at `index`
-//! uses the slot `index % HASHES_KEPT`. This table is not part of the hash.
+//! A full scan then finds only `a = 2`, and also computes 23. Addition does not depend on order, so the scan can be
+//! split among threads. If a scan disagrees with the stored hash, the local database is damaged. If two nodes store
+//! different hashes for the same log index, their states have diverged.
+//!
+//! Invariant: the stored hash equals the sum over all records. [`HashedTxn`] owns LMDB's write transaction, so no code
+//! can change a record without updating the hash.
+//!
+//! Unlike a Merkle tree, the sum needs no additional writes per record, but it cannot tell which record differs. It
+//! detects accidents only: an attacker could choose records so that two sums are equal.
+//!
+//! Nodes are rarely at the same log index at the same time. So the table `hashes` keeps the hash after each of the last
+//! [`HASHES_KEPT`] entries, as a ring in which the entry at `index` uses the slot `index % HASHES_KEPT`. This table is
+//! not itself hashed.
+//!
+//! The counters and the applied index change with every log entry. They are [`DeferredRecord`]s: each new value is
+//! added to the hash at once, but stays in memory until the transaction commits.
 
 use std::ops::{Bound, Deref};
 
@@ -22,7 +41,7 @@ use minfs_proto::state_hash::{StateHash, record_hash};
 
 use crate::storage::StorageError;
 
-/// The number of log entries whose hash is kept: minutes of full load, 2.7 MB.
+/// The number of recent log entries whose state hash is kept. That covers a few minutes at full load, and takes 2.7 MB.
 pub const HASHES_KEPT: u64 = 1 << 16;
 
 /// The key of the newest hash. The other keys of the table are slots of the ring.
@@ -33,7 +52,7 @@ pub(super) type Db = Database<'static, Bytes, Bytes>;
 /// A table that the state hash covers. [`Deref`] allows reads; only [`HashedTxn`] has the transaction that writes need.
 #[derive(Clone, Copy)]
 pub(super) struct Table {
-    /// Part of each record's hash, so it never changes.
+    /// The table's number. It goes into the hash of each record, so it must never change.
     pub(super) number: u8,
     db: Db,
 }
@@ -56,7 +75,7 @@ impl Deref for Table {
 struct DeferredRecord {
     key: &'static [u8],
     value: Option<Vec<u8>>,
-    /// The record's hash; 0 without a value.
+    /// The record's hash, or 0 if the record does not exist.
     hash: u128,
     changed: bool,
 }
@@ -79,7 +98,7 @@ impl HashTable {
             .transpose()
     }
 
-    /// The hash after the entry at `index`; `None` when it is not kept any more.
+    /// Returns the state hash after the log entry at `index`, or `None` if the ring does not hold that entry.
     pub(super) fn at(&self, txn: &RoTxn<'_>, index: u64) -> Result<Option<StateHash>, StorageError> {
         let found = self
             .0
@@ -107,16 +126,18 @@ pub(super) struct HashedTxn<'e> {
     deferred: Vec<DeferredRecord>,
     scratch: Vec<u8>,
     undo: UndoLog,
-    /// Computes no hash, for a benchmark.
+    /// Turns hashing off, so that a benchmark can measure what hashing costs.
     #[cfg(test)]
     off: bool,
 }
 
-/// The old values of records, so that changes can be reverted. Every command of a client fills it, so it reuses its memory.
+/// The old values of changed records, for rolling changes back. Every client command writes to this log, so its buffers
+/// are reused instead of allocated each time.
 #[derive(Default)]
 struct UndoLog {
     is_on: bool,
-    /// Oldest first: the table, where the key begins in `bytes`, and where the old value does, if there was one.
+    /// One element per change, oldest first: the table, the offset of the key in `bytes`, and the offset of the old
+    /// value if the record existed.
     changes: Vec<(Table, usize, Option<usize>)>,
     bytes: Vec<u8>,
 }
@@ -132,7 +153,7 @@ impl UndoLog {
     }
 }
 
-/// A point of the transaction to which it can go back.
+/// A point in the transaction to which changes can be rolled back.
 pub(super) struct Savepoint {
     hash: u128,
     changes: usize,
@@ -181,12 +202,13 @@ impl<'e> HashedTxn<'e> {
         })
     }
 
-    /// For reads. Returns the old values of deferred records.
+    /// Returns the LMDB transaction for reading. Through it, deferred records still show their values from before this
+    /// transaction.
     pub(super) fn txn(&self) -> &RoTxn<'_> {
         &self.txn
     }
 
-    /// The new value of a deferred record.
+    /// Returns the current value of a deferred record, including changes that are not written yet.
     pub(super) fn deferred(&self, which: usize) -> Option<&[u8]> {
         self.deferred[which].value.as_deref()
     }
@@ -211,7 +233,7 @@ impl<'e> HashedTxn<'e> {
         };
     }
 
-    /// From here on changes can be reverted, except those of deferred records.
+    /// Creates a savepoint. Later changes can be rolled back to it, except changes to deferred records.
     pub(super) fn savepoint(&mut self) -> Savepoint {
         self.undo.is_on = true;
         Savepoint {
@@ -220,7 +242,7 @@ impl<'e> HashedTxn<'e> {
         }
     }
 
-    /// Ends all savepoints.
+    /// Discards the undo log, which invalidates all savepoints.
     pub(super) fn forget_old_values(&mut self) {
         self.undo.is_on = false;
         self.undo.changes.clear();
@@ -245,7 +267,8 @@ impl<'e> HashedTxn<'e> {
         if self.off {
             return Ok(table.db.put(&mut self.txn, key, value)?);
         }
-        // Most records are new. For those, one search of the tree is enough.
+        // Most records are new. `get_or_put` inserts a new record with a single search of the B-tree, and otherwise
+        // returns the old value.
         let old = table.db.get_or_put(&mut self.txn, key, value)?;
         if old == Some(value) {
             return Ok(());
@@ -276,7 +299,8 @@ impl<'e> HashedTxn<'e> {
         Ok(())
     }
 
-    /// Removes every record from `start` (inclusive) to `end` (exclusive). Not after a savepoint.
+    /// Removes every record from `start` (inclusive) to `end` (exclusive). This cannot be rolled back, so it must not
+    /// be called while a savepoint is active.
     pub(super) fn delete_range(
         &mut self,
         table: Table,

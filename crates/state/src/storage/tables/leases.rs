@@ -1,4 +1,5 @@
-//! Notes the write leases that a read meets. What it has found there may lack changes that have returned in a mount.
+//! Tracks which write-leased directories a read touches. A mount that holds a write lease may have queued changes that
+//! its programs already regard as done, so the result of such a read may be out of date.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -11,24 +12,26 @@ use crate::domain::mounts::claims::{Leases, met_by_read};
 use crate::domain::state::{Entry, SessionId};
 use crate::storage::StorageError;
 
-/// The reader's session, and the directories so far. `None`: nothing is noted.
+/// The reader's own session, and the write-leased directories that it has touched so far. `None` while tracking is off.
 pub(super) type Met = RefCell<Option<(SessionId, BTreeSet<InodeId>)>>;
 
 impl StateView<'_> {
-    /// From now on, notes the write leases of other sessions than this one.
+    /// Starts tracking the directories that reads touch and on which a session other than `session` holds a write
+    /// lease.
     ///
     /// # Errors
-    /// Those of LMDB.
+    /// Fails if LMDB returns an error.
     pub fn note_leases(&self, session: SessionId) -> Result<(), StorageError> {
         let any = table::any(&Leases(self), Need::Read)?;
         self.met.replace(any.then(|| (session, BTreeSet::new())));
         Ok(())
     }
 
-    /// A read has `found` this in a directory. `None`: nothing, or it reads the directory itself.
+    /// Records the write leases that affect a lookup in `directory`. `found` is the entry that the lookup returned, or
+    /// `None` if the name is missing or the directory itself is being read.
     ///
     /// # Errors
-    /// Those of LMDB.
+    /// Fails if LMDB returns an error.
     pub fn note_read(&self, directory: InodeId, found: Option<&Entry>) -> Result<(), StorageError> {
         if let Some((session, met)) = &mut *self.met.borrow_mut() {
             met.extend(met_by_read(self, *session, directory, found)?);
@@ -36,7 +39,7 @@ impl StateView<'_> {
         Ok(())
     }
 
-    /// The directories that were noted.
+    /// Ends the tracking, and returns the write-leased directories that the reads have touched.
     pub fn leases_met(&self) -> Vec<InodeId> {
         self.met
             .take()

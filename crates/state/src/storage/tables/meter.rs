@@ -1,7 +1,7 @@
-//! Counts the work of a read, and ends a read that exceeds its budget.
+//! Counts the work that a read does, and aborts the read when it exceeds its budget.
 //!
-//! Every record that a [`StateView`] reads is counted here. So no rule of the domain needs a limit of its own to be safe in a
-//! gateway: not the walk along a path, nor the search for a version.
+//! The records that a [`StateView`] reads are counted here, in one place. So domain code such as path resolution or the
+//! search for a version needs no limit of its own to be safe against expensive client requests.
 
 use std::cell::Cell;
 use std::time::Instant;
@@ -9,31 +9,32 @@ use std::time::Instant;
 use super::StateView;
 use crate::storage::StorageError;
 
-/// A record costs one unit of work, and one more for so many of its bytes. A unit takes about 0.3 µs.
+/// Reading a record costs one unit of work, plus one unit per this many bytes. A unit takes about 0.3 µs.
 const BYTES_PER_UNIT: usize = 128;
 
-/// Records beyond this size are large: they have extended attributes, many pieces or content.
+/// A record with more bytes than this counts as large. Such records contain extended attributes, many pieces or inline
+/// content.
 const LARGE_RECORD: usize = 1 << 10;
 
-/// The clock is read once in so many units.
+/// The deadline is checked once per this many units of work.
 const UNITS_PER_TICK: u64 = 4096;
 
-/// What a read may take.
+/// Limits on the work, memory and time of one read.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadBudget {
-    /// Units of work.
+    /// The units of work that the read may use. A small record costs one unit.
     pub work: u64,
-    /// Bytes of large records. For reads that keep what they read in memory.
+    /// The total bytes of large records that may be read. This limits the memory of reads that keep the records.
     pub large_bytes: usize,
-    /// When it must end.
+    /// The deadline of the read, if it has one.
     pub until: Option<Instant>,
 }
 
 impl ReadBudget {
-    /// No limit.
+    /// A budget without any limit.
     pub const UNLIMITED: ReadBudget = ReadBudget::of_work(u64::MAX);
 
-    /// So many units of work.
+    /// Returns a budget of `work` units, with no limit on memory or time.
     pub const fn of_work(work: u64) -> Self {
         ReadBudget {
             work,
@@ -63,7 +64,7 @@ impl StateView<'_> {
         self.meter.0.get()
     }
 
-    /// Counts work that is done with what was read.
+    /// Charges `work` units to the budget, for processing the records that were read.
     ///
     /// # Errors
     /// The budget is used up.
@@ -81,7 +82,7 @@ impl StateView<'_> {
         Ok(())
     }
 
-    /// Counts a record, or a search that found none.
+    /// Charges the budget for reading `record`. A lookup that found nothing costs one unit.
     pub(super) fn count_record(&self, record: Option<&[u8]>) -> Result<(), StorageError> {
         let bytes = record.map_or(0, <[u8]>::len);
         if bytes > LARGE_RECORD {

@@ -1,33 +1,66 @@
-//! The LMDB tables, and the read and write transactions.
+//! Defines the LMDB tables of the state, and the transactions that read and write them.
 //!
-//! Numbers in keys are big-endian, so LMDB sorts them by value, and the common reads are one lookup or one range scan:
+//! The rules in `domain` access the state through these transactions. Begin with the table below. [`view`] contains the
+//! read transaction, `write` the write transaction, and `read` the lookups that both share. Every write goes through
+//! `hashed_txn`, which updates the state hash. That hash covers every table except `hashes`.
+//!
+//! Numbers in keys are big-endian, so LMDB sorts them by value, and the common reads need one lookup or one range scan.
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | `entries` | directory, name | a file, directory or link; the root has the key (0, "") |
-//! | `past` | directory, name, a zero byte, stamp | what the name stood for until then |
-//! | `expiry` | stamp, directory, name | nothing: the order in which past entries expire |
-//! | `directories` | inode | the place, totals and rules of a directory |
-//! | `runs` | first block | consecutive blocks with content; patched ones come last |
-//! | `writes` | first block | the same, while the write is open; so a record of `runs` keeps its size |
-//! | `moved` | block | the DataServers that hold it, if they differ from the run's placement |
-//! | `servers` | DataServer number | a DataServer |
-//! | `garbage` | first block | blocks that no entry has any more |
-//! | `expired` | inode | when a directory was deleted; its children are to be removed |
-//! | `snapshots` | stamp, name | nothing |
-//! | `marks` | milliseconds that leaders had served | the last stamp then |
-//! | `rewrites` | directory, name | nothing: a DataServer should write this file anew |
-//! | `contents` | block | the content of a small block; states of older formats lack this table |
-//! | `mounts` | a kind, two numbers | sessions, pins, locks, and the names of files (see `mounts`); states of older formats lack this table |
-//! | `extents` | patched block | its extents; states of older formats lack this table |
-//! | `requests` | request id | the outcome that the request had |
-//! | `request_order` | sequence number | time, request id |
-//! | `meta` | name | counters, applied index, membership, how far the past has expired; `user/NAME`: a user; `~unreleased/NUMBER`: pieces whose references are still to be removed |
-//! | `hashes` | `newest`, or a slot of a ring | the current state hash, or the one after a log entry (see `hashed_txn`) |
+//! | `past` | directory, name, a zero byte, stamp | the entry that had this name until that stamp |
+//! | `expiry` | stamp, directory, name | empty; the keys give the order in which past entries expire |
+//! | `directories` | inode | a directory's parent, name, totals and rules |
+//! | `runs` | first block | a run of consecutive written blocks; runs of patched blocks sort last |
+//! | `writes` | first block | a run whose write is still open; kept apart so that records in `runs` keep their size |
+//! | `moved` | block | the DataServers that hold the block, if they differ from its run's placement |
+//! | `servers` | DataServer number | the DataServer's id, address and status |
+//! | `garbage` | first block | blocks that no entry uses |
+//! | `expired` | inode | the deletion stamp of a directory whose children have yet to be removed |
+//! | `snapshots` | stamp, name | empty |
+//! | `marks` | total time for which leaders have served, in ms | the latest stamp at that time |
+//! | `rewrites` | directory, name | empty; the key names a file that a DataServer should defragment |
+//! | `contents` | block | the inline content of a small block |
+//! | `mounts` | a kind, two numbers | sessions, pins, locks, and the names of files (see the module `mounts`) |
+//! | `extents` | patched block | the byte ranges of other blocks that make up the block |
+//! | `requests` | request id | the request's outcome, for answering retries |
+//! | `request_order` | sequence number | the time and id of a stored request |
+//! | `meta` | a fixed name | the counters, the applied index, the membership, or how far the history has expired |
+//! | `meta` | `user/NAME` | a user |
+//! | `meta` | `~unreleased/NUMBER` | pieces of files whose block references have yet to be released |
+//! | `hashes` | `newest`, or a slot of a ring | the current state hash, or the hash after a recent log entry |
 //!
-//! The state hash covers every table except `hashes`. [`view`] has the read transaction and `write` the write
-//! transaction; `read` implements the reads of both. All writes go through `hashed_txn`, which updates the state
-//! hash.
+//! States of older formats lack the tables `contents`, `mounts` and `extents`.
+//!
+//! # How the history is stored
+//!
+//! Clients can read the namespace as it was at an earlier moment, but that must not slow down reads of the present. So
+//! `entries` holds only the present. Every change gets a *stamp*, an increasing number that also encodes the time, and
+//! each entry stores the stamp `since` at which it began. When an entry is replaced, deleted or renamed, it moves to
+//! `past`, and the stamp at which it *ended* becomes part of its key.
+//!
+//! Suppose that the file `a` in directory 7 is created at stamp 10, overwritten at 20, deleted at 30 and created again
+//! at 40:
+//!
+//! ```text
+//! entries  (7, "a")      -> version 3, since 40
+//! past     (7, "a", 20)  -> version 1, since 10, replaced
+//! past     (7, "a", 30)  -> version 2, since 20, deleted
+//! expiry   (20, 7, "a")
+//! expiry   (30, 7, "a")
+//! ```
+//!
+//! A read at stamp 25 finds that the present entry is too new, and seeks the first key in `past` after (7, "a", 25).
+//! That is version 2, which began at 20 and is therefore the answer. A read at stamp 35 finds no later key for `a`, so
+//! the file did not exist then. However long the history is, each name takes at most two lookups.
+//!
+//! Keys contain the directory's inode and not its path. So deleting or renaming a directory moves only that directory's
+//! own entry, and the history of its children stays where it is.
+//!
+//! Invariant: every record in `past` has exactly one record in `expiry`, which sorts the same keys by stamp. Expiry can
+//! therefore remove the oldest history first without scanning. The trade-off is that there is no index by inode: the
+//! history follows names, not files. `domain::history` decides which past entries are kept, and for how long.
 
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Env, RoTxn, WithoutTls};
@@ -61,10 +94,12 @@ const APPLIED: &[u8] = b"applied";
 const MEMBERSHIP: &[u8] = b"membership";
 const EXPIRY_POSITION: &[u8] = b"expiry_position";
 
-/// The beginning of the keys of users. They are few, and every state has this table.
+/// The key prefix of user records in the table `meta`. Users need no table of their own, because there are few of them
+/// and states of every format have `meta`.
 const USERS: &str = "user/";
 
-/// The beginning of the keys of unreleased lists. There are nearly always none.
+/// The key prefix in `meta` for lists of pieces whose block references have yet to be released. Usually no such list
+/// exists.
 const UNRELEASED: &[u8] = b"~unreleased/";
 
 /// The tables that the state hash covers. Their numbers, from 1 on in this order, are part of the hash: never change
@@ -116,7 +151,7 @@ pub struct Layout {
     requests: Table,
     request_order: Table,
     meta: Table,
-    /// `None`: this is the snapshot of an older format.
+    /// This table and the next two are `None` in a Raft snapshot whose format is too old to contain them.
     contents: Option<Table>,
     mounts: Option<Table>,
     extents: Option<Table>,
@@ -127,7 +162,7 @@ impl Layout {
     /// Opens the tables of an environment. Creates missing tables, and the root directory in a new state.
     ///
     /// # Errors
-    /// Those of LMDB.
+    /// Fails if LMDB returns an error.
     pub fn create(env: &Env<WithoutTls>) -> Result<Self, StorageError> {
         let txn = env.write_txn()?;
         let tables = env
@@ -160,7 +195,7 @@ impl Layout {
     /// Opens the tables of a read-only environment.
     ///
     /// # Errors
-    /// `Damaged` when one is missing, and those of LMDB.
+    /// Returns `Damaged` if a table is missing, or an LMDB error.
     pub fn open(env: &Env<WithoutTls>) -> Result<Self, StorageError> {
         let txn = env.read_txn()?;
         let tables = env
@@ -252,19 +287,19 @@ impl Layout {
         always.into_iter().chain(contents).chain(mounts).chain(extents)
     }
 
-    /// The table of mounts, to write to it.
+    /// Returns the table `mounts` for writing. Fails if the state lacks that table.
     fn mounts(&self) -> Result<Table, StorageError> {
         let missing = || StorageError::Corrupt("the table of mounts is missing".to_owned());
         self.mounts.ok_or_else(missing)
     }
 
-    /// The table of extents. Only a state with patched blocks asks for it.
+    /// Returns the table `extents`, or fails if it is missing. It is needed only if the state contains patched blocks.
     fn extents(&self) -> Result<Table, StorageError> {
         let missing = || StorageError::Corrupt("the table of extents is missing".to_owned());
         self.extents.ok_or_else(missing)
     }
 
-    /// The table of contents.
+    /// Returns the table `contents`, or fails if it is missing.
     fn contents(&self) -> Result<Table, StorageError> {
         let missing = || StorageError::Corrupt("the table of contents is missing".to_owned());
         self.contents.ok_or_else(missing)
@@ -296,12 +331,12 @@ fn past_key(parent: InodeId, name: &str, until: Stamp) -> Vec<u8> {
     let mut key = Vec::with_capacity(17 + name.len());
     key.extend_from_slice(&parent.0.to_be_bytes());
     key.extend_from_slice(name.as_bytes());
-    key.push(0); // no name contains it, so the entries of a name stand together
+    key.push(0); // Names contain no zero byte, so all past entries of one name sort together.
     key.extend_from_slice(&until.0.to_be_bytes());
     key
 }
 
-/// The directory, name and end of a past entry.
+/// Splits the key of a past entry into its directory, its name, and the stamp at which the entry ended.
 fn parse_past_key(key: &[u8]) -> Result<(InodeId, &str, Stamp), StorageError> {
     let corrupt = || StorageError::Corrupt("past entry: invalid key".to_owned());
     let (parent, rest) = key.split_first_chunk::<8>().ok_or_else(corrupt)?;
@@ -342,7 +377,7 @@ fn unreleased_key(number: u64) -> Vec<u8> {
     [UNRELEASED, &number.to_be_bytes()].concat()
 }
 
-/// The number and the record of the newest unreleased list.
+/// Returns the number and the record of the newest list of pieces whose block references have yet to be released.
 fn last_unreleased<'t>(meta: Table, txn: &'t RoTxn<'_>) -> Result<Option<(u64, &'t [u8])>, StorageError> {
     let found = meta.get_lower_than_or_equal_to(txn, &unreleased_key(u64::MAX))?;
     let found = found.and_then(|(key, record)| Some((key.strip_prefix(UNRELEASED)?, record)));

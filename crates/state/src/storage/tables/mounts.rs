@@ -1,4 +1,5 @@
-//! The keys of the table `mounts`. The first byte says what a record is, and two numbers follow.
+//! Defines the keys of the table `mounts`. Each key consists of one byte for the kind of record, followed by two 64-bit
+//! numbers.
 
 use std::ops::{Bound, RangeInclusive};
 
@@ -8,24 +9,26 @@ use minfs_leases::records::Key;
 use super::Layout;
 use crate::storage::StorageError;
 
-/// What a record is. The values are part of the format. [`minfs_leases::records`] has further ones.
+/// The kind of a record in the table `mounts`. The numbers are stored on disk and must not change.
+/// [`minfs_leases::records`] defines more kinds, for leases.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
-    /// By session: its record.
+    /// A session, keyed by its id.
     Session = 1,
-    /// By session: the number and the answer of its last request.
+    /// The number and the answer of a session's last request, keyed by session.
     Answer = 2,
-    /// By inode and session: a pin and its locks.
+    /// A session's pin and locks on a file, keyed by inode and session.
     Hold = 3,
-    /// By session and inode: nothing.
+    /// An index for finding the holds of a session, keyed by session and inode. The value is empty.
     HoldOfSession = 4,
-    /// By inode: its names.
+    /// The names of a file, keyed by inode.
     Names = 5,
-    /// By stamp and inode: nothing. The order in which forwards end.
+    /// The expiry queue of forwards, keyed by stamp and inode. A forward lets a session find an open file that was
+    /// renamed or deleted. The value is empty.
     Forward = 6,
 }
 
-/// The numbers of a key, and its record.
+/// The two numbers in a record's key, and the record's value.
 type Row<'t> = (u64, u64, &'t [u8]);
 
 pub(super) fn key_bytes((kind, first, second): Key) -> [u8; 17] {
@@ -50,7 +53,8 @@ impl Kind {
 }
 
 impl Layout {
-    /// A record. The snapshot of an older format has none.
+    /// Returns the record with `key` from the table `mounts`. Returns `None` if the record is missing, or if this is a
+    /// snapshot of an older format without that table.
     pub(super) fn mount_record<'t>(
         &self,
         txn: &'t RoTxn<'_>,
@@ -59,7 +63,8 @@ impl Layout {
         self.mounts.map_or(Ok(None), |table| Ok(table.get(txn, &key)?))
     }
 
-    /// Up to `limit` records of a kind, in order: all, or those with this `first` number.
+    /// Returns up to `limit` records of one kind in key order. If `first` is given, returns only records whose key has
+    /// that first number.
     pub(super) fn mount_records<'t>(
         &self,
         txn: &'t RoTxn<'_>,
@@ -75,7 +80,7 @@ impl Layout {
         table.prefix_iter(txn, prefix)?.take(limit).map(row).collect()
     }
 
-    /// Up to `limit` records of leases, all of one kind.
+    /// Returns up to `limit` lease records in the range `keys`. Both ends of the range must be of the same kind.
     pub(super) fn lease_records(
         &self,
         txn: &RoTxn<'_>,

@@ -1,4 +1,4 @@
-//! Reading records, in read and in write transactions.
+//! Implements the domain's record lookups for both the read transaction and the write transaction.
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, Range, RangeInclusive};
@@ -42,7 +42,7 @@ impl StateView<'_> {
 }
 
 impl StateTxn<'_> {
-    /// Only views have a budget for reads.
+    /// Does nothing, because only read-only views have a read budget.
     fn count_record(&self, _: Option<&[u8]>) -> Result<(), StorageError> {
         Ok(())
     }
@@ -316,7 +316,7 @@ macro_rules! read_tables {
             }
 
             fn user(&self, name: &str) -> Result<Option<User>, StorageError> {
-                // LMDB refuses longer keys. No user has such a name.
+                // LMDB fails on very long keys. No user can have a name this long, so answer without a lookup.
                 if name.len() > 255 {
                     return Ok(None);
                 }

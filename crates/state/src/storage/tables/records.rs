@@ -1,7 +1,7 @@
-//! The state as plain records, for backups: how they are read, and how a new state is filled with them.
+//! Exports the state as plain key-value records for a backup, and fills a new state from such records.
 //!
-//! A backup has the records of every table that the state hash covers. So their hash shows whether the backup is whole,
-//! and it does not depend on the format of LMDB's files.
+//! A backup contains the records of every table that the state hash covers. So the state hash shows whether the backup
+//! is complete, and the backup does not depend on LMDB's file format.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +16,15 @@ use crate::domain::state::{Storage, UsedRun};
 use crate::domain::tables::ReadTables;
 use crate::storage::{StorageError, codec};
 
-/// The numbers of two tables: their positions in [`COVERED`](super::COVERED), from 1.
+/// This constant and the next three are table numbers: positions in [`COVERED`](super::COVERED), counted from 1.
 const RUNS: u8 = 5;
 const SERVERS: u8 = 8;
 const META: u8 = 15;
 const CONTENTS: u8 = 17;
 
 impl StateView<'static> {
-    /// A view that keeps its database open. While it exists, the database cannot use freed pages again, and grows.
+    /// Opens a view that keeps its database open. While the view exists, LMDB cannot reuse freed pages, so the database
+    /// file grows.
     pub(in crate::storage) fn open_owned(
         env: &Env<WithoutTls>,
         layout: Layout,
@@ -42,7 +43,7 @@ impl StateView<'_> {
     /// Calls `visit` with each record until it returns `false`.
     ///
     /// # Errors
-    /// Those of LMDB.
+    /// Fails if LMDB returns an error.
     pub fn for_each_record(
         &self,
         mut visit: impl FnMut(Record<'_>) -> Result<bool, StorageError>,
@@ -58,10 +59,10 @@ impl StateView<'_> {
         Ok(())
     }
 
-    /// Finds the inline content that DataServers have, too.
+    /// Finds the inline content of small files that has already been delivered to DataServers.
     ///
     /// # Errors
-    /// Those of LMDB.
+    /// Fails if LMDB returns an error.
     pub fn delivered_contents(&self) -> Result<DeliveredContents, StorageError> {
         let (mut found, mut scratch) = (DeliveredContents::default(), Vec::new());
         if self.layout.contents.is_none() {
@@ -82,33 +83,34 @@ impl StateView<'_> {
     }
 }
 
-/// The inline content that DataServers have, too. A state is whole without it.
+/// The records of inline content that has already been delivered to DataServers. The state is complete without these
+/// records, because the DataServers store the same bytes.
 #[derive(Default)]
 pub struct DeliveredContents {
     checksums: BTreeMap<BlockId, u32>,
-    /// Its part of the state hash.
+    /// The sum that these records contribute to the state hash.
     hash: u128,
 }
 
 impl DeliveredContents {
-    /// Whether this record is one of them.
+    /// Returns whether the given record holds inline content that has been delivered.
     pub fn contains(&self, (table, key, _): Record<'_>) -> bool {
         table == CONTENTS
             && codec::be_u64("content", key).is_ok_and(|block| self.crc32c(BlockId(block)).is_some())
     }
 
-    /// The CRC-32C of a block, if it is one of them.
+    /// Returns the CRC-32C of `block`, or `None` if the block is not delivered inline content.
     pub fn crc32c(&self, block: BlockId) -> Option<u32> {
         self.checksums.get(&block).copied()
     }
 
-    /// The hash of the state without them.
+    /// Given the hash of the `whole` state, returns the hash that the state would have without the delivered content.
     pub fn removed_from(&self, whole: StateHash) -> StateHash {
         StateHash(whole.0.wrapping_sub(self.hash))
     }
 }
 
-/// The run in this record, if it is one of written blocks with replicas.
+/// Decodes the record if it is a run of written blocks that DataServers store. Returns `None` for any other record.
 ///
 /// # Errors
 /// The record cannot be decoded.
@@ -119,16 +121,16 @@ pub fn stored_run((table, key, value): Record<'_>) -> Result<Option<UsedRun>, St
     Ok(used.filter(|used| used.storage().is_stored()))
 }
 
-/// How an operator has asked for encryption at rest. The later one is stricter.
+/// A sign that the operator wants encryption at rest. The variants are ordered from weaker to stricter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AskedEncryption {
-    /// A DataServer has a key.
+    /// At least one DataServer was started with an encryption key.
     Key,
-    /// All servers must encrypt.
+    /// The cluster requires all servers to encrypt their data.
     Rule,
 }
 
-/// What this record shows of it.
+/// Returns the sign, if this record contains one, that the operator wants encryption at rest.
 ///
 /// # Errors
 /// The record cannot be decoded.
@@ -147,7 +149,8 @@ pub fn asked_encryption((table, key, value): Record<'_>) -> Result<Option<AskedE
     })
 }
 
-/// If this record is a run, its value with the replication that `replication` makes of the present one.
+/// If the record is a run of blocks, returns its encoded value with a new replication factor, which `replication`
+/// computes from the current factor. Returns `None` for any other record.
 ///
 /// # Errors
 /// The record cannot be decoded.

@@ -1,4 +1,5 @@
-//! An immutable view of the state: walks over all files, and the scan that computes the state hash.
+//! The read transaction, which is an immutable view of the state. Also contains the walk over all files of a tree, and
+//! the scan that recomputes the state hash.
 
 use std::ops::Bound;
 
@@ -46,10 +47,11 @@ impl<'e> StateView<'e> {
         Ok(bytes)
     }
 
-    /// Bytes of all pages that hold past entries, without the share of those that are kept as versions of objects.
+    /// Returns the size in bytes of the pages that hold the history, minus the estimated share of past entries that are
+    /// kept as S3 object versions.
     ///
     /// # Errors
-    /// Those of LMDB.
+    /// Fails if LMDB returns an error.
     pub fn past_bytes(&self) -> Result<u64, StorageError> {
         let past = self.layout.past.stat(&self.txn)?;
         let bytes = bytes_of(&past) + bytes_of(&self.layout.expiry.stat(&self.txn)?);
@@ -60,18 +62,19 @@ impl<'e> StateView<'e> {
         Ok(bytes - bytes / all * kept.min(all))
     }
 
-    /// Bytes of all pages that hold contents of files.
+    /// Returns the size in bytes of the pages that hold the inline content of small files.
     ///
     /// # Errors
-    /// Those of LMDB.
+    /// Fails if LMDB returns an error.
     pub fn content_bytes(&self) -> Result<u64, StorageError> {
         Ok(bytes_of(&self.layout.contents()?.stat(&self.txn)?))
     }
 
-    /// The blocks from `from` on whose content the MetaServers have, in order, with their content.
+    /// Iterates over the blocks whose content is stored inline in the state, in order and starting at `from`. Yields
+    /// each block with its content.
     ///
     /// # Errors
-    /// Those of LMDB.
+    /// Fails if LMDB returns an error.
     pub fn contents_from(
         &self,
         from: BlockId,
@@ -88,7 +91,7 @@ impl<'e> StateView<'e> {
     /// The children of a directory, in byte order of their names. They are read one at a time.
     ///
     /// # Errors
-    /// Those of LMDB, and when a record does not decode.
+    /// Fails if LMDB returns an error or a record cannot be decoded.
     pub fn short_list(
         &self,
         directory: InodeId,
@@ -103,7 +106,7 @@ impl<'e> StateView<'e> {
         }))
     }
 
-    /// Up to which log entry the state is applied.
+    /// Returns how much of the Raft log has been applied to the state.
     ///
     /// # Errors
     /// When a record does not decode.
@@ -117,7 +120,7 @@ impl<'e> StateView<'e> {
     /// The order compares paths part by part, each part in byte order: `/a`, `/a/b`, `/a-b`.
     ///
     /// # Errors
-    /// When a record does not decode, and those of `visit`.
+    /// Fails if a record cannot be decoded or `visit` fails.
     pub fn for_each_file(
         &self,
         directory: InodeId,
@@ -127,11 +130,12 @@ impl<'e> StateView<'e> {
         self.for_each_file_after(directory, path, &[], visit)
     }
 
-    /// The same, but starts behind the file at `after`, given as the parts of its path below `directory`. So a later
-    /// call can continue a walk that stopped. The file at `after` may not exist any more.
+    /// Walks the tree like [`StateView::for_each_file`], but starts after the file `after`, so that a stopped walk can
+    /// be resumed. `after` lists the components of that file's path below `directory`. The file need not exist any
+    /// more.
     ///
     /// # Errors
-    /// Those of [`StateView::for_each_file`].
+    /// Fails if a record cannot be decoded or `visit` fails.
     pub fn for_each_file_after(
         &self,
         directory: InodeId,
@@ -139,7 +143,8 @@ impl<'e> StateView<'e> {
         after: &[&str],
         visit: &mut dyn FnMut(&CleanPath, &Entry) -> Result<bool, StorageError>,
     ) -> Result<bool, StorageError> {
-        // Not recursive, and with one path for all levels: a stored tree can have any depth.
+        // A tree can be arbitrarily deep. So use an explicit stack instead of recursion, and one path buffer for all
+        // levels.
         let mut inside = String::new();
         let mut open = vec![(0, after, self.entries_from(directory, after.first())?)];
         while let Some((length, after, entries)) = open.last_mut() {
@@ -150,7 +155,8 @@ impl<'e> StateView<'e> {
             let (key, value) = item?;
             self.count_record(Some(value))?;
             let (name, entry) = (entry_name(key)?, codec::decode_entry(value)?);
-            // `below`: this entry is on the path to `after`. All other entries come behind it.
+            // `below` is `Some` if this entry lies on the path to `after`. Every other entry that the walk sees sorts
+            // after that path.
             let below = after.split_first().filter(|(first, _)| **first == name);
             inside.truncate(*length);
             inside.push_str(name);
@@ -161,7 +167,8 @@ impl<'e> StateView<'e> {
                     inside.push('/');
                     open.push((inside.len(), after, entries));
                 }
-                // The file at `after` itself, or a file that has replaced a directory on that path.
+                // Skip symbolic links, the file `after` itself, and a file that has replaced a directory on the path to
+                // `after`.
                 (EntryKind::File { .. }, Some(_)) | (EntryKind::Symlink { .. }, _) => {}
                 (EntryKind::File { .. }, None) => {
                     if !visit(&path.child(&inside), &entry)? {
@@ -189,7 +196,7 @@ impl<'e> StateView<'e> {
     /// Up to `limit` open writes whose first block is `from` or later, in order.
     ///
     /// # Errors
-    /// Those of LMDB, or a record cannot be decoded.
+    /// Fails if LMDB returns an error or a record cannot be decoded.
     pub fn open_writes_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, StorageError> {
         let start = from.0.to_be_bytes();
         let range = (Bound::Included(&start[..]), Bound::Unbounded);
@@ -205,7 +212,7 @@ impl<'e> StateView<'e> {
     /// The number of garbage records.
     ///
     /// # Errors
-    /// Those of LMDB.
+    /// Fails if LMDB returns an error.
     pub fn garbage_len(&self) -> Result<u64, StorageError> {
         Ok(self.layout.garbage.len(&self.txn)?)
     }
@@ -213,7 +220,7 @@ impl<'e> StateView<'e> {
     /// The recorded state hash; `None` in a damaged state.
     ///
     /// # Errors
-    /// Those of LMDB.
+    /// Fails if LMDB returns an error.
     pub fn state_hash(&self) -> Result<Option<StateHash>, StorageError> {
         self.layout.hashes.newest(&self.txn)
     }
@@ -238,12 +245,13 @@ impl<'e> StateView<'e> {
     /// per 4,096 records.
     ///
     /// # Errors
-    /// Those of LMDB. A damaged database can also crash the process.
+    /// Fails if LMDB returns an error. A damaged database can also crash the process.
     pub fn scan(&self, progress: impl FnMut(u64)) -> Result<ScanResult, StorageError> {
         self.scan_part(0, 1, progress)
     }
 
-    /// Scans part `n` of `parts`. [`ScanResult::merge`] combines the results.
+    /// Divides the keys of each table into `parts` ranges, and scans range `n`. [`ScanResult::merge`] combines the
+    /// results.
     pub(in crate::storage) fn scan_part(
         &self,
         n: u64,
@@ -289,7 +297,7 @@ fn bytes_of(table: &heed::DatabaseStat) -> u64 {
     pages as u64 * u64::from(table.page_size)
 }
 
-/// The first eight bytes of a key as a number. Keys are sorted by it.
+/// Returns the first eight bytes of a key as a big-endian number. These numbers sort in the same order as the keys.
 fn key_prefix(key: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     for (byte, source) in bytes.iter_mut().zip(key) {

@@ -1,4 +1,4 @@
-//! The write transaction, as the domain uses it.
+//! The write transaction through which the rules in `domain` change the state.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -36,28 +36,29 @@ const DEFERRED_APPLIED: usize = 1;
 pub struct StateTxn<'e> {
     pub(super) layout: Layout,
     txn: HashedTxn<'e>,
-    /// Decoded once per transaction and encoded once per entry, because nearly every command changes them.
+    /// The current counters. Nearly every command changes them, so they are decoded only once per transaction and
+    /// encoded only once per log entry.
     pub(super) counters: Counters,
-    /// The directories that the transaction has changed. Nearly every command changes all those above its path, so they
-    /// are encoded once per entry, too.
+    /// The directories that the transaction has changed. Nearly every command updates all ancestors of its path, so
+    /// directories are kept in memory and encoded only once per log entry.
     directories: BTreeMap<InodeId, ChangedDirectory>,
-    /// The parts that can be reverted, the innermost last.
+    /// The stack of open parts, innermost last. A part is a nested transaction that can be rolled back.
     parts: Vec<Part>,
-    /// What `directories` had before each change in these parts, oldest change first.
+    /// The undo log of `directories`: the value before each change in the open parts, oldest first.
     old_directories: Vec<(InodeId, Option<ChangedDirectory>)>,
     /// The names that the present log entry has changed.
     changed: Vec<(InodeId, String)>,
-    /// See [`ChangedNames::deleted_trees`].
+    /// The non-empty directories that the current log entry has deleted; see [`ChangedNames::deleted_trees`].
     deleted_trees: Vec<(InodeId, String)>,
     /// The names that earlier entries of the transaction have changed.
     changes: Vec<ChangedNames>,
-    /// The sessions that have got a recall.
+    /// The sessions from which this transaction has recalled a lease.
     pub(in crate::storage) recalled: Vec<SessionId>,
-    /// The stored blocks whose records have changed, or had before a roll back.
+    /// The ranges of stored blocks whose records have changed. A rollback does not remove ranges from this list.
     pub(in crate::storage) changed_blocks: Vec<Range<u64>>,
 }
 
-/// How things were when a part began.
+/// The transaction's state at the start of a part (a nested transaction), which a rollback restores.
 struct Part {
     tables: Savepoint,
     counters: Counters,
@@ -69,7 +70,7 @@ struct Part {
 
 struct ChangedDirectory {
     directory: Directory,
-    /// The table has an older value.
+    /// Whether `directory` has changes that are not yet written to the table.
     is_newer: bool,
 }
 
@@ -92,7 +93,7 @@ impl<'e> StateTxn<'e> {
         })
     }
 
-    /// A directory as the transaction sees it.
+    /// Returns a directory's record, including changes that this transaction still holds in memory.
     pub(super) fn changed_directory(&self, inode: InodeId) -> Result<Option<Directory>, StorageError> {
         if let Some(changed) = self.directories.get(&inode) {
             return Ok(Some(changed.directory.clone()));
@@ -101,7 +102,8 @@ impl<'e> StateTxn<'e> {
         found.map(codec::decode_directory).transpose()
     }
 
-    /// The changed directories from this one on. The table lacks those that the present entry has made.
+    /// Returns the inodes of the changed directories, starting at `from`. A scan of the table needs them too, because
+    /// directories that the current log entry has created are not in the table yet.
     pub(super) fn directories_in_memory(&self, from: InodeId) -> impl Iterator<Item = InodeId> {
         self.directories.range(from..).map(|(inode, _)| *inode)
     }
@@ -112,7 +114,7 @@ impl<'e> StateTxn<'e> {
         }
     }
 
-    /// Nothing can be reverted any more when the outermost part has ended.
+    /// Discards the undo logs once the outermost part has ended, because nothing can be rolled back after that.
     fn forget_if_outermost(&mut self) {
         if self.parts.is_empty() {
             self.old_directories.clear();
@@ -171,7 +173,7 @@ impl<'e> StateTxn<'e> {
         self.txn.put(self.layout.meta, MEMBERSHIP, &value)
     }
 
-    /// Keeps the list of files to write anew up to date. It is nearly always empty.
+    /// Adds a file to the table of files that need defragmenting, or removes it. That table is nearly always empty.
     fn set_rewrite(&mut self, key: &[u8], is_wanted: bool) -> Result<(), StorageError> {
         let table = self.layout.rewrites;
         match is_wanted {
@@ -181,8 +183,9 @@ impl<'e> StateTxn<'e> {
         }
     }
 
-    /// Notes a change for the upkeep. A record that is removed names only its first block: another record has the others by then,
-    /// or no DataServer does.
+    /// Records that the records of these blocks have changed, so that the leader's upkeep checks the blocks again. For
+    /// a removed record, callers pass only its first block: by then the other blocks either belong to another record or
+    /// are on no DataServer.
     fn note_blocks(&mut self, first: BlockId, count: u64) {
         if !first.is_patched() {
             self.changed_blocks.push(first.0..first.0.saturating_add(count));
@@ -236,12 +239,13 @@ impl Tables for StateTxn<'_> {
     }
 
     fn put_entry(&mut self, parent: InodeId, name: &str, entry: &Entry) -> Result<(), StorageError> {
-        // An entry that is not new has only got an open write.
+        // Report only entries with a new stamp to watchers. An entry with an old stamp has merely gained an open write.
         if entry.since > self.counters.last_stamp && parent != HIDDEN {
             self.changed.push((parent, name.to_owned()));
         }
         let (key, value) = (entry_key(parent, name), codec::encode_entry(entry));
-        // The parts of SSE-C never fill whole blocks. Old clients could not decrypt them, and the past would keep a second copy.
+        // Do not defragment SSE-C objects, although their parts never fill whole blocks. Old clients could not decrypt
+        // them anyway, and a rewrite would leave a second copy in the history.
         let is_exempt = || {
             let attributes = entry.attributes.extended.get(object_keys::ATTRIBUTES);
             self.counters.format >= WITH_UNREWRITTEN_SSE_C
@@ -252,7 +256,8 @@ impl Tables for StateTxn<'_> {
     }
 
     fn remove_entry(&mut self, parent: InodeId, name: &str) -> Result<(), StorageError> {
-        // What was below a deleted directory is removed later, when nobody can watch it any more.
+        // If the parent directory is gone, this is the later cleanup of a deleted tree. No client can watch that tree,
+        // so do not report the name.
         if self.changed_directory(parent)?.is_some() {
             self.changed.push((parent, name.to_owned()));
         }
