@@ -35,7 +35,7 @@ pub(crate) use paths::{CONFIG_DIR, STANDALONE_TITLE};
 use read::{section, with_plain_spaces};
 use values::*;
 
-/// A setting that is shown with a unit.
+/// A size in bytes. `--check-config` prints the settings of this type with a unit.
 type Bytes = u64;
 
 /// All settings of a MetaServer, validated.
@@ -57,7 +57,7 @@ pub struct Config {
     pub history: History,
     /// `backup`: backups on a schedule.
     pub backup: Backup,
-    /// `security`: encryption, and who is who.
+    /// `security`: TLS and authentication.
     pub security: Security,
     /// `logging`: log level and log file.
     pub logging: Logging,
@@ -74,13 +74,14 @@ section! {
         grpc_port: u16 = 9090, number(1..=u16::MAX.into());
         /// `request_timeout`: every request gets an answer within this time, also without a leader.
         request_timeout: Duration = seconds(5), duration;
-        /// `max_in_flight`: the most concurrent requests; further ones are refused with `RESOURCE_EXHAUSTED`.
+        /// `max_in_flight`: the maximum number of concurrent requests. Further requests are refused with
+        /// `RESOURCE_EXHAUSTED`.
         max_in_flight: usize = 4096, number(1..=1 << 24);
-        /// `max_connections`: the most concurrent client connections; requests on further ones are refused with
-        /// `RESOURCE_EXHAUSTED`. The limit of open files can lower it.
+        /// `max_connections`: the maximum number of client connections. Requests on further connections are refused
+        /// with `RESOURCE_EXHAUSTED`. The process's limit of open files can lower this maximum.
         max_connections: usize = 16_384, number(1..=1 << 24);
-        /// `grpc_threads`: threads that serve client connections, in addition to the thread of the actors. `None`,
-        /// written `auto`: chosen by the number of processors.
+        /// `grpc_threads`: the number of threads that serve client connections, in addition to the actors' thread.
+        /// `None` (`auto` in the file) derives it from the number of CPUs.
         grpc_threads: Option<usize> = None, threads;
     }
 }
@@ -88,17 +89,18 @@ section! {
 section! {
     /// `database`: the state on disk.
     Database in "database" {
-        /// `dir` (old name `badger_dir`): the data directory. [`NodeSettings::data_dir`] is the one to use.
+        /// `dir` (alias `badger_dir`): the configured data directory. Use [`NodeSettings::data_dir`] to get the actual
+        /// directory of this node.
         dir: PathBuf = "./metadb".into(), path;
         /// `map_size`, bytes: the maximum size of the state. Reserves neither memory nor disk.
         map_size: Bytes = TIB, map_size;
-        /// `min_free_space`, bytes: the node refuses writes when less than this and the size of a snapshot is free. 0
-        /// turns the check off.
+        /// `min_free_space`, in bytes: the node refuses writes when its free disk space is below this value plus the
+        /// size of a Raft snapshot. 0 turns the check off.
         min_free_space: Bytes = 512 * MIB, bytes(0..=1 << 47);
         /// `verify_at_start`: whether to verify the state and the newest snapshot before the node serves requests.
         verify_at_start: bool = true, boolean;
-        /// `verify_first_up_to`, bytes: a larger state that was closed cleanly is verified while the node serves
-        /// requests.
+        /// `verify_first_up_to`, in bytes: a state up to this size is verified before the node serves requests. A
+        /// larger state is verified in the background, provided that it was closed cleanly.
         verify_first_up_to: Bytes = 256 * MIB, bytes(0..=1 << 47);
         /// `compare_interval`: how often this node compares its state hash with its peers.
         compare_interval: Duration = seconds(10), duration;
@@ -108,9 +110,10 @@ section! {
 section! {
     /// `cluster`: replication of blocks and the health of DataServers.
     Cluster in "cluster" {
-        /// `default_replication`: replicas of each block.
+        /// `default_replication`: the number of replicas of each block of a new file.
         default_replication: u32 = 3, number(1..=MAX_REPLICAS.into());
-        /// `min_write_replicas`: with fewer healthy DataServers, writes are refused. At most `default_replication`.
+        /// `min_write_replicas`: writes are refused when fewer DataServers than this are healthy. The value is at most
+        /// `default_replication`.
         min_write_replicas: u32 = default_replication.min(2), number(1..=default_replication.into());
         /// `heartbeat_timeout`: a DataServer without a heartbeat for this long gets no new blocks.
         heartbeat_timeout: Duration = seconds(15), duration;
@@ -139,11 +142,14 @@ section! {
     Raft in "raft" {
         /// `peers`: all MetaServers of the cluster, including this one. The only required key.
         peers: Vec<Peer> = vec![], read::peers;
-        /// `heartbeat_timeout`, as the first server defined it; see [`Raft::timing`].
+        /// `heartbeat_timeout`: limits the interval between the leader's heartbeats. [`Raft::timing`] converts it for
+        /// openraft.
         heartbeat_timeout: Duration = seconds(1), duration;
-        /// `election_timeout`, as the first server defined it; see [`Raft::timing`].
+        /// `election_timeout`: determines how soon a dead leader is replaced. [`Raft::timing`] converts it for
+        /// openraft.
         election_timeout: Duration = seconds(1), duration;
-        /// `bootstrap_wait`: how long a node without data waits for a cluster that it is a member of, before it forms one.
+        /// `bootstrap_wait`: how long a node without data waits to be contacted by an existing cluster before it forms
+        /// a new one.
         bootstrap_wait: Duration = seconds(3), duration_or_zero;
         /// `snapshot_interval`: the minimum time between two snapshots. Does not delay the first snapshot of a process.
         snapshot_interval: Duration = seconds(120), duration;
@@ -156,27 +162,29 @@ section! {
 section! {
     /// `scheduler`: upkeep (FSCK, garbage collection, repairs).
     Scheduler in "scheduler" {
-        /// `fsck_interval`: the time between two FSCK passes over what has changed. Changes that DataServers report are
-        /// handled earlier.
+        /// `fsck_interval`: the time between two checks of the replicas that have changed. The leader handles changes
+        /// that DataServers report without waiting for the next check.
         fsck_interval: Duration = seconds(30), duration;
         /// `gc_interval`: the time between two passes of garbage collection.
         gc_interval: Duration = seconds(60), duration;
-        /// `block_size`, bytes. The SDK always uses blocks of 4 MiB.
+        /// `block_size`: the size of a block in bytes. The Java SDK always uses blocks of 4 MiB.
         block_size: Bytes = 4 * MIB, bytes(1..=GIB);
-        /// `max_concurrent_repairs`: the most concurrent copies of full blocks. More copies of smaller blocks are
-        /// allowed, up to the same number of bytes.
+        /// `max_concurrent_repairs`: the maximum number of full-size blocks that are copied concurrently. If the blocks
+        /// are smaller, more are copied, up to the same total size.
         max_concurrent_repairs: usize = 100, number(1..=1 << 20);
-        /// `balance_rate`, bytes per second: how fast each DataServer sends and receives replicas that move to less full
-        /// DataServers or to other failure domains. 0: none moves.
+        /// `balance_rate`, in bytes per second: how fast each DataServer sends and receives replicas that move to
+        /// emptier DataServers or to other failure domains. 0 turns rebalancing off.
         balance_rate: Bytes = 16 * MIB, rate;
-        /// `erasure_delay`: a block is erasure-coded when it is so old. Temporary files are gone by then.
+        /// `erasure_delay`: the age at which a replicated block is erasure-coded. The delay avoids that work for
+        /// temporary files.
         erasure_delay: Duration = seconds(60), duration_or_zero;
-        /// `erasure_rate`, bytes per second: how fast each DataServer reads blocks to code them, or to replicate them again. 0: none
-        /// does.
+        /// `erasure_rate`, in bytes per second: how fast each DataServer reads blocks to convert them between replicas
+        /// and shards. 0 pauses the conversion.
         erasure_rate: Bytes = 32 * MIB, rate;
         /// `write_lease`: a write without any progress for this long is abandoned.
         write_lease: Duration = seconds(3600), duration;
-        /// `orphan_grace`: how long an orphan is kept before it becomes garbage. Longer than `write_lease`.
+        /// `orphan_grace`: how long an orphan (a stored block that the metadata does not mention) is kept before it may
+        /// be deleted. The value is longer than `write_lease`.
         orphan_grace: Duration = seconds(2 * 3600), duration;
         /// `mass_delete_share`: if more than this share of a DataServer's blocks are orphans, they are deleted only
         /// after an operator allows it. More than 0, at most 1.
@@ -187,9 +195,11 @@ section! {
 section! {
     /// `history`: how long deleted and replaced files can be brought back.
     History in "history" {
-        /// `keep`: for so long. 0 turns it off: blocks of deleted files are freed at once.
+        /// `keep`: how long deleted and replaced files are kept. 0 turns the history off, so their blocks are freed
+        /// immediately.
         keep: Duration = seconds(7 * 24 * 3600), duration_or_zero;
-        /// `min_free`: with less than this share of the DataServers' space free, the oldest goes first. From 0 to 1.
+        /// `min_free`: when less than this fraction (0 to 1) of the DataServers' space is free, the oldest history
+        /// expires early.
         min_free: f64 = 0.15, share;
     }
 }
@@ -197,44 +207,48 @@ section! {
 section! {
     /// `backup`: backups on a schedule.
     Backup in "backup" {
-        /// `to`: a directory, or `s3://bucket/path`. Empty, null or missing: there is no schedule.
+        /// `to`: the backup location, a directory or `s3://bucket/path`. If it is empty, null or missing, no backups
+        /// are scheduled.
         to: Option<String> = None, backups_place;
         /// `every`: the time between two backups.
         every: Duration = seconds(6 * 3600), duration;
-        /// `keep`: older backups are deleted, but never the newest one.
+        /// `keep`: backups older than this are deleted, except the newest backup.
         keep: Duration = seconds(7 * 24 * 3600), duration;
-        /// `keep_last`: so many of the newest backups stay, however old they are.
+        /// `keep_last`: the number of newest backups that are kept regardless of their age.
         keep_last: usize = 0, number(0..=100_000);
-        /// `keep_daily`: the newest backup of so many days stays.
+        /// `keep_daily`: the number of days for which the newest backup of each day is kept.
         keep_daily: usize = 0, number(0..=100_000);
-        /// `keep_weekly`: the same for weeks.
+        /// `keep_weekly`: the number of weeks for which the newest backup of each week is kept.
         keep_weekly: usize = 0, number(0..=100_000);
-        /// `keep_monthly`: the same for months.
+        /// `keep_monthly`: the number of months for which the newest backup of each month is kept.
         keep_monthly: usize = 0, number(0..=100_000);
-        /// `with_content`: backups hold the content of files, too.
+        /// `with_content`: whether backups include the content of files in addition to the metadata.
         with_content: bool = false, boolean;
-        /// `bwlimit`: the most bytes of content in a second. 0: no limit.
+        /// `bwlimit`: the maximum bytes of content that a backup copies per second. 0 means no limit.
         bwlimit: Bytes = 0, rate;
-        /// `key_file`: the file with the key that encrypts backups. Empty, null or missing: they are not encrypted.
+        /// `key_file`: the file with the key that encrypts backups. If the setting is empty, null or missing, backups
+        /// are not encrypted.
         key_file: Option<PathBuf> = None, path_or_none;
     }
 }
 
 section! {
-    /// `security`: encryption, and who is who.
+    /// `security`: TLS and authentication.
     Security in "security" {
         /// `tls`: which connections are encrypted.
         tls: Mode = Mode::Off, tls_mode;
         /// `dir`: the directory with `ca.pem`, `node.pem` and `node.key`.
         dir: PathBuf = "./security".into(), path;
-        /// `legacy_networks`: old clients in these networks have a port of their own, 2,000 above the other one. Empty:
-        /// there is none.
+        /// `legacy_networks`: the networks from which old clients may connect without TLS, on the client port plus
+        /// 2,000. If the list is empty, that port is not opened.
         legacy_networks: Vec<IpNet> = vec![], read::list(read::network);
-        /// `legacy_user`: the user that their requests count as.
+        /// `legacy_user`: the user with whose rights the requests of old clients run.
         legacy_user: String = "legacy".into(), text;
-        /// `legacy_data_servers`: the ids of old DataServers in these networks. They know neither encryption nor tickets.
+        /// `legacy_data_servers`: the ids of the old DataServers in `legacy_networks`. They support neither TLS nor
+        /// block tickets.
         legacy_data_servers: Vec<String> = vec![], read::list(text);
-        /// `open_to_all`: only for `minfs server`. Other accounts than its owner and root need no token.
+        /// `open_to_all`: whether every Unix account may use `minfs server` without a token. Otherwise only root and
+        /// the server's owner may. Other servers ignore this setting.
         open_to_all: bool = false, boolean;
     }
 }
@@ -244,12 +258,14 @@ section! {
     Logging in "logging" {
         /// `level`: a level, or directives as in `RUST_LOG`. `RUST_LOG` has precedence.
         level: String = "info".into(), log_level;
-        /// `file`: the log file, in addition to stderr. Empty, null or missing: only stderr.
+        /// `file`: a file that receives a copy of the log. If the setting is empty, null or missing, the log goes only
+        /// to stderr.
         file: Option<PathBuf> = None, path_or_none;
-        /// `record`: the file with every change, refusal and operator's command, one JSON document a line. Empty, null or
-        /// missing: none.
+        /// `record`: the file for the audit log, which has one JSON line for every change, refusal and operator
+        /// command. If the setting is empty, null or missing, no audit log is written.
         record: Option<PathBuf> = None, path_or_none;
-        /// `record_keep`: the size of the record's ten files together. 0: there is one file without a limit.
+        /// `record_keep`: the maximum total size of the ten rotated audit log files. 0 means a single file without a
+        /// limit.
         record_keep: Bytes = minfs_daemon::record::KEEP, bytes(0..=1 << 50);
     }
 }
@@ -257,10 +273,11 @@ section! {
 section! {
     /// `monitoring`: metrics and slow requests.
     Monitoring in "monitoring" {
-        /// `port`: the HTTP port for `/metrics`, `/live` and `/ready`. 0: none. `None`, written `auto`: 3,000 above the
-        /// port for clients.
+        /// `port`: the HTTP port for `/metrics`, `/live` and `/ready`. 0 turns the port off. `None` (`auto` in the
+        /// file) means the client port plus 3,000.
         port: Option<u16> = None, port_or_auto;
-        /// `slow_request`: requests that take so long are logged with what they waited for. 0: none.
+        /// `slow_request`: a request that takes at least this long is logged, together with what it waited for. 0 turns
+        /// this logging off.
         slow_request: Duration = seconds(1), duration_or_zero;
     }
 }
@@ -272,7 +289,8 @@ pub struct RaftTiming {
     pub heartbeat_interval: Duration,
     /// The minimum time between the end of the leader's lease and a follower's candidacy. Whole milliseconds.
     pub election_timeout_min: Duration,
-    /// The maximum of that time, and the length of the leader's lease. Whole milliseconds.
+    /// The maximum time between the end of the leader's lease and a follower's candidacy, in whole milliseconds. It is
+    /// also the length of the lease.
     pub election_timeout_max: Duration,
 }
 
@@ -311,7 +329,7 @@ pub enum ConfigError {
         path: PathBuf,
         /// All problems, sorted by key.
         problems: Vec<Problem>,
-        /// The line of each, if its key is in the file.
+        /// The line number of each entry of `problems`, or `None` if its key does not appear in the file.
         lines: Vec<Option<usize>>,
     },
     /// This node is not one of `raft.peers`.
@@ -329,7 +347,7 @@ pub enum ConfigError {
 pub struct Problem {
     /// The full dotted name, such as `raft.peers[1].grpc_addr`.
     pub key: String,
-    /// The problem.
+    /// A description of what is wrong with the key or its value.
     pub what: String,
 }
 
@@ -356,9 +374,9 @@ impl fmt::Display for Problems<'_> {
 }
 
 impl Raft {
-    /// Converts the two timeouts of the first server to the three timeouts of openraft.
+    /// Converts the two timeouts of the earlier MinFS server in Go to the three timeouts of openraft.
     ///
-    /// In the first server, a follower without a heartbeat for `heartbeat_timeout` became a candidate, and waited
+    /// In the Go server, a follower without a heartbeat for `heartbeat_timeout` became a candidate, and waited
     /// `election_timeout` for the result. With 1 s each, a new leader is expected within 1 to 2 s. In openraft, a
     /// follower refuses votes while the lease of the old leader is valid, for `election_timeout_max`. So a dead
     /// leader is replaced after about `election_timeout_max + random(election_timeout_min..max)`. This gives:

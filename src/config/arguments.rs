@@ -20,30 +20,32 @@ use super::Overrides;
     mut_subcommands = accept_homes
 )]
 pub struct Arguments {
-    /// Which node this is.
+    /// The options that select and configure this MetaServer.
     #[command(flatten)]
     pub node: NodeArguments,
-    /// Form a new cluster as soon as all raft.peers answer and none has data. Harmless on later starts if raft.peers lists all members
+    /// Form a new cluster as soon as all MetaServers in raft.peers answer and none of them has data. You can leave the
+    /// option on for later starts if raft.peers lists all members
     #[arg(long)]
     pub bootstrap: bool,
-    /// Like --bootstrap, but only if raft.peers lists other nodes, too; for systemd units
+    /// Like --bootstrap, but without effect if raft.peers lists only this MetaServer. Meant for systemd units
     #[arg(long)]
     pub bootstrap_with_peers: bool,
-    /// Only check the configuration and the certificate, and print the settings in effect; the exit code is 2 if they are wrong
+    /// Check the configuration and the certificate, print the settings in effect, and exit. The exit code is 2 if the
+    /// check fails
     #[arg(long)]
     pub check_config: bool,
-    /// `None`: it serves.
+    /// The maintenance command to run. Without one, the MetaServer starts normally.
     #[command(subcommand)]
     pub command: Option<Command>,
 }
 
-/// Which node this is.
+/// The options that select and configure this MetaServer.
 #[derive(Debug, Args)]
 pub struct NodeArguments {
     /// Configuration file
     #[arg(long, default_value = "config.yaml")]
     pub config: PathBuf,
-    /// What replaces settings of that file.
+    /// The options that override settings of the configuration file.
     #[command(flatten)]
     pub overrides: Overrides,
     /// Encryption at rest.
@@ -51,18 +53,20 @@ pub struct NodeArguments {
     pub encryption: at_rest::Arguments,
 }
 
-/// What an operator does with a MetaServer that is stopped.
+/// The maintenance commands, which work on a stopped MetaServer.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make the surviving MetaServer a cluster of its own, after the quorum was lost for good
+    /// Rebuild the cluster from one surviving MetaServer, after the quorum is permanently lost
     ///
-    /// The MetaServer must be stopped. What the others acknowledged without it is lost. They come back with empty data
-    /// directories and are refilled; their old data are refused.
+    /// Stop the surviving MetaServer first. It becomes the only member of the cluster. Changes that the other
+    /// MetaServers committed but this one never received are lost. Afterwards, start the other MetaServers with empty
+    /// data directories, and they receive a copy of the metadata. The cluster refuses a MetaServer that returns with
+    /// its old data.
     Recover {
-        /// The data directory: the one with lmdb/ and raft/ in it
+        /// The data directory of the surviving MetaServer, which contains lmdb/ and raft/
         #[arg(long)]
         data_dir: PathBuf,
-        /// Of a secured cluster: to ask which of the others are left
+        /// The TLS options, which a secured cluster needs to check which other MetaServers still run
         #[command(flatten)]
         security: security::Arguments,
         /// Encryption at rest.
@@ -74,11 +78,12 @@ pub enum Command {
     },
     /// Restore the cluster from a backup, after all MetaServers were lost
     ///
-    /// This makes the data directory of the first MetaServer, which must be empty. Give the same options as for its start.
-    /// Every change after the backup is missing. The others come with empty data directories and are refilled. If the backup holds
-    /// content, `minfs backup repair` then gives it to the DataServers.
+    /// The command fills the data directory of the first MetaServer, which must be empty. Give the same options with
+    /// which you will start that MetaServer. All changes made after the backup are lost. Start the other MetaServers
+    /// with empty data directories, and they receive a copy of the metadata. If the backup includes file content, then
+    /// run `minfs backup repair` to upload it to the DataServers.
     Restore {
-        /// Which node this is.
+        /// The options that select and configure this MetaServer.
         #[command(flatten)]
         node: NodeArguments,
         /// Do not ask for confirmation
@@ -92,30 +97,34 @@ pub enum Command {
             hide_env_values = true
         )]
         key_file: Option<PathBuf>,
-        /// The DataServers are not lost, although the backup holds content: keep their records, and the replication factors
+        /// Use this if the backup includes content but the DataServers have survived. The restored cluster then keeps
+        /// its list of DataServers and the files' replication factors
         #[arg(long)]
         keep_dataservers: bool,
-        /// Restore the backup of an encrypted site although this server does not encrypt
+        /// Allow restoring the backup of an encrypted site onto a server without encryption at rest
         #[arg(long)]
         without_encryption: bool,
-        /// A directory or s3://bucket/path for its newest backup, or with /NAME at the end for this one
+        /// The backup location (a directory or s3://bucket/path), to restore its newest backup. Append /NAME to choose
+        /// another backup
         backup: String,
     },
     /// Convert a stopped cluster of format 3 (the first release, 7fa99fd)
     ///
-    /// This makes the data directory of the first MetaServer, which must be empty. Give the same options as for its start. The
-    /// old directories stay as they are. The others come with empty data directories and are refilled.
+    /// The command fills the data directory of the first new MetaServer, which must be empty. Give the same options
+    /// with which you will start that MetaServer. The old data directories are not modified. Start the other
+    /// MetaServers with empty data directories, and they receive a copy of the metadata.
     Convert {
-        /// Which node this is.
+        /// The options that select and configure this MetaServer.
         #[command(flatten)]
         node: NodeArguments,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Go on with fewer directories than a majority; what only the others had is lost
+        /// Convert even without the directories of a majority of the MetaServers. Changes that only the missing
+        /// MetaServers stored are lost
         #[arg(long)]
         without_majority: bool,
-        /// The old data directories, or copies of them: those of all MetaServers, or of a majority
+        /// The old data directories of all MetaServers, or at least of a majority. Copies work as well
         #[arg(required = true)]
         old: Vec<PathBuf>,
     },

@@ -1,4 +1,5 @@
-//! The settings of one node: the command line overrides the file, and the name, listen addresses and data directory follow from both.
+//! Derives the settings of one MetaServer, such as its name, listen addresses and data directory, from the shared
+//! configuration file and the command line. The command line takes precedence.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,13 +12,13 @@ use minfs_security::old_clients::OldClients;
 
 use super::{Config, ConfigError, Peer, Security};
 
-/// Settings of the command line; `None` where an option is missing.
+/// The command-line options that override the configuration file. A field is `None` if its option was not given.
 #[derive(Clone, Debug, Default, PartialEq, clap::Args)]
 pub struct Overrides {
     /// Port for clients and DataServers [default: server.grpc_port]
     #[arg(long)]
     pub port: Option<u16>,
-    /// Port for the other MetaServers [default: that of this node's raft_addr]
+    /// Port for the other MetaServers [default: the port in this node's raft_addr]
     #[arg(long)]
     pub raft_port: Option<u16>,
     /// This node's id in raft.peers [default: meta-PORT]
@@ -46,7 +47,7 @@ pub struct NodeSettings {
     pub data_dir: PathBuf,
     /// All other settings. `logging.file` is the file of this node.
     pub config: Config,
-    /// Only this account and root need no token. `None`: all accounts are treated alike.
+    /// The Unix account that, like root, may connect without a token. If `None`, all accounts are treated alike.
     pub owner: Option<Owner>,
     /// How the data directory is encrypted.
     pub at_rest: AtRest,
@@ -112,8 +113,8 @@ impl Config {
 }
 
 impl NodeSettings {
-    /// How this node secures its connections. Its certificate is in `security.dir`, or in a directory with its name there:
-    /// `minfs security` makes one for each node.
+    /// Returns the TLS settings of this node. The certificate is read from `<security.dir>/<node name>` if that
+    /// directory exists, as `minfs security` creates it, and otherwise from `security.dir`.
     pub fn security(&self) -> minfs_security::Settings {
         let Security { tls, dir, .. } = &self.config.security;
         let own = dir.join(&self.name);
@@ -123,7 +124,8 @@ impl NodeSettings {
         }
     }
 
-    /// Why this node would break the rule of encryption, if the cluster has one.
+    /// Returns why this node would be unacceptable in a cluster that requires encryption at rest, or `None` if the node
+    /// complies.
     pub fn lacks_encryption(&self) -> Option<String> {
         let backup = &self.config.backup;
         let why = match self.at_rest.status() {
@@ -138,7 +140,7 @@ impl NodeSettings {
         Some(why.to_owned())
     }
 
-    /// Which old clients have a port of their own. `None`: none.
+    /// Returns the settings of the separate port for old clients, or `None` if `security.legacy_networks` is empty.
     pub fn old_clients(&self) -> Option<OldClients> {
         let security = &self.config.security;
         (!security.legacy_networks.is_empty()).then(|| OldClients {

@@ -1,6 +1,7 @@
-//! Paths that move with the configuration file.
+//! Resolves the paths in the settings that are relative to the configuration file.
 //!
-//! Invariant: the settings of a directory of `minfs server` that was moved or copied do not lead back to where it was made.
+//! Invariant: after a data directory of `minfs server` is moved or copied, its settings do not point back to the
+//! original location.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ use super::Config;
 /// A path that begins with this starts at the directory of the configuration file.
 pub(crate) const CONFIG_DIR: &str = "${config_dir}";
 
-/// How a file of `minfs server` begins.
+/// The first words of a configuration file that `minfs server` has generated.
 pub(crate) const STANDALONE_TITLE: &str = "# Written by the first start of `minfs server`.";
 
 impl Config {
@@ -17,7 +18,8 @@ impl Config {
     pub(super) fn resolve_paths(&mut self, path: &Path, text: &str) {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let dir = path.parent().unwrap_or(&path);
-        // An operator may have taken the file out of its directory, or the state to another disk.
+        // Leave the paths alone if an operator has moved the file out of the data directory, or moved the metadata to
+        // another disk.
         let is_in_place = ["meta", "blocks"].iter().all(|part| dir.join(part).is_dir());
         let has_state = |origin: PathBuf| self.database.dir == origin.join("meta");
         if text.starts_with(STANDALONE_TITLE) && is_in_place && self.origin().is_some_and(has_state) {
@@ -26,14 +28,16 @@ impl Config {
         self.rebase(Path::new(CONFIG_DIR), dir);
     }
 
-    /// The directory of `minfs server` is at `dir`. Moves the absolute paths that release 0.3.0 wrote there.
+    /// Rewrites the absolute paths that `minfs server` 0.3.0 put into its configuration, so that they point into `dir`,
+    /// the current location of the data directory.
     pub(crate) fn follow_directory(&mut self, dir: &Path) {
         if let Some(origin) = self.origin() {
             self.rebase(&origin, dir);
         }
     }
 
-    /// Where the directory was made. An operator may have changed one of the three paths that tell it.
+    /// Returns the original location of the data directory: the parent that at least two of three generated paths
+    /// share. An operator may have changed the third path.
     fn origin(&self) -> Option<PathBuf> {
         let written = [
             (Some(&self.database.dir), "meta"),

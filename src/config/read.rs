@@ -80,7 +80,7 @@ macro_rules! key_name {
 
 pub(super) use {key_name, section};
 
-/// Keys of the first server that this server ignores.
+/// Keys of the earlier MinFS server in Go. They are ignored with a warning.
 const OBSOLETE: &[&str] = &[
     "server.port",
     "scheduler.fsck_workers",
@@ -115,9 +115,9 @@ pub(super) fn known_keys() -> Vec<&'static str> {
 
 /// Why a text is not a valid configuration.
 pub(super) enum ParseError {
-    /// It is not YAML.
+    /// The text is not valid YAML.
     Yaml(String),
-    /// It has invalid keys or values, sorted by key. The second list has their lines.
+    /// The invalid keys and values, sorted by key, and the line number of each.
     Problems(Vec<Problem>, Vec<Option<usize>>),
 }
 
@@ -154,8 +154,9 @@ pub(super) fn config(text: &str) -> Result<Loaded, ParseError> {
     Ok(Loaded { config, warnings })
 }
 
-/// The text with spaces where YAML wants them and editors or web pages put something else: for tabs and no-break spaces in the
-/// indentation, and for a no-break space behind a colon. If that puts a key into the wrong section, it is unknown there.
+/// Replaces tabs and no-break spaces in the indentation, and no-break spaces after colons, with ordinary spaces.
+/// Editors and web pages insert such characters, but YAML rejects them. If the replacement puts a key into the wrong
+/// section, the key is reported as unknown.
 pub(super) fn with_plain_spaces(text: &str) -> String {
     let plain = |line: &str| {
         let rest = line.trim_start_matches([' ', '\t', '\u{a0}']);
@@ -320,7 +321,7 @@ impl Section {
         })
     }
 
-    /// Reports the keys that are left.
+    /// Reports each key that was not read as unknown or obsolete.
     pub(super) fn finish(self, diagnostics: &mut Diagnostics) {
         let is_peer = self.name.ends_with(']');
         for key in self.table.keys() {
@@ -350,7 +351,7 @@ fn items(value: &Value) -> Result<&[Value], InvalidValue> {
     }
 }
 
-/// A list whose items `item` reads.
+/// Returns a parser for a list, which parses each element with `item`.
 pub(super) fn list<T>(
     item: impl Fn(&Value) -> Result<T, String>,
 ) -> impl Fn(&Value) -> Result<Vec<T>, InvalidValue> {
@@ -365,12 +366,12 @@ pub(super) fn list<T>(
     }
 }
 
-/// An item of `security.legacy_networks`.
+/// Parses one element of `security.legacy_networks`.
 pub(super) fn network(value: &Value) -> Result<IpNet, String> {
     parse_network(&text(value)?)
 }
 
-/// `raft.peers`. Names and addresses must be unique.
+/// Parses `raft.peers`, and checks that the ids and addresses are unique.
 pub(super) fn peers(value: &Value) -> Result<Vec<Peer>, InvalidValue> {
     let mut diagnostics = Diagnostics::default();
     let (mut ids, mut addresses) = (HashSet::new(), HashSet::new());

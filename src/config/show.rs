@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{NodeSettings, Peer};
 
-/// The value of a setting. JSON is also YAML.
+/// Converts the value of a setting to JSON for printing. JSON is valid YAML, so it can go straight into the output.
 pub(super) trait Shown {
     fn shown(&self) -> Value;
 }

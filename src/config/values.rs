@@ -26,7 +26,7 @@ pub(super) fn duration(value: &Value) -> Result<Duration, String> {
     }
 }
 
-/// A duration, or 0.
+/// Parses a duration that may also be 0.
 pub(super) fn duration_or_zero(value: &Value) -> Result<Duration, String> {
     match &value.kind {
         ValueKind::I64(0) => Ok(Duration::ZERO),
@@ -43,7 +43,7 @@ pub(super) fn boolean(value: &Value) -> Result<bool, String> {
     }
 }
 
-/// A whole number in a range.
+/// Returns a parser for an integer within `range`.
 pub(super) fn number<T: TryFrom<u64>>(range: RangeInclusive<u64>) -> impl Fn(&Value) -> Result<T, String> {
     move |value| {
         let number = check_range(integer(value)?, &range)?;
@@ -51,7 +51,7 @@ pub(super) fn number<T: TryFrom<u64>>(range: RangeInclusive<u64>) -> impl Fn(&Va
     }
 }
 
-/// A number of bytes in a range.
+/// Returns a parser for a size in bytes within `range`. The size may have a unit.
 pub(super) fn bytes(range: RangeInclusive<u64>) -> impl Fn(&Value) -> Result<u64, String> {
     move |value| {
         let number = match &value.kind {
@@ -62,7 +62,7 @@ pub(super) fn bytes(range: RangeInclusive<u64>) -> impl Fn(&Value) -> Result<u64
     }
 }
 
-/// Bytes per second.
+/// Parses a rate in bytes per second.
 pub(super) fn rate(value: &Value) -> Result<u64, String> {
     match &value.kind {
         ValueKind::String(text) if whole_number(text).is_none() => {
@@ -72,7 +72,7 @@ pub(super) fn rate(value: &Value) -> Result<u64, String> {
     }
 }
 
-/// A size for LMDB's map.
+/// Parses the size of LMDB's memory map.
 pub(super) fn map_size(value: &Value) -> Result<u64, String> {
     let size = bytes(MIB..=1 << 47)(value)?;
     match size.is_multiple_of(MAX_PAGE_SIZE) {
@@ -81,7 +81,7 @@ pub(super) fn map_size(value: &Value) -> Result<u64, String> {
     }
 }
 
-/// A whole number in one of the forms of YAML.
+/// Parses a decimal, hexadecimal (`0x`) or octal (`0o`) integer, as YAML writes them.
 fn whole_number(text: &str) -> Option<i64> {
     match text.trim().split_at_checked(2) {
         Some(("0x", digits)) => i64::from_str_radix(digits, 16).ok(),
@@ -90,7 +90,8 @@ fn whole_number(text: &str) -> Option<i64> {
     }
 }
 
-/// The value, with a number in quotes as a number. Templates and converters quote everything.
+/// Converts a quoted number to a number, and returns any other value unchanged. Templates and converters often quote
+/// every value.
 fn unquoted(value: &Value) -> ValueKind {
     let ValueKind::String(text) = &value.kind else {
         return value.kind.clone();
@@ -131,7 +132,7 @@ pub(super) fn fraction(value: &Value) -> Result<f64, String> {
     float(value, range, "more than 0 and at most 1")
 }
 
-/// A number in a range, which the message describes in words.
+/// Parses a number within `range`. `words` describes the range in the error message.
 fn float(value: &Value, range: impl RangeBounds<f64>, words: &str) -> Result<f64, String> {
     let number = match unquoted(value) {
         ValueKind::Float(number) => number,
@@ -147,12 +148,13 @@ fn float(value: &Value, range: impl RangeBounds<f64>, words: &str) -> Result<f64
 pub(super) fn text(value: &Value) -> Result<String, String> {
     match &value.kind {
         ValueKind::String(text) if text.trim().is_empty() => Err("must not be empty".into()),
-        // It would name another directory than the one that was meant.
+        // A path with an undecodable character would refer to a different directory than the user meant.
         ValueKind::String(text) if text.contains(char::REPLACEMENT_CHARACTER) => {
             Err("has a character in another encoding: save the file as UTF-8".into())
         }
         ValueKind::String(text) => Ok(text.clone()),
-        // These were typed exactly so: all other words have got quotes.
+        // Converting back gives exactly the typed text, because `Document` has put quotes around all other words before
+        // parsing.
         ValueKind::I64(_) | ValueKind::Boolean(_) => Ok(value.kind.to_string()),
         _ => Err(format!("must be text, is {}", display(value))),
     }
@@ -162,10 +164,10 @@ pub(super) fn path(value: &Value) -> Result<PathBuf, String> {
     text(value).map(home::expand)
 }
 
-/// A path. Empty or null: `None`.
+/// Parses an optional path. Returns `None` if the value is empty or null.
 pub(super) fn path_or_none(value: &Value) -> Result<Option<PathBuf>, String> {
     match &value.kind {
-        // Nobody means a file of this name.
+        // A user who writes `true` or `false` does not mean a file with that name.
         ValueKind::Boolean(_) => Err(format!("must be a path or empty, is {}", display(value))),
         ValueKind::Nil => Ok(None),
         ValueKind::String(path) if path.is_empty() => Ok(None),
@@ -173,7 +175,7 @@ pub(super) fn path_or_none(value: &Value) -> Result<Option<PathBuf>, String> {
     }
 }
 
-/// Where backups go. Empty or null: `None`.
+/// Parses the backup location. Returns `None` if the value is empty or null.
 pub(super) fn backups_place(value: &Value) -> Result<Option<String>, String> {
     match &value.kind {
         ValueKind::Nil => Ok(None),
@@ -247,7 +249,7 @@ pub(super) fn peer_addr(value: &Value, default_port: u16) -> Result<String, Stri
     }
 }
 
-/// An address of etcd. Its library needs to see the scheme.
+/// Parses an etcd address. Keeps a typed `http://` or `https://`, because the etcd client library needs it.
 pub(super) fn endpoint(value: &Value) -> Result<String, String> {
     let typed = text(value)?;
     let scheme = match Typed::parse(&typed)?.is_https {

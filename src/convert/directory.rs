@@ -1,6 +1,7 @@
-//! Reads a data directory of format 3: its identity, its newest snapshot and its log. It changes no file.
+//! Reads a data directory of format 3 without changing it: the identity, the newest Raft snapshot and the Raft log.
 //!
-//! `lmdb/` is not read. It is not flushed, and the snapshot and the log have all that it has.
+//! The database in `lmdb/` is ignored. It was not flushed to disk, and the snapshot and the log together contain the
+//! same data.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read};
@@ -38,9 +39,9 @@ pub struct OldDirectory {
     pub name: String,
     pub incarnation: u64,
     pub cluster: ClusterId,
-    /// The end of its log.
+    /// The id of the last entry in the Raft log.
     pub last: LogId,
-    /// The last one in its log.
+    /// The newest cluster membership in the Raft log or snapshot.
     pub membership: pb::Membership,
     snapshot: Option<(PathBuf, pb::SnapshotMeta)>,
     /// The entries after the snapshot.
@@ -105,7 +106,7 @@ impl OldDirectory {
     pub fn state(&self) -> io::Result<State> {
         let mut state = State::new();
         if let Some((path, meta)) = &self.snapshot {
-            // LMDB trusts its files.
+            // Verify the checksum first, because LMDB does not detect a damaged file.
             if checksum(path).map_err(|e| with_path(path, &e))? != meta.checksum {
                 return Err(damaged(
                     path,
@@ -136,7 +137,7 @@ fn has_no_data(path: &Path) -> io::Error {
     ))
 }
 
-/// The name, the incarnation and the cluster.
+/// Reads the identity file, and returns the node's name, its incarnation and the cluster id.
 fn identity(path: &Path) -> io::Result<(String, u64, ClusterId)> {
     let text = fs::read_to_string(path).map_err(|e| with_path(path, &e))?;
     if !text.starts_with(IDENTITY_OF_FORMAT_3) {
@@ -164,7 +165,8 @@ fn identity(path: &Path) -> io::Result<(String, u64, ClusterId)> {
     parse().ok_or_else(|| damaged(path, "its checksum is wrong"))
 }
 
-/// Keeps MetaServers away. A copy of a directory may lack the file.
+/// Locks the directory so that no MetaServer can start on it. Returns `None` if there is no lock file, which can happen
+/// in a copy.
 fn lock(dir: &Path) -> io::Result<Option<File>> {
     let path = dir.join("lock");
     let file = match File::open(&path) {
@@ -181,7 +183,7 @@ fn lock(dir: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Its data file, and its description. A snapshot exists when its `.meta` does.
+/// Returns the path and the metadata of the newest Raft snapshot. A snapshot counts only if its `.meta` file exists.
 fn newest_snapshot(dir: &Path) -> io::Result<Option<(PathBuf, pb::SnapshotMeta)>> {
     let files = match fs::read_dir(dir) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -253,7 +255,7 @@ fn load(path: &Path, state: &mut State) -> Result<(), Box<dyn std::error::Error>
 
 /// Adds a record to the state. Numbers in keys are big-endian.
 fn put(state: &mut State, table: &str, key: &[u8], value: &[u8]) -> Option<()> {
-    /// A version, then protobuf.
+    /// Decodes a value that consists of a version byte and a protobuf message.
     fn decode<M: Message + Default>(value: &[u8]) -> Option<M> {
         M::decode(
             value

@@ -1,7 +1,8 @@
-//! Writes a state of format 3 as one of the oldest format that a MetaServer reads. The first leader raises the format.
+//! Writes a state of format 3 in the oldest format that a current MetaServer can read. The first leader then upgrades
+//! the format.
 //!
-//! Files keep their inodes, times, checksums and blocks. They have no past before the conversion. Writes that were not finalized
-//! are given up.
+//! Files keep their inodes, times, checksums and blocks. Their history begins at the conversion. Writes that were not
+//! finalized are abandoned.
 
 use std::io;
 
@@ -69,10 +70,11 @@ pub fn write(mut state: State, last: LogId, now_ms: i64, storage: &mut Storage) 
     Ok(filled?)
 }
 
-/// Writes what can be reached from the root, and takes its runs out of `state`.
+/// Writes all entries that are reachable from the root directory, and removes the block runs of those files from
+/// `state`.
 fn write_tree(txn: &mut StateTxn<'_>, state: &mut State, stamp: Stamp) -> Result<()> {
     let root = Directory::new(InodeId::NONE, "", state.entries[&ROOT].mtime_ms);
-    // Each with the position of the one above it, which is a lower one.
+    // The third element is the index of the parent in this list. A parent always comes before its subdirectories.
     let mut directories = vec![(InodeId::ROOT, root, 0)];
     let mut at = 0;
     while let Some(&(parent, ..)) = directories.get(at) {
@@ -153,14 +155,14 @@ fn write_content(txn: &mut StateTxn<'_>, state: &mut State, file: &old::Entry) -
     Ok(vec![piece])
 }
 
-/// The size of the blocks of a file that has several. Clients of format 3 did not know `scheduler.block_size`: they took the power
-/// of two that gives this number of blocks. There is at most one.
+/// Infers the block size of a file with several blocks. Clients of format 3 did not know `scheduler.block_size`; they
+/// used the power of two that gives this number of blocks. At most one power of two fits.
 fn cut_by(size: u64, blocks: u64) -> Option<u64> {
     let mut powers = (0..u64::BITS).map(|shift| 1 << shift);
     powers.find(|block_size| blocks > 1 && size.div_ceil(*block_size) == blocks)
 }
 
-/// The old garbage, and the runs that no file has taken.
+/// Writes garbage records for the old garbage, and for the block runs that no file uses.
 fn write_garbage(txn: &mut StateTxn<'_>, state: &mut State, since_ms: i64) -> Result<()> {
     let garbage = std::mem::take(&mut state.garbage)
         .into_values()

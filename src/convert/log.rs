@@ -1,4 +1,4 @@
-//! Reads the Raft log of format 3, which the crate raft-log wrote. It changes no file.
+//! Reads the Raft log of format 3, which the crate raft-log wrote, without changing any file.
 //!
 //! ```text
 //! record   type u32 · content · CRC-32 of both, as u64
@@ -7,7 +7,7 @@
 //! option   0, or 1 and the value
 //! ```
 //!
-//! Invariant: only a write that a crash has cut short is left out. Everything else that cannot be read is an error.
+//! Invariant: the reader skips only a record that a crash has cut short. Any other unreadable data is an error.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +22,7 @@ use super::damaged;
 pub const COMMANDS: u8 = 1;
 pub const MEMBERSHIP: u8 = 2;
 
-/// Ordered as Raft orders logs: the greater one is the newer.
+/// The id of a log entry. Ids compare as in Raft, so the greater id is the newer one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogId {
     pub term: u64,
@@ -58,7 +58,7 @@ impl From<bytes::TryGetError> for Unreadable {
 
 #[derive(Default)]
 pub struct Log {
-    /// By their index.
+    /// The log entries, keyed by log index.
     pub entries: BTreeMap<u64, Entry>,
     pub purged: Option<LogId>,
 }
@@ -94,7 +94,7 @@ impl Log {
         Ok(log)
     }
 
-    /// Returns the length of the whole records.
+    /// Reads the records of one log file. Returns the length in bytes of the complete records.
     fn read_file(&mut self, path: &Path, bytes: &Bytes) -> io::Result<usize> {
         let mut rest = bytes.clone();
         while !rest.is_empty() {
@@ -121,7 +121,8 @@ impl Log {
     }
 }
 
-/// Whether these bytes are the beginning of one record and nothing else. What was not written may read as zeros.
+/// Returns whether `tail` is a single record that was cut short, with no valid record after it. Trailing zeros are
+/// ignored, because unwritten space may read as zeros.
 fn is_unfinished(tail: Bytes) -> bool {
     let written = tail
         .iter()
@@ -143,7 +144,7 @@ fn record(rest: &mut Bytes) -> Result<Record, Unreadable> {
                 .ok_or(Unreadable::Short)?;
             Record::Entry(Entry { id, kind, content })
         }
-        // What is known to be committed. Raft commits the rest of the newest log, too.
+        // The commit marker can be ignored: Raft would eventually commit the rest of the newest log as well.
         2 => log_id(rest).map(|_| Record::Other)?,
         3 => Record::Truncate(option(rest, log_id)?),
         4 => Record::Purge(Some(log_id(rest)?)),

@@ -1,6 +1,8 @@
-//! The records and commands of format 3, without the fields that the conversion does not need. They never change.
+//! The protobuf records and commands of format 3, without the fields that the conversion does not need. These
+//! definitions never change.
 //!
-//! Runs of blocks, memberships and the descriptions of snapshots are those of today's `raft.proto`.
+//! Block runs, memberships and snapshot metadata are not defined here, because the current `raft.proto` encodes them in
+//! the same way.
 
 use minfs_proto::raft::BlockRun;
 use prost::{Message, Oneof};
@@ -58,7 +60,7 @@ pub struct Moved {
     pub servers: Vec<u32>,
 }
 
-/// A DataServer. Without `status` also the command that registers one.
+/// The record of a DataServer. The command that registers a DataServer uses the same message without `status`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Server {
     #[prost(string, tag = "1")]
@@ -194,7 +196,7 @@ pub struct SetStatus {
     pub status: i32,
 }
 
-/// The first blocks of some runs.
+/// A list of block runs, each identified by its first block.
 #[derive(Clone, PartialEq, Message)]
 pub struct Blocks {
     #[prost(uint64, repeated, tag = "1")]

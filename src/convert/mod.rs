@@ -1,11 +1,12 @@
-//! Converts a stopped cluster of format 3 (revision 7fa99fd): `metaserver convert`.
+//! `metaserver convert`: converts a stopped cluster of format 3 (revision 7fa99fd). Begin with [`Conversion`].
 //!
-//! No other module knows that format. `directory` and `log` read the files of each old MetaServer, and `messages` has their
-//! encodings. `replay` applies the newest log to its snapshot, by the rules of that revision. `export` writes the result as a
-//! state of the oldest format that a MetaServer reads. The rest is as in a restore: an epoch begins with one node.
+//! No other module knows that format. `directory` and `log` read the files of each old MetaServer, and `messages`
+//! defines their encodings. `replay` applies the newest Raft log to its snapshot, following the rules of that revision.
+//! `export` writes the result in the oldest format that a current MetaServer can read. As after a restore, the cluster
+//! then begins a new epoch with a single MetaServer.
 //!
-//! Invariants: the old directories are only read. Every acknowledged change is in the newest log of a majority of the voters, so
-//! with a majority of the directories nothing is lost.
+//! Invariants: the old directories are never modified. Among any majority of the voters, the newest log contains every
+//! acknowledged change, so nothing is lost if the operator supplies a majority of the directories.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -24,19 +25,20 @@ mod log;
 mod messages;
 mod replay;
 
-/// The directories of an old cluster, and the node that gets its state.
+/// A prepared conversion: the data directories of the old cluster, and the new MetaServer that receives their metadata.
 pub struct Conversion {
     node: FirstNode,
-    /// The one whose log ends last is the first.
+    /// The old data directories, sorted so that the one with the newest log comes first.
     old: Vec<OldDirectory>,
 }
 
 impl Conversion {
-    /// Reads the `old` data directories, and checks that the node can get their state. Changes none of them.
+    /// Reads the `old` data directories without changing them, and checks that the conversion can proceed.
     ///
     /// # Errors
-    /// One is in use, is damaged, or has another format or cluster. They are no majority, unless that is allowed. The node's
-    /// data directory has data. A MetaServer with data answers.
+    /// Fails if an old directory is in use, is damaged, or belongs to another format or cluster. Also fails if too few
+    /// directories are given (unless `without_majority` is set), if the new data directory is not empty, or if a
+    /// MetaServer with data is still running.
     pub async fn prepare(
         settings: NodeSettings,
         old: &[PathBuf],
@@ -75,10 +77,10 @@ impl Conversion {
         })
     }
 
-    /// Makes the new data directory. Returns the cluster's new id.
+    /// Writes the converted metadata into the new data directory. Returns the cluster's new id.
     ///
     /// # Errors
-    /// The old data are damaged, or the disk is full. The new directory is empty then.
+    /// Fails if the old data is damaged or the disk is full. The new directory is then left empty.
     pub async fn run(self) -> io::Result<ClusterId> {
         let newest = &self.old[0];
         let state = newest.state()?;
@@ -88,7 +90,7 @@ impl Conversion {
 }
 
 impl fmt::Display for Conversion {
-    /// What an operator must know before the conversion.
+    /// Describes the conversion to the operator, who must confirm it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for old in &self.old {
             let (path, name, last) = (old.path.display(), old.name.escape_debug(), old.last.index);
@@ -115,7 +117,8 @@ impl fmt::Display for Conversion {
     }
 }
 
-/// Refuses directories that may all lack an acknowledged change. The first one has the newest log.
+/// Fails if an acknowledged change could be missing from all of `directories`. The first directory must have the newest
+/// log.
 fn check_majority(directories: &[OldDirectory]) -> io::Result<()> {
     let membership = &directories[0].membership;
     let present: BTreeSet<_> = directories
@@ -124,7 +127,8 @@ fn check_majority(directories: &[OldDirectory]) -> io::Result<()> {
         .collect();
     for voters in membership.configs.iter().map(|config| &config.voters) {
         let missing: Vec<_> = voters.iter().filter(|id| !present.contains(id)).collect();
-        // Each majority that acknowledged a change has a member here unless the missing ones are a majority.
+        // A majority stored each acknowledged change. So a change can be lost only if the missing voters form a
+        // majority by themselves.
         if missing.len() * 2 > voters.len() {
             let names = missing.iter().filter_map(|id| membership.nodes.get(id));
             let names: Vec<_> = names.map(|node| node.name.escape_debug().to_string()).collect();

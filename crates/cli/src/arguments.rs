@@ -34,7 +34,8 @@ pub struct Arguments {
     pub(crate) command: Command,
 }
 
-/// Reads a command line with `parse`. That of `find` may have the single dashes of GNU find.
+/// Parses a command line with `parse`. If that fails for `minfs find`, retries with GNU find's single-dash options
+/// (`-name`) rewritten to two dashes.
 pub(crate) fn parse_words<T>(
     words: &[OsString],
     mut parse: impl FnMut(&[OsString]) -> Result<T, clap::Error>,
@@ -42,13 +43,14 @@ pub(crate) fn parse_words<T>(
     parse(words).or_else(|error| find::with_two_dashes(words).map_or(Err(error), |words| parse(&words)))
 }
 
-/// In the help of a command, the options of all commands follow its own.
+/// Lets a global option expand `~`, and makes the help list it after a command's own options.
 fn global_option(option: clap::Arg) -> clap::Arg {
     let order = option.get_display_order();
     accept_home(option).display_order(order + 100)
 }
 
-/// Lets the cluster paths of a command have names that are not UTF-8. They are escaped as a copy escapes them.
+/// Lets a command accept cluster paths that are not valid UTF-8. The invalid bytes are escaped in the same way as when
+/// `minfs cp` uploads such a name.
 fn accept_any_names(command: clap::Command) -> clap::Command {
     accept_homes(command).mut_args(|argument| {
         let is_path = argument.is_positional() || argument.get_id() == "to";
@@ -59,7 +61,7 @@ fn accept_any_names(command: clap::Command) -> clap::Command {
     })
 }
 
-// The help of a command is the documentation of its type.
+// clap takes the help text of each command from the doc comment of the variant's type.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Mkdir(nodes::Mkdir),
@@ -100,9 +102,9 @@ pub(crate) enum Command {
     Fsck(fsck::Fsck),
     /// Run commands interactively, with history and completion
     ///
-    /// The shell accepts all other commands, and cd, pwd, help and exit. Paths in the cluster can be
-    /// relative. Commands can also come from a pipe; then the first command with an exit code other than 0
-    /// ends the shell with this code. The history is in $MINFS_HISTORY, or else in ~/.minfs_history.
+    /// The shell accepts all other minfs commands, as well as cd, pwd, help and exit. Paths in the cluster can be
+    /// relative. You can also pipe commands into the shell; it then stops at the first command that fails, and exits
+    /// with that command's exit code. The command history is saved in $MINFS_HISTORY, by default in ~/.minfs_history.
     Shell,
     Cluster(cluster::Cluster),
     /// Show the address of the leader
@@ -135,10 +137,10 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Takes `minfs:` from each cluster path.
+    /// Removes the optional `minfs:` prefix from each cluster path in the arguments.
     ///
     /// # Errors
-    /// A path is a URL of S3.
+    /// Fails if a path is an S3 URL.
     pub(crate) fn accept_paths(&mut self) -> Result<(), Failure> {
         match self {
             Command::Ln(nodes::Ln { to, .. }) => *to = without_prefix(to).to_owned(),
@@ -184,7 +186,7 @@ impl Command {
         }
     }
 
-    /// The arguments that are local paths, or cluster paths with [`REMOTE`].
+    /// Returns the arguments that can be either a local path or a cluster path with the prefix [`REMOTE`].
     fn places(&mut self) -> Vec<&mut OsString> {
         match self {
             Command::Cp(copy::Cp { places, .. }) => places.iter_mut().collect(),
@@ -193,7 +195,7 @@ impl Command {
         }
     }
 
-    /// The arguments that are always cluster paths. The path to which a link points is none of them.
+    /// Returns the arguments that are always cluster paths. The target of a new symbolic link is not included.
     fn paths(&mut self) -> Vec<&mut String> {
         match self {
             Command::Mkdir(nodes::Mkdir { paths, .. })

@@ -1,18 +1,23 @@
-//! The command `minfs`: its arguments, its output, its exit codes.
+//! The `minfs` command: its arguments, its output and its exit codes.
 //!
-//! The crate [`minfs_client`] talks to the servers. This crate turns the answers into text or JSON. This file has the
-//! process: its runtime, its log and its end. A module imports only those above it in this list:
+//! The program in `src/bin/minfs.rs` calls [`main_beside`], and tests call [`run`]. The crate [`minfs_client`] talks to
+//! the servers; this crate turns their answers into text or JSON. This file sets up the process: the async runtime, the
+//! log and the exit code. To see how a command works, begin with `Session::run` and a small command such as
+//! `commands/rename.rs`.
 //!
-//! 1. `shared`: what several commands need.
-//! 2. `commands`: each command with its arguments, its help and what it does.
-//! 3. `arguments`: the whole command line.
-//! 4. `session`: runs a command on a connection.
-//! 5. `shell`: runs commands in turn.
+//! Each module imports only the modules above it in this list:
 //!
-//! To add a command: a file in `commands`, a line in its `help`, a variant in `arguments`, and an arm in `Session::run`.
+//! 1. `shared`: code that several commands use.
+//! 2. `commands`: the arguments, help text and implementation of each command.
+//! 3. `arguments`: the definition of the whole command line.
+//! 4. `session`: runs a command on a connection to the cluster.
+//! 5. `shell`: the interactive shell, which runs one command after another.
 //!
-//! Invariant: a command prints its result through [`Output`] and returns its [`Exit`]. Every error is a
-//! [`Failure`], and one function prints it.
+//! To add a command, add a file in `commands`, a line in `commands::help`, a variant in `arguments`, and an arm in
+//! `Session::run`.
+//!
+//! Invariant: a command prints its result through [`Output`] and returns its [`Exit`]. Every error is a [`Failure`],
+//! and a single function prints all failures.
 
 mod arguments;
 mod commands;
@@ -42,13 +47,15 @@ use self::shared::failure::{print_failure, wait_for_signal};
 pub use self::shared::output::Output;
 use self::shared::output::{Style, print_error};
 
-/// Runs the process: reads the command line and the environment, runs the command, prints the result. `server` runs
-/// `minfs server`: this crate knows no servers.
+/// Runs the whole program: reads the command line and the environment, runs the command, and prints the result.
+///
+/// The caller supplies `server`, the implementation of `minfs server`, because this crate does not depend on the
+/// servers.
 pub fn main(server: fn(ServerArguments) -> ExitCode) -> ExitCode {
     main_beside(server, Beside::NOTHING)
 }
 
-/// The same in a program that has the code of the servers.
+/// Runs the whole program like [`main`], with the additional functions from the servers' code that `beside` supplies.
 pub fn main_beside(server: fn(ServerArguments) -> ExitCode, beside: Beside) -> ExitCode {
     minfs_mount::run_child_if_called();
     let words: Vec<OsString> = std::env::args_os().collect();
@@ -56,7 +63,7 @@ pub fn main_beside(server: fn(ServerArguments) -> ExitCode, beside: Beside) -> E
         return code.into();
     }
     if mount::helper::is_called(&words) {
-        // A helper prints only errors.
+        // A helper program of mount(8) prints only errors, so discard the normal output.
         let run = |words: Vec<_>| {
             execute(
                 Arguments::try_parse_from(&words),
@@ -76,12 +83,13 @@ pub fn main_beside(server: fn(ServerArguments) -> ExitCode, beside: Beside) -> E
     }
 }
 
-/// What the command needs of the servers' code.
+/// Functions from the servers' code that some commands need. The program passes them in, because this crate does not
+/// depend on the servers.
 #[derive(Clone, Copy)]
 pub struct Beside {
-    /// Makes the command lines of the other programs, for their completions and man pages.
+    /// Returns the command-line definitions of the other programs, to generate their shell completions and man pages.
     pub programs: fn() -> Vec<clap::Command>,
-    /// Reads the files in a backup.
+    /// Creates the catalog through which commands look up the files in a backup.
     pub catalog: NewCatalog,
 }
 
@@ -127,10 +135,10 @@ fn execute(
 }
 
 fn start_log(is_gateway: bool) {
-    // The gateway is a server: its operator needs a log.
+    // The S3 gateway, the console and the CSI driver are servers, so they log by default.
     let level = if is_gateway { "minfs=info" } else { "off" };
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level))
-        // It logs whole requests, with the keys of SSE-C.
+        // Silence the `s3s` crate: it logs whole requests, including the customers' SSE-C keys.
         .filter_module("s3s", log::LevelFilter::Off)
         .format(|out, event| {
             let now = humantime::format_rfc3339_seconds(std::time::SystemTime::now());
@@ -170,7 +178,7 @@ fn in_runtime(arguments: Arguments, out: &mut Output, beside: Beside) -> Exit {
     // command, not the shell.
     let interactive = matches!(arguments.command, Command::Shell) && shell::is_interactive();
     let environment = Environment::read();
-    // The gateway waits for signals itself, and lets running requests finish.
+    // A server command handles signals itself, so that it can let running requests finish.
     let exit = runtime.block_on(async {
         let exit = tokio::select! {
             done = run_command(arguments, &environment, out, beside) => print_failure(done, out),

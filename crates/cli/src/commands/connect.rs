@@ -23,18 +23,20 @@ use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::output::{Output, print_error, printable};
 use crate::shared::profiles::{DEFAULT, Profile, file_of, secrets_of};
 
-/// The files in the directory beside the profile. It is a security directory, too.
+/// The names of the files that `connect` stores in a directory next to the profile. That directory also serves as the
+/// profile's `--security-dir`.
 const CA: &str = "ca.pem";
 const CRL: &str = "crl.pem";
 const TOKEN: &str = "token";
 
 /// Connect this account to a site, with an invitation
 ///
-/// An administrator makes the invitation with `minfs user invite`, or in the console. This command tries it, and saves it as a
-/// profile. Then all other commands use that site. With --server, it saves these addresses instead of those in the invitation.
+/// An administrator creates the invitation with `minfs user invite`, or in the console. This command tests the
+/// connection and saves it as a profile, so that all other commands then use that site. If you give --server, those
+/// addresses are saved instead of the addresses in the invitation.
 #[derive(Debug, Args)]
 pub(crate) struct Connect {
-    /// The name of the profile, for a second site
+    /// The name under which to save the profile. Use it to connect to more than one site
     #[arg(long, default_value = DEFAULT)]
     name: String,
     /// The file with the invitation [default: stdin, where you can paste it]
@@ -71,7 +73,7 @@ impl Connect {
         };
         let earlier = Profile::read(&file)?;
         let is_same_site = match fs::read_to_string(dir.join(CA)) {
-            // It belongs to root after `sudo minfs connect`.
+            // This happens after `sudo minfs connect`, which leaves the directory owned by root.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 return Err(local_failure(&dir, error));
             }
@@ -87,7 +89,7 @@ impl Connect {
         let profile_in = |dir: &Path| Profile {
             server: Some(server.clone()),
             security_dir: Some(dir.to_owned()),
-            // MINFS_TLS may be set for another site.
+            // Set the mode explicitly, because MINFS_TLS may hold a value that is meant for another site.
             tls: Some("required".to_owned()),
             token_file: Some(dir.join(TOKEN)),
             endpoint: Some(entrance.endpoint.clone()).filter(|url| !url.is_empty()),
@@ -122,7 +124,8 @@ impl Connect {
             ("MINFS_ETCD", &environment.etcd),
             ("MINFS_PROFILE", &environment.profile),
         ];
-        // Only the default profile gives way to them: another one is named with --profile.
+        // These variables override only the default profile. A profile that is selected with --profile takes precedence
+        // over them.
         for (name, value) in variables {
             if self.name == DEFAULT && value.is_some() {
                 out.remark(format!("warning: {name} overrides this profile: unset it"));
@@ -145,7 +148,7 @@ impl Connect {
         }
     }
 
-    /// What a new user tries first.
+    /// Returns example commands and an fstab line that help a new user to get started.
     fn advice(&self, file: &Path, dir: &Path, entrance: &Entrance) -> Vec<String> {
         let quoted = |path: PathBuf| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
         let minfs = match &*self.name {
@@ -154,13 +157,14 @@ impl Connect {
         };
         let mut in_fstab = file.display().to_string().replace(' ', r"\040");
         let mut heading = "In /etc/fstab:".to_owned();
-        // A comma ends an option of mount(8), also if it is escaped.
+        // mount(8) splits options at every comma, even an escaped one. So suggest a symbolic link whose path has no
+        // comma.
         if in_fstab.contains(',') {
             in_fstab = format!("/etc/minfs-{}.yaml", self.name);
             let file = quoted(file.to_owned());
             heading = format!("In /etc/fstab, after `sudo ln -s {file} {in_fstab}`:");
         }
-        // With sudo, the person is not root.
+        // Under sudo, use the uid of the person who ran sudo instead of root's.
         let uid = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
         let uid = uid.unwrap_or(rustix::process::getuid().as_raw());
         let mut lines = vec![

@@ -19,22 +19,25 @@ use crate::shared::paths::clean;
 
 /// Run the web console
 ///
-/// People sign in with their S3 key or through single sign-on, and can do what their user may. In a secured cluster the console needs the certificate
-/// of a gateway, and serves HTTPS. In an open cluster, the key comes from MINFS_ACCESS_KEY and MINFS_SECRET_KEY. The console is
-/// stateless: run as many as you like, also behind a proxy and below any path.
+/// People sign in with their S3 key or through single sign-on, and then have the rights of their MinFS user. In a
+/// secured cluster, the console needs a gateway certificate, and serves HTTPS. In a cluster without TLS and
+/// authentication, you set the key for signing in with MINFS_ACCESS_KEY and MINFS_SECRET_KEY. The console is stateless:
+/// you can run several instances, including behind a proxy and under any URL path.
 #[derive(Debug, Args)]
 pub(crate) struct Console {
-    /// Where the console listens. 13000: only on this machine; :13000: on all networks; port 0: any free one
+    /// The address to listen on. `13000` accepts only connections from this machine, and `:13000` listens on all
+    /// interfaces. Port 0 picks a free port
     #[arg(long, value_name = "ADDRESS", default_value = "localhost:13000")]
     listen: String,
-    /// The URL at which others reach S3, for the URLs and commands that the console shows [env: MINFS_ENDPOINT] [default: port
-    /// 9000 on the console's host]
+    /// The public URL of the S3 gateway, used in the links and commands that the console shows [env: MINFS_ENDPOINT]
+    /// [default: port 9000 on the console's host]
     #[arg(long, alias = "endpoint-url", value_name = "URL")]
     endpoint: Option<String>,
-    /// The --root of that gateway
+    /// The directory that the S3 gateway was given as --root
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) s3_root: String,
-    /// Audit log: this file gets a line for each refused connection, sign-in and link; it is rotated
+    /// Write an audit log to this file, with a line for each sign-in, each shared link and each refused connection. The
+    /// file is rotated
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
     #[command(flatten)]
@@ -49,7 +52,8 @@ impl Console {
         door::check_certificate(&https).map_err(Failure::Usage)?;
         let client = &client.with_https(https.clone());
         let tls = &client.options().tls;
-        // With any other identity, whoever signs in would have the rights of that one.
+        // Only a gateway can act on behalf of other users. With any other credentials, everybody who signs in would get
+        // the console's own rights.
         let is_gateway = tls
             .identity()
             .is_some_and(|identity| identity.role == Role::Gateway);

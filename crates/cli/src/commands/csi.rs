@@ -12,18 +12,19 @@ use minfs_csi::{NodeSettings, Settings};
 use crate::shared::failure::{Exit, Failure, wait_for_signal};
 use crate::shared::profiles::Profile;
 
-/// Run the CSI driver, which gives volumes to the pods of Kubernetes
+/// Run the CSI driver, which provides volumes to Kubernetes pods
 ///
-/// The chart minfs-csi starts it. It runs until SIGTERM or SIGINT.
+/// Normally the Helm chart minfs-csi starts the driver. The driver runs until it receives SIGTERM or SIGINT.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Csi {
     /// Create, expand, copy and delete volumes, and their snapshots
     ///
-    /// Its user must administer /.
+    /// The controller must connect as a MinFS user who has the right to administer /.
     Controller(Driver),
     /// Mount volumes on this machine, and mount them again after a crash
     ///
-    /// It needs root. Its user must write the volumes. Each mount gets a token for its own volume alone.
+    /// The command must run as root, and connect as a MinFS user who has write access to the volumes. Each mount gets a
+    /// token that is valid only for its own volume.
     Node {
         #[command(flatten)]
         driver: Driver,
@@ -33,15 +34,16 @@ pub(crate) enum Csi {
         /// A local directory for the list of mounted volumes [default: `volumes` beside the socket]
         #[arg(long, value_name = "DIR")]
         state_dir: Option<PathBuf>,
-        /// The same directory as the `--mounts-dir` of `minfs csi mounter`, which then runs the mounts. Without this option, the driver runs them itself, and they end when it ends
+        /// Let `minfs csi mounter` run the mounts; give both commands the same directory. Without this option, the
+        /// driver runs the mounts itself, and they stop when the driver stops
         #[arg(long, value_name = "DIR")]
         mounts_dir: Option<PathBuf>,
     },
-    /// Run the mounts of this machine, so that they outlive `minfs csi node`
+    /// Run the mounts of this machine, so that they survive a restart of `minfs csi node`
     ///
-    /// It needs root. When it ends, all volumes of this machine are unmounted.
+    /// The command must run as root. When it stops, all volumes on this machine are unmounted.
     Mounter {
-        /// A directory in memory, which `minfs csi node` sees at the same path
+        /// A directory on an in-memory file system. `minfs csi node` must see it at the same path
         #[arg(long, value_name = "DIR")]
         mounts_dir: PathBuf,
     },
@@ -52,7 +54,7 @@ pub(crate) struct Driver {
     /// The Unix socket to serve: unix:///csi/csi.sock, or a path
     #[arg(long, value_name = "SOCKET", env = "CSI_ENDPOINT", hide_env_values = true)]
     endpoint: String,
-    /// The directory in the cluster whose directories are the volumes
+    /// The directory in the cluster that contains one subdirectory for each volume
     #[arg(long, value_name = "PATH", default_value = "/volumes")]
     root: String,
     /// The name of the driver in storage classes
@@ -60,7 +62,7 @@ pub(crate) struct Driver {
     driver_name: String,
 }
 
-/// The options that give a mount the same cluster.
+/// Returns the command-line options that connect a `minfs mount` process to the same cluster as the driver.
 fn connection(profile: &Profile, client: &Client) -> Vec<OsString> {
     let texts = [("--server", &profile.server), ("--timeout", &profile.timeout)];
     let etcd = (
@@ -76,7 +78,7 @@ fn until_signal() -> BoxFuture<'static, ()> {
     Box::pin(async { _ = wait_for_signal(false).await })
 }
 
-/// The mounter needs no cluster.
+/// Runs `minfs csi mounter`, which needs no connection to the cluster.
 pub(crate) async fn run_mounter(directory: PathBuf) -> Result<Exit, Failure> {
     let served = minfs_csi::serve_mounts(directory, until_signal()).await;
     served.map_err(|error| Failure::Mount(error.to_string()))?;

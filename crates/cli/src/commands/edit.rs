@@ -1,4 +1,4 @@
-//! `append`, `truncate`, `join`: changes of a part of a file.
+//! `append`, `truncate` and `join`: commands that change or combine files without uploading them again.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -18,9 +18,9 @@ use crate::shared::paths::target;
 use crate::shared::progress::Progress;
 use crate::shared::size_change::SizeChange;
 
-/// Add the content of a local file to the end of a file
+/// Add the content of a local file to the end of a file in the cluster
 ///
-/// Only the new blocks are written. Other clients see the file grow in one step.
+/// Only the new blocks are written. Other clients see all the appended data at once.
 #[derive(Debug, Args)]
 pub(crate) struct Append {
     #[command(flatten)]
@@ -34,7 +34,8 @@ pub(crate) struct Append {
 impl Append {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let mut content = open_named(&self.local).await?;
-        // The file keeps its permissions, and its new time is now.
+        // Do not apply the local file's attributes: the file in the cluster keeps its permissions, and gets the current
+        // time.
         content.attributes = AttributeChange::default();
         let progress = Progress::new(out);
         progress.expect(content.size.unwrap_or(0));
@@ -53,17 +54,18 @@ fn print_size(out: &mut Output, path: &str, size: u64) {
     out.done(&document, printable(&format!("{path}: {size} bytes")));
 }
 
-/// The most blocks in transfer at once when a file is extended.
+/// The maximum number of zero-filled blocks that are uploaded concurrently when a file is extended.
 const ZERO_BLOCKS: usize = 4;
 
 /// Shrink or extend a file to a size
 ///
-/// The rules are those of coreutils' truncate: a missing file is created, and a shorter one is extended with zeros. The
-/// zeros are stored like other bytes: only a mount makes holes.
+/// As with GNU truncate, a missing file is created, and a file that is too short is extended with zeros. The zeros take
+/// up space like any other data; only a mount can create sparse files.
 #[derive(Debug, Args)]
 pub(crate) struct Truncate {
-    /// The new size in bytes, or with a unit: K, M, G, T (also KiB, …: powers of 1,024), KB, MB, … (powers of 1,000). Before
-    /// it: + extend by, - reduce by, < at most, > at least, / round down to a multiple of, % round up to a multiple of
+    /// The new size, in bytes or with a unit: K, M, G, T or KiB, MiB, … (powers of 1,024), or KB, MB, … (powers of
+    /// 1,000). A prefix makes it relative to the current size: + extend by, - reduce by, < at most, > at least, / round
+    /// down to a multiple of, % round up to a multiple of
     #[arg(short, long, value_name = "SIZE", allow_hyphen_values = true, value_parser = SizeChange::parse)]
     size: SizeChange,
     /// Do not create a missing file
@@ -95,12 +97,12 @@ impl Truncate {
     }
 }
 
-/// Make one file of several
+/// Concatenate several files into a new file
 ///
-/// No data is moved: the new file has the blocks of the others, which stay as they are.
+/// No data is copied: the new file shares the blocks of the source files. The source files are not changed.
 #[derive(Debug, Args)]
 pub(crate) struct Join {
-    /// Absolute paths of the files, in order, and then that of the new file
+    /// Absolute paths of the source files in order, followed by the path of the new file
     #[arg(required = true, num_args = 2.., value_name = "PATH")]
     pub(crate) paths: Vec<String>,
 }

@@ -12,10 +12,11 @@ use serde_json::json;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, printable};
 
-/// Show how each server encrypts its data, or make encryption at rest a rule
+/// Show how each server encrypts its data, or require encryption at rest for the whole cluster
 ///
-/// Under the rule, a server that is not encrypted cannot join and gets no data, and S3 accepts server-side encryption (SSE-S3).
-/// Without an argument, the exit code is 1 while a server's key is lost or unknown, or the rule is broken.
+/// When encryption is required, an unencrypted server cannot join the cluster and receives no data, and S3 accepts
+/// requests for server-side encryption (SSE-S3). Without an argument, the command shows the status. Its exit code is
+/// then 1 if a server's key is lost or unknown, or if a server is unencrypted although encryption is required.
 #[derive(Debug, Args)]
 pub(crate) struct Encryption {
     #[arg(value_name = "RULE")]
@@ -24,10 +25,10 @@ pub(crate) struct Encryption {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Rule {
-    /// All servers must encrypt
+    /// Require all servers to encrypt their data
     #[value(alias = "required", alias = "on")]
     Require,
-    /// End that rule. What is encrypted stays so
+    /// Allow unencrypted servers. Data that is already encrypted stays encrypted
     #[value(alias = "off")]
     Optional,
 }
@@ -54,7 +55,7 @@ impl Encryption {
                 } => Error::FailedPrecondition("the MetaServers know no encryption: upgrade them".to_owned()),
                 other => other,
             })?;
-        // Until then a gateway may answer by the former rule.
+        // S3 gateways cache this setting, so wait until their cached value has expired.
         tokio::time::sleep(minfs_s3::KNOWN_FOR).await;
         out.result(&json!({"required": is_required}), in_words(is_required));
         Ok(Exit::Ok)
@@ -67,7 +68,7 @@ async fn show(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         return Err(error.into());
     }
     if view.data_servers.is_none() {
-        // Its error names the cause, such as a missing right.
+        // Repeat the request that failed, to return its error, such as a missing right.
         client.upkeep().await?;
     }
     let unknown = || Error::Unavailable("the leader does not answer".to_owned());
@@ -75,7 +76,8 @@ async fn show(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         .encryption_required
         .zip(view.data_servers)
         .ok_or_else(unknown)?;
-    // A DataServer's last report is in the replicated state. Of a MetaServer that is away, nothing is known.
+    // The encryption of a DataServer is always known, because its last report is in the replicated state. The
+    // encryption of a MetaServer is known only if it answers.
     let of_meta = view.meta_servers.into_iter();
     let of_meta = of_meta.map(|it| (it.name.unwrap_or(it.grpc), it.reachable, it.encryption));
     let servers =
@@ -118,11 +120,12 @@ async fn show(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
     Ok(if is_well { Exit::Ok } else { Exit::Differences })
 }
 
-/// Copy the data directory of a stopped server into a new, encrypted one
+/// Copy the data directory of a stopped server into a new, encrypted directory
 ///
-/// It compares the copy, and then disables OLD, so that only NEW can start. It deletes nothing: the plaintext stays on the old
-/// disk until you wipe that. If it is interrupted, run it again. It also moves an encrypted directory to another disk, and
-/// one off a disk that is full or read-only.
+/// The command verifies the copy and then disables OLD, so that the server can start only from NEW. It deletes nothing:
+/// the unencrypted data stays on the old disk until you wipe that disk. If the command is interrupted, run it again.
+/// You can also use it to move an already encrypted directory to another disk, and it works even if the old disk is
+/// full or read-only.
 #[derive(Debug, Args)]
 pub(crate) struct Encrypt {
     /// The data directory of `minfs server`, `metaserver` or `dataserver`
@@ -138,7 +141,7 @@ impl Encrypt {
     pub(crate) async fn run(self, out: &mut Output) -> Result<Exit, Failure> {
         minfs_daemon::private::set_umask();
         let (old, new) = (self.old.clone(), self.new.clone());
-        // Elsewhere, so that a signal ends the command.
+        // Convert on another thread, so that this thread can still react to a signal.
         let converted =
             tokio::task::spawn_blocking(move || at_rest::convert(&old, &new, &self.encryption_key_file))
                 .await;

@@ -15,20 +15,22 @@ use crate::shared::output::{Output, human, printable};
 
 /// Show or set erasure coding, which stores large files in about half the space
 ///
-/// With 4+2, each block becomes 4 data shards and 2 parity shards on 6 DataServers, and survives the loss of any two. New files
-/// are written as shards, and older ones are coded in the background. Without an argument it shows the progress, the space saved, and the
-/// schemes that this cluster can carry.
+/// With the scheme 4+2, each block is stored as 4 data shards and 2 parity shards on 6 DataServers, and survives the
+/// loss of any two of them. New files are written as shards, and existing files are converted in the background.
+/// Without an argument, the command shows the progress of the conversion, the space saved, and the schemes that this
+/// cluster has enough DataServers for.
 #[derive(Debug, Args)]
 pub(crate) struct Erasure {
-    /// Data and parity shards, such as 4+2; or off, which brings the replicas back
+    /// The numbers of data and parity shards, such as 4+2. Use off to convert the shards back to replicas
     #[arg(value_name = "SCHEME", value_parser = parse)]
     scheme: Option<Wanted>,
-    /// Do not ask when the scheme survives less than the replicas, or when space is missing
+    /// Do not ask for confirmation, even if the scheme tolerates fewer failures than replication, or if there is too
+    /// little free space
     #[arg(short, long, requires = "scheme")]
     yes: bool,
 }
 
-/// `None`: off.
+/// The scheme that the user asked for, or `None` for `off`.
 #[derive(Debug, Clone, Copy)]
 struct Wanted(Option<Scheme>);
 
@@ -91,7 +93,8 @@ impl Erasure {
     }
 }
 
-/// Says so if the coded blocks do not fit in their next form: as shards of `scheme`, or as replicas.
+/// Returns a warning if there is too little space to convert the erasure-coded blocks to `scheme`, or to replicas if
+/// `scheme` is `None`.
 async fn lacks_space(
     client: &Client,
     status: &GetErasureCodingResponse,
@@ -124,7 +127,7 @@ async fn lacks_space(
             u64::MAX,
         ),
         None => {
-            // Replicas come back only while a twentieth of the disk is free.
+            // Shards are converted back to replicas only while 5 % of a disk is free, so do not count that space.
             for server in &mut upkeep.data_servers {
                 server.free_space = server.free_space.saturating_sub(server.total_capacity / 20);
             }
@@ -141,7 +144,7 @@ async fn lacks_space(
     }))
 }
 
-/// Says so if the scheme `name` survives less than the replicas.
+/// Returns a warning if the scheme `name` tolerates fewer failed zones, hosts or disks than replication does.
 fn survives_less(status: &GetErasureCodingResponse, name: &str) -> Option<String> {
     let (replicas, new) = (
         status.replicas.as_ref()?,
@@ -187,7 +190,8 @@ fn survives(form: &Redundancy) -> String {
     }
 }
 
-/// Shards are useless without the names.
+/// Returns a sentence that states how many MetaServers the cluster can lose. Users need that figure too, because shards
+/// are useless without the metadata.
 async fn of_meta_servers(client: &Client) -> Option<String> {
     let tolerance = fault_tolerance(client).await.ok()?.filter(|it| it.known)?;
     Some(format!(
@@ -204,7 +208,7 @@ async fn show(client: &Client, out: &mut Output, status: &GetErasureCodingRespon
         out.document(&document);
         return Ok(Exit::Ok);
     }
-    // Release 0.5.0 does not say it.
+    // MetaServers of release 0.5.0 do not send `default_replication`, so it is 0 there.
     let default = Some(status.default_replication)
         .filter(|it| *it > 0)
         .unwrap_or(status.replication);
@@ -253,7 +257,8 @@ async fn show(client: &Client, out: &mut Output, status: &GetErasureCodingRespon
     Ok(Exit::Ok)
 }
 
-/// How much content is erasure-coded, if any is and the user may know it.
+/// Returns how much content is erasure-coded. Returns `None` if there is no such content, or if the request fails, for
+/// example for lack of rights.
 pub(crate) async fn coded(client: &Client) -> Option<CodingProgress> {
     let progress = client.erasure_coding().await.ok()?.progress;
     progress.filter(|progress| progress.coded_bytes > 0)

@@ -1,4 +1,4 @@
-//! `find`: the paths below a directory that pass some tests.
+//! `minfs find`: prints the paths below a directory that match conditions on name, type, size and time.
 
 use std::ffi::OsString;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -19,7 +19,7 @@ use crate::shared::output::{Output, Units, join, name_of};
 use crate::shared::pattern::{translate, whole};
 use crate::shared::{glob, local, walk};
 
-/// The options that GNU find has with one dash.
+/// The options that may also be written with a single dash, as in GNU find.
 const GNU: &str = "name iname type size newer newermt mtime mmin mindepth maxdepth print print0 ls";
 
 const MINUTE_MS: i64 = 60_000;
@@ -30,17 +30,17 @@ type Range = RangeInclusive<i128>;
 
 /// Find files and directories by name, size and time
 ///
-/// It prints each path that passes all tests. Links are not followed. The tests may be written with one dash, as for GNU
-/// find: `minfs find /photos -name '*.jpg' -size +10M -mtime -7`.
+/// The command prints each path that meets all given conditions. It does not follow symbolic links. As in GNU find, you
+/// can write the conditions with a single dash: `minfs find /photos -name '*.jpg' -size +10M -mtime -7`.
 #[derive(Debug, Args)]
 pub(crate) struct Find {
-    /// The name matches this pattern, such as '*.jpg'
+    /// Select entries whose name matches this pattern, such as '*.jpg'
     #[arg(long, value_name = "PATTERN", allow_hyphen_values = true, value_parser = name)]
     name: Vec<Regex>,
-    /// The same in upper or lower case
+    /// Like --name, but ignore case
     #[arg(long, value_name = "PATTERN", allow_hyphen_values = true, value_parser = any_case)]
     iname: Vec<Regex>,
-    /// It is a file (f), a directory (d) or a symbolic link (l)
+    /// Select entries of this type: file (f), directory (d) or symbolic link (l)
     #[arg(
         long = "type",
         value_name = "TYPE",
@@ -48,40 +48,40 @@ pub(crate) struct Find {
         hide_possible_values = true
     )]
     types: Vec<Type>,
-    /// It is a file of this size: +10M is more, -10M is less, 10M is exactly that
+    /// Select files by size: +10M means larger than 10M, -10M smaller, and 10M exactly that size
     #[arg(long, value_name = "[+|-]SIZE", allow_hyphen_values = true, value_parser = size)]
     size: Vec<Range>,
-    /// The same as --size +SIZE
+    /// Select files larger than SIZE; equivalent to --size +SIZE
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(&format!("+{text}")))]
     larger: Vec<Range>,
-    /// The same as --size -SIZE
+    /// Select files smaller than SIZE; equivalent to --size -SIZE
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(&format!("-{text}")))]
     smaller: Vec<Range>,
-    /// It was modified after this time, such as 2026-12-24, yesterday or 7d
+    /// Select entries modified after this time, such as 2026-12-24, yesterday or 7d
     #[arg(long, aliases = ["newer-than", "newermt", "max-age"], value_name = "TIME", value_parser = time)]
     newer: Option<i64>,
-    /// It was modified before this time
+    /// Select entries modified before this time
     #[arg(long, aliases = ["older-than", "min-age"], value_name = "TIME", value_parser = time)]
     older: Option<i64>,
-    /// It was modified so many whole days ago: +7 is more, -7 is fewer
+    /// Select entries modified this many whole days ago: +7 means more than 7 days ago, and -7 less than 7
     #[arg(long, value_name = "[+|-]DAYS", allow_hyphen_values = true, value_parser = |text: &str| age(text, DAY_MS))]
     mtime: Vec<Range>,
-    /// The same in minutes
+    /// Like --mtime, but in minutes
     #[arg(long, value_name = "[+|-]MINUTES", allow_hyphen_values = true, value_parser = |text: &str| age(text, MINUTE_MS))]
     mmin: Vec<Range>,
-    /// It is at least so many levels below PATH
+    /// Select only entries that are at least N levels below PATH
     #[arg(long, alias = "min-depth", value_name = "N", default_value_t = 0)]
     mindepth: u32,
-    /// Go at most so many levels below PATH
+    /// Descend at most N levels below PATH
     #[arg(long, alias = "max-depth", value_name = "N")]
     maxdepth: Option<u32>,
     /// Show the columns of ls -l
     #[arg(short, long, alias = "ls")]
     long: bool,
-    /// End each path with a zero byte, and escape nothing: for xargs -0
+    /// Print each path unescaped and followed by a NUL byte, for xargs -0
     #[arg(long, conflicts_with = "long")]
     print0: bool,
-    /// The paths are printed anyway
+    /// Accepted for compatibility with GNU find; paths are always printed
     #[arg(long = "print", hide = true)]
     _without_effect: bool,
     #[command(flatten)]
@@ -103,7 +103,8 @@ enum Type {
     L,
 }
 
-/// A command line of `find` in which the options of GNU find have two dashes. `None`: it is another one.
+/// Rewrites GNU find's single-dash options to two dashes, such as `-name` to `--name`. Returns `None` if `words` is not
+/// a `find` command.
 pub(crate) fn with_two_dashes(words: &[OsString]) -> Option<Vec<OsString>> {
     let command = words.iter().position(|word| word == "find")?;
     let mut words = words.to_vec();
@@ -123,12 +124,12 @@ fn name(pattern: &str) -> Result<Regex, String> {
     }
 }
 
-/// For names in lower case.
+/// Compiles the pattern of `--iname`. The result must be matched against lowercased names.
 fn any_case(pattern: &str) -> Result<Regex, String> {
     name(&pattern.to_lowercase())
 }
 
-/// `+N`, `-N` or `N`, with the number that `parse` reads.
+/// Parses `+N` (more than N), `-N` (less than N) or `N` (exactly N) into a range. `parse` reads the number.
 fn signed(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Result<Range, String> {
     let number = |text| parse(text).map(i128::from);
     Ok(match text.split_at_checked(1) {
@@ -143,7 +144,7 @@ fn size(text: &str) -> Result<Range, String> {
     signed(text, |size| parse_bytes(size.strip_suffix('c').unwrap_or(size)))
 }
 
-/// The times that are so many whole units ago.
+/// Parses an age such as `+7`, in units of `unit_ms`, into the range of matching modification times.
 fn age(text: &str, unit_ms: i64) -> Result<Range, String> {
     let wrong = |_| {
         "must be a whole number, with + for more or - for fewer; --newer and --older take times".to_owned()
@@ -228,7 +229,8 @@ impl Find {
         Ok(Exit::Ok)
     }
 
-    /// The entries of a directory that pass, and its subdirectories. Its entries are at `depth`.
+    /// Lists one directory, and returns its matching entries and the subdirectories to visit next. `depth` is the depth
+    /// of its entries.
     async fn visit(
         &self,
         client: &Client,
@@ -240,7 +242,7 @@ impl Find {
         loop {
             let nodes = match pages.next().await {
                 Ok(Some(nodes)) => nodes,
-                // Another client may have deleted or moved it meanwhile.
+                // A directory that another client has deleted or moved in the meantime is not an error.
                 Err(error) if !glob::leads_nowhere(&error) => return Err(error),
                 Ok(None) | Err(_) => return Ok((found, below)),
             };

@@ -8,7 +8,8 @@ use clap_complete::Shell;
 use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::output::Output;
 
-/// clap has no groups of commands. A test compares these with its list.
+/// The layout of `minfs --help`. The list of commands is written out because clap cannot group commands. A test checks
+/// it against clap's own list.
 pub(crate) const TEMPLATE: &str = "\
 {about}
 {usage-heading} {usage}
@@ -64,13 +65,14 @@ Exit codes:
 
 /// Print the script that completes commands and options in a shell
 ///
-/// For bash: `source <(minfs completions bash)`, and the same for zsh. For fish: `minfs completions fish | source`.
+/// In bash, run `source <(minfs completions bash)`. In zsh, run `source <(minfs completions zsh)`. In fish, run
+/// `minfs completions fish | source`.
 #[derive(Debug, Args)]
 #[command(alias = "completion")]
 pub(crate) struct Completions {
-    /// The shell
+    /// The shell to print the script for
     shell: Shell,
-    /// minfs, metaserver or dataserver
+    /// The program to complete: minfs, metaserver or dataserver
     #[arg(default_value = "minfs")]
     program: String,
 }
@@ -81,7 +83,7 @@ impl Completions {
         let mut programs = programs.into_iter();
         let unknown = || Failure::Usage(format!("there are no completions for {program}"));
         let mut command = programs.find(|it| it.get_name() == program).ok_or_else(unknown)?;
-        // The library panics if it cannot write.
+        // Generate into memory, because clap_complete panics if a write fails.
         let mut script = Vec::new();
         clap_complete::generate(*shell, &mut command, program, &mut script);
         let script = String::from_utf8_lossy(&script);
@@ -97,7 +99,7 @@ impl Completions {
 #[derive(Debug, Args)]
 #[command(hide = true)]
 pub(crate) struct ManPages {
-    /// The directory for them
+    /// The directory to write the man pages to
     dir: PathBuf,
 }
 
@@ -106,7 +108,7 @@ impl ManPages {
         let dir = &self.dir;
         let failed = |error| local_failure(dir, error);
         std::fs::create_dir_all(dir).map_err(failed)?;
-        // roff fills lines, so the columns become paragraphs.
+        // roff reflows text and would destroy the columns, so give each exit code its own paragraph.
         let exit_codes = EXIT_CODES
             .lines()
             .flat_map(|line| line.split("   "))

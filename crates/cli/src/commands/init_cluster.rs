@@ -1,6 +1,10 @@
-//! `init-cluster`: all files of a secured cluster, in a directory for each host. It needs no server.
+//! `minfs init-cluster`: generates the settings, certificates and systemd units of a secured cluster, in one directory
+//! for each host.
 //!
-//! Invariant: the directory appears complete, or not at all. A host gets only its own private keys.
+//! The command needs no running server. Begin with `InitCluster::run`. The module `grow` handles `--grow`, which turns
+//! an existing `minfs server` into the first host.
+//!
+//! Invariants: the output directory appears either complete or not at all. Each host gets only its own private keys.
 
 use std::collections::HashSet;
 use std::fs::{self, Permissions};
@@ -35,27 +39,29 @@ const DATA_SERVER_OF_DISK: &str = include_str!("../../../../ops/dataserver@.serv
 const SERVERS: &str = include_str!("../../../../ops/minfs-servers.target");
 const GATEWAY: &str = include_str!("../../../../ops/minfs-s3.service");
 
-/// The directory of the CA, beside those of the hosts and of the administrator.
+/// The name of the CA's directory, which is next to the directories of the hosts and of the administrator.
 const CA: &str = "ca";
 
-/// Write a directory for each host of a secured cluster: settings, certificates and systemd units
+/// Generate the settings, certificates and systemd units for each host of a secured cluster
 ///
-/// Each host gets DataServers and an S3 gateway, and the first ones also a MetaServer. Copy its directory to each host, and
-/// run install.sh there. No server is needed, and no host is contacted.
+/// Every host runs DataServers and an S3 gateway, and the first hosts in the list also run a MetaServer. The command
+/// writes one directory for each host. Copy each directory to its host, and run install.sh there. The command itself
+/// needs no running server, and contacts no host.
 #[derive(Debug, Args)]
 pub(crate) struct InitCluster {
-    /// The new directory for all files
+    /// The directory for the generated files. It must be new or empty
     #[arg(long, value_name = "DIR", default_value = "minfs-cluster")]
     dir: PathBuf,
-    /// So many of the first hosts get a MetaServer
+    /// The number of MetaServers. They run on the first N hosts
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     metaservers: u8,
-    /// The mount point of a disk that each host has; it gets a DataServer. May be repeated [default: one DataServer in
-    /// /var/lib/minfs]
+    /// The mount point of a data disk that exists on every host. Each disk gets its own DataServer. May be repeated
+    /// [default: one DataServer in /var/lib/minfs]
     #[arg(long = "disk", value_name = "DIR")]
     disks: Vec<PathBuf>,
-    /// The directory of a `minfs server` on this machine, which becomes the first HOST with all its files, users and keys. Repeat it
-    /// for each disk. As root, the command also installs this host
+    /// The data directory of an existing `minfs server` on this machine. That server becomes the first HOST, and keeps
+    /// all its files, users and keys. Repeat the option for each disk. When run as root, the command also installs this
+    /// host
     #[arg(long, value_name = "DIR")]
     grow: Vec<PathBuf>,
     /// Encrypt the data of all servers with a key file. You must put it at this path on each host, readable by the account minfs
@@ -67,15 +73,16 @@ pub(crate) struct InitCluster {
     /// How long the certificates are valid
     #[arg(long, value_name = "TIME", default_value = "365days", value_parser = duration)]
     valid: Duration,
-    /// The names or IP addresses by which the hosts and their clients reach them; at least three
+    /// The names or IP addresses of at least three hosts. The servers and the clients must be able to reach the hosts
+    /// by these names
     #[arg(required = true, value_name = "HOST")]
     hosts: Vec<String>,
 }
 
 struct Host {
-    /// An IPv6 address is in brackets.
+    /// The host name or IP address. An IPv6 address is in brackets.
     address: String,
-    /// The name of its directory, and the id of its MetaServer.
+    /// The name of the host's output directory, which is also the id of its MetaServer.
     id: String,
 }
 
@@ -106,7 +113,8 @@ impl Host {
         }
     }
 
-    /// The name of one of its certificates, which may have 64 bytes.
+    /// Returns the name for one of this host's certificates. Uses `host<N>` instead of the id if the name would exceed
+    /// the limit of 64 bytes.
     fn name(&self, number: usize, suffix: &str) -> String {
         match format!("{}{suffix}", self.id) {
             name if name.len() <= 64 => name,
@@ -115,7 +123,7 @@ impl Host {
     }
 }
 
-/// What is written.
+/// All inputs that are needed to generate the files of the cluster.
 struct Plan<'a> {
     dir: &'a Path,
     hosts: Vec<Host>,
@@ -126,7 +134,7 @@ struct Plan<'a> {
     authority: Authority,
     valid: Duration,
     former: Option<Former>,
-    /// A line for the variables of each server. Empty: none.
+    /// The line for each server's environment file that names the encryption key file. It is empty without encryption.
     encryption: String,
 }
 
@@ -204,7 +212,8 @@ impl InitCluster {
         Ok(Exit::Ok)
     }
 
-    /// Checks that the key opens the directories that grow. Returns the line that names it.
+    /// Checks that the encryption key unlocks the directories given with `--grow`. Returns the environment file line
+    /// that names the key file.
     fn encryption(&self, grown: &[PathBuf]) -> Result<String, Failure> {
         let arguments = at_rest::Arguments {
             key_files: Vec::from_iter(self.encryption_key_file.clone()),
@@ -260,7 +269,8 @@ impl InitCluster {
     }
 }
 
-/// A path as `systemd-escape --path` writes it.
+/// Escapes a disk's path like `systemd-escape --path`, for use as a unit's instance name. Returns `None` if the path is
+/// not suitable.
 fn instance_of(disk: &Path) -> Option<String> {
     let mut parts = Vec::new();
     for part in disk.strip_prefix("/").ok()?.components() {
@@ -271,7 +281,7 @@ fn instance_of(disk: &Path) -> Option<String> {
         for &byte in name.as_bytes() {
             let is_first = parts.is_empty() && escaped.is_empty();
             match byte {
-                // The unit has the path in lists of words.
+                // Reject whitespace, because the unit file uses the path in space-separated lists.
                 _ if byte.is_ascii_whitespace() => return None,
                 b'.' if !is_first => escaped.push('.'),
                 _ if byte.is_ascii_alphanumeric() || b"_:".contains(&byte) => escaped.push(byte.into()),
@@ -383,7 +393,8 @@ impl Plan<'_> {
         finished.map_err(|error| local_failure(&dir, error))
     }
 
-    /// As for the other servers: a loopback address for a loopback host, otherwise all addresses.
+    /// Returns the listen address of the host's S3 gateway. By default it is a loopback address for a loopback host,
+    /// and all interfaces otherwise.
     fn s3_listen_of(&self, host: &Host) -> String {
         let (host, port) = (host.address.as_str(), addresses::S3);
         let default = || std::net::SocketAddr::new(HostPort { host, port }.listen_ip(), port).to_string();
@@ -423,7 +434,8 @@ fn with_parents(path: &Path, make: impl FnOnce() -> io::Result<()>) -> Result<()
     made.map_err(|error| local_failure(path, error))
 }
 
-/// `has_first`: the first host needs no command.
+/// Prints the commands that install the hosts. If `has_first` is set, the first host is omitted, because this process
+/// installs it.
 fn print(out: &mut Output, dir: &Path, hosts: &[Host], has_first: bool) {
     let path = |name: &str| dir.join(name).to_string_lossy().into_owned();
     let profile = path(&format!("{ADMINISTRATOR}/profile.yaml"));

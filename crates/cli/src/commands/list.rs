@@ -1,6 +1,6 @@
-//! `ls`: the names in directories, now, at an earlier moment, or those that were deleted.
+//! `minfs ls`: lists the current, earlier or deleted entries of directories.
 //!
-//! A directory is printed page by page, so it may have any number of names.
+//! A directory is fetched and printed page by page, so it may have any number of entries.
 
 use std::ops::ControlFlow;
 
@@ -15,7 +15,7 @@ use crate::shared::options::Jobs;
 use crate::shared::output::{Output, Units, printable};
 use crate::shared::{glob, walk};
 
-/// List directories, now or at an earlier moment, or what was deleted in one
+/// List directories, as they are now or were at an earlier time, or list their deleted entries
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Ls {
@@ -24,7 +24,7 @@ pub(crate) struct Ls {
     long: bool,
     #[command(flatten)]
     units: Units,
-    /// All names are shown anyway, one in a line
+    /// Accepted for compatibility with ls; all names are always shown, one per line
     #[arg(short = 'a', long = "all", short_aliases = ['A', '1'], action = ArgAction::Count, hide = true)]
     _without_effect: u8,
     /// List everything below the directory, with full paths, parents first
@@ -33,7 +33,7 @@ pub(crate) struct Ls {
     /// List directories themselves, not what is in them
     #[arg(short, long, conflicts_with = "recursive")]
     directory: bool,
-    /// List what was deleted in the directory; with --long also when and by whom
+    /// List the entries that were deleted from the directory. With --long, also show when and by whom
     #[arg(long, conflicts_with_all = ["recursive", "directory", "at"])]
     deleted: bool,
     #[command(flatten)]
@@ -46,7 +46,8 @@ pub(crate) struct Ls {
 }
 
 impl Ls {
-    /// `ls -h` alone has no sizes to show, so it asks for help.
+    /// Returns whether `-h` means "help" instead of "human-readable sizes". That is so for a bare `ls -h`, which shows
+    /// no sizes.
     pub(crate) fn asks_for_help(&self) -> bool {
         self.units.human && !self.long && self.paths.is_empty()
     }
@@ -69,7 +70,7 @@ impl Ls {
         }
     }
 
-    /// First the files, then each directory under its path, as `ls` does.
+    /// Lists several paths as `ls` does: first the files, and then each directory with its path as a heading.
     async fn list_several(
         &self,
         client: &Client,
@@ -109,7 +110,7 @@ impl Ls {
     }
 }
 
-/// The first part of a listing, and the rest.
+/// The entries of a listing's first page, and the cursor for the remaining pages.
 type Begun = (Vec<Entry>, Option<Pages>);
 
 /// Begins to list a directory. A file is listed as a single entry.
@@ -165,7 +166,7 @@ async fn list(client: &Client, out: &mut Output, printer: &mut Printer, path: &s
     }
 }
 
-/// Prints one document. If the listing breaks off, the document ends with the error.
+/// Streams a listing as one JSON document. If a later page fails, the document ends with an `error` field.
 async fn list_json(
     client: &Client,
     out: &mut Output,
@@ -196,8 +197,8 @@ async fn list_json(
     }
 }
 
-/// Lists the entries of a directory, then those of each subdirectory. If the tree changes meanwhile, each
-/// listing shows the state at its own time.
+/// Lists a directory recursively, parents first. The result is not a consistent snapshot: each directory appears as it
+/// was when it was read.
 async fn list_tree(
     client: &Client,
     out: &mut Output,

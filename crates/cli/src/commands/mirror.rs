@@ -184,7 +184,8 @@ impl Report {
     /// Counts a finished entry and adds its children to the work list.
     ///
     /// # Errors
-    /// Errors that stop the mirror: all except a refusal of this entry.
+    /// Returns any error that must stop the whole command. A refusal of just this entry is recorded in the report
+    /// instead.
     fn add(&mut self, done: Finished, waiting: &mut Vec<Task>) -> Result<(), Error> {
         let Finished { task, outcome, below } = done;
         match outcome {

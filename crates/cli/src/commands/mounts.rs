@@ -7,10 +7,11 @@ use serde_json::json;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, printable};
 
-/// List the mounts of the cluster, or end the session of one
+/// List the mounts of the cluster, or end the session of a mount
 #[derive(Debug, Args)]
 pub(crate) struct Mounts {
-    /// End this session. It loses its locks, its leases and what it has not synced. A mount that is alive opens a new one
+    /// End the session with this id. The mount loses its locks, its leases and any changes that it has not synced. If
+    /// the mount is still running, it opens a new session
     #[arg(long, value_name = "ID")]
     end: Option<u64>,
 }

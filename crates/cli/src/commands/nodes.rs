@@ -1,4 +1,4 @@
-//! `mkdir`, `touch`, `rm`, `ln`: single paths.
+//! `mkdir`, `touch`, `rm` and `ln`: the commands that create and delete entries.
 
 use clap::Args;
 use minfs_client::proto::{refusals, v1};
@@ -89,7 +89,8 @@ pub(crate) struct Rm {
     /// Only show what would be deleted
     #[arg(short = 'n', long)]
     dry_run: bool,
-    /// Also delete their earlier versions, even in snapshots: nobody can restore them. The paths may be deleted already
+    /// Delete permanently, including all earlier versions in the history and in snapshots. This cannot be undone. It
+    /// also works for paths that are already deleted
     #[arg(long)]
     forever: bool,
     /// Absolute paths
@@ -124,7 +125,8 @@ impl Rm {
         batch.finish(out).await
     }
 
-    /// Whether there is something to delete at `path`. Only a real attempt shows whether the user may do it.
+    /// Checks for `--dry-run` that `path` could be deleted. It does not check the user's rights, which only a real
+    /// attempt reveals.
     async fn check(&self, client: &Client, path: &str) -> Result<(), Error> {
         if clean(path)? == "/" {
             return Err(Error::InvalidArgument("the root cannot be deleted".to_owned()));
@@ -156,10 +158,11 @@ pub(crate) struct Ln {
     /// If LINK is a link to a directory, replace it (with --force) instead of creating a link in that directory
     #[arg(short, long)]
     no_dereference: bool,
-    /// The path to which the link points, as it is typed. If it is relative, it begins at the directory of the link
+    /// The path to which the link points, stored as you type it. A relative path is resolved from the directory that
+    /// contains the link
     #[arg(value_name = "TARGET")]
     pub(crate) to: String,
-    /// Absolute path of the link, or of a directory that receives it
+    /// Absolute path of the new link, or of the directory in which to create it
     #[arg(value_name = "LINK")]
     pub(crate) link: String,
 }

@@ -1,4 +1,4 @@
-//! `log`, `snapshot`: what happened to a path, and moments that stay readable.
+//! `minfs log` shows the history of a path, and `minfs snapshot` manages snapshots.
 
 use clap::{Args, Subcommand};
 use minfs_client::proto::v1::Change;
@@ -27,17 +27,18 @@ fn change_name(change: Change) -> &'static str {
     }
 }
 
-/// A line of the log.
+/// One line in the output of `minfs log`.
 struct Event {
     at: Moment,
     what: &'static str,
     caller: String,
-    /// What was there from then on; for the end of something, what was there until then.
+    /// The size of the entry after the event. If the event removed the entry, this is its last size.
     size: u64,
     kind: Kind,
 }
 
-/// What happened, the newest first. Each version begins with a change that ended the one before, or with something new.
+/// Converts the versions of a path into events, newest first. The end of each version is an event. A version that does
+/// not directly follow another one also gets a "new" event.
 fn events(versions: &[Version]) -> Vec<Event> {
     let mut events = Vec::new();
     let mut ended = 0;
@@ -106,18 +107,19 @@ impl Log {
 /// Create, list and delete snapshots: named points in time that stay readable
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {
-    /// Name the present moment, or an earlier one; it stays readable until the snapshot is deleted
+    /// Create a snapshot of the current state, or of an earlier time. That state stays readable until you delete the
+    /// snapshot
     Create {
         #[command(flatten)]
         at: At,
-        /// The new name
+        /// The name of the new snapshot
         name: String,
     },
-    /// List the snapshots, and since when every moment is readable
+    /// List the snapshots, and show how far back the history reaches
     List,
-    /// Delete a snapshot; what only it kept is deleted later
+    /// Delete a snapshot. Data that only this snapshot needed is freed in the background
     Delete {
-        /// Its name
+        /// The name of the snapshot
         name: String,
     },
 }

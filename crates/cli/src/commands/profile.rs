@@ -18,26 +18,27 @@ use crate::shared::profiles::{Profile, directory, file_of, read, secrets_of};
 
 /// Save servers, certificates and other options under a name
 ///
-/// --profile NAME or MINFS_PROFILE chooses a profile. The profile `default` is used when no server is named. Each is a file
-/// in ~/.config/minfs/profiles.
+/// Select a profile with --profile NAME or MINFS_PROFILE. The profile `default` is used when you name no server. Each
+/// profile is a file in ~/.config/minfs/profiles.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ProfileCommand {
     /// Save the options of this command line under a name
     ///
-    /// For example: `minfs profile set work --server m1,m2,m3 --security-dir ~/anna`. Settings that are not given stay. With
-    /// --profile, the settings of that profile are copied. No server is asked.
+    /// For example: `minfs profile set work --server m1,m2,m3 --security-dir ~/anna`. If the profile exists, the
+    /// settings that you do not give keep their values. With --profile, they are copied from that other profile
+    /// instead. The command does not contact any server.
     #[command(alias = "add")]
     Set {
-        /// A file with a token, instead of MINFS_TOKEN or MINFS_TOKEN_FILE
+        /// Read the token from this file, instead of from MINFS_TOKEN or MINFS_TOKEN_FILE
         #[arg(long, value_name = "FILE")]
         token_file: Option<PathBuf>,
-        /// For share: the URL of the S3 gateway
+        /// The URL of the S3 gateway, which `minfs share` puts into its links
         #[arg(long, value_name = "URL")]
         endpoint: Option<String>,
-        /// For share: a file with an S3 key
+        /// A file with the S3 key with which `minfs share` signs its links
         #[arg(long, value_name = "FILE")]
         key_file: Option<PathBuf>,
-        /// Its name; the profile `default` is used when no server is named
+        /// The name of the profile. The profile `default` is used when you name no server
         name: String,
     },
     /// List the profiles
@@ -46,7 +47,7 @@ pub(crate) enum ProfileCommand {
     /// Delete a profile, with the token that `minfs connect` has saved for it
     #[command(alias = "rm")]
     Delete {
-        /// Its name
+        /// The name of the profile
         name: String,
     },
 }

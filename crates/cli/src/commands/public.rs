@@ -1,4 +1,4 @@
-//! `public`: what can be read through S3 without a key.
+//! `minfs public`: shows and changes anonymous access through S3.
 
 use clap::Args;
 use minfs_client::{Client, Error, Kind};
@@ -10,19 +10,19 @@ use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, printable};
 use crate::shared::paths::clean;
 
-/// Show or switch what anybody can read through S3, without a key (anonymous access)
+/// Show or change what anybody can read through S3 without a key (anonymous access)
 ///
-/// --on and --off change the policy of the bucket, and need the right to administer it. Gateways know it within a second,
-/// and --off waits for that.
+/// --on and --off change the bucket's policy, so you need the right to administer the bucket. The S3 gateways apply the
+/// change within a second, and --off returns only after that time.
 #[derive(Debug, Args)]
 pub(crate) struct Public {
-    /// Let everybody read the file, or the files in the directory; not list them
+    /// Let anybody download the file, or the files in the directory. This does not allow listing the directory
     #[arg(long, requires = "path", conflicts_with = "off")]
     on: bool,
-    /// Take back all that everybody may do there; fails if something would stay public
+    /// Remove all anonymous access to the path. Fails if anything there would remain public
     #[arg(long, requires = "path")]
     off: bool,
-    /// The --root of the gateway
+    /// The directory that the S3 gateway was given as --root
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) root: String,
     /// Absolute path of a bucket, or of something in it [default: list what is public in all buckets]
@@ -38,7 +38,7 @@ impl Public {
             return list(client, &root, out).await;
         };
         let node = match client.stat_link(&path).await {
-            // A policy outlives the file that it names.
+            // Allow --off for a deleted file, because the bucket policy may still mention it.
             Err(Error::NotFound(_)) if self.off => None,
             found => Some(found?),
         };

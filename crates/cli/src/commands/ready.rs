@@ -1,4 +1,4 @@
-//! `ready`: a health check that needs no other program.
+//! `minfs ready`: a health check for containers that have no HTTP client such as curl.
 
 use std::time::Duration;
 
@@ -15,10 +15,12 @@ use crate::shared::output::{Output, printable};
 
 /// Check that a server is ready, for the health check of a container
 ///
-/// It asks /ready of the server's monitoring port. The exit code is 0 if the server is ready, otherwise 1.
+/// The command requests /ready from the server's monitoring port. The exit code is 0 if the server is ready, and 1
+/// otherwise.
 #[derive(Debug, Args)]
 pub(crate) struct Ready {
-    /// The monitoring port, such as 12090 or m1:12090 [default: that of `minfs server`, 3,000 above the port in MINFS_S3]
+    /// The monitoring port, such as 12090 or m1:12090 [default: the monitoring port of `minfs server`, which is the
+    /// port in MINFS_S3 plus 3,000]
     address: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! `mv`: gives files and directories other names.
+//! `minfs mv`: renames and moves files and directories.
 
 use std::collections::HashSet;
 
@@ -15,20 +15,20 @@ use crate::shared::paths::{clean, target};
 
 /// Rename files and directories, or move them into a directory
 ///
-/// Each is renamed in one step, however much is below it. A file replaces a file, and a directory an empty
-/// directory, as with coreutils' mv.
+/// Each source is renamed atomically, even if it is a large directory tree. As with GNU mv, a file can replace an
+/// existing file, and a directory can replace an empty directory.
 #[derive(Debug, Args)]
 pub(crate) struct Mv {
     /// Do not replace an existing file (exit code 4)
     #[arg(short, long)]
     no_clobber: bool,
-    /// Take DESTINATION as the new name, also if it is a directory
+    /// Treat DESTINATION as the new name, even if it is an existing directory
     #[arg(short = 'T', long)]
     no_target_directory: bool,
-    /// Exchange SOURCE and DESTINATION in one step; add -T if that is a directory
+    /// Swap SOURCE and DESTINATION atomically. Add -T if DESTINATION is a directory
     #[arg(long, conflicts_with = "no_clobber")]
     exchange: bool,
-    /// What to rename, and as the last argument the new name, or a directory that receives it
+    /// The paths to rename, followed by the new name or by the directory to move them into
     #[arg(required = true, num_args = 2.., value_names = ["SOURCE", "DESTINATION"])]
     pub(crate) paths: Vec<String>,
 }
@@ -57,7 +57,7 @@ impl Mv {
         let mut batch = Batch::new(client, out, "renamed");
         let mut taken = HashSet::new();
         for from in sources {
-            // With a slash at the end, the new name must be that of a directory.
+            // If the new name ends with a slash, the source must be a directory.
             if !into && to.ends_with('/') && client.stat_link(&from).await?.kind() != Kind::Directory {
                 return Err(Error::from(refusals::not_a_directory(to)).into());
             }
@@ -70,7 +70,7 @@ impl Mv {
                 batch.fail(from, error.into());
                 continue;
             }
-            // Two sources with the same name: the second would replace the first.
+            // Refuse a second source with the same name, because it would overwrite the first one.
             if !taken.insert(clean(&place)?) {
                 let error = Error::AlreadyExists(format!("{place} was just given to another source: {from}"));
                 batch.fail(from, error.into());

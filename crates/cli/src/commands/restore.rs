@@ -1,4 +1,4 @@
-//! `restore`: brings back what was deleted, or makes a path what it was.
+//! `minfs restore`: restores a deleted entry, or an earlier state of a path, from the history.
 
 use clap::Args;
 use minfs_client::tree::{Action, Mode, Plan, Step, Summary, is_folder};
@@ -13,34 +13,38 @@ use crate::shared::moment::At;
 use crate::shared::output::{Output, print_error, printable};
 use crate::shared::paths::{clean, target};
 
-/// Restore what was deleted, or an earlier version (point-in-time restore)
+/// Restore deleted files or earlier versions (point-in-time restore)
 ///
-/// Without --at, what was deleted last under this name comes back in one step, with everything below it. If a file is
-/// there, its previous version comes back. With --at, the file or directory comes back as it was then; no data is moved.
-/// A directory that exists needs --in-place. Restoring changes no past: you can undo it in the same way.
+/// Without --at, the command atomically restores the file or directory tree that was most recently deleted at PATH. If
+/// a file exists at PATH, it restores that file's previous version. With --at, the command restores PATH as it was at
+/// that time, without copying any data. To restore over an existing directory, add --in-place. A restore does not erase
+/// any history, so you can undo it with another restore.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
     #[command(flatten)]
     at: At,
-    /// Restore it under this path [default: PATH]
+    /// Restore to this path instead of the original one [default: PATH]
     #[arg(long, value_name = "PATH")]
     pub(crate) to: Option<String>,
-    /// Make what is there what it was: bring back what is missing, and revert what has changed
+    /// Restore into the existing directory: recreate deleted entries, and revert changed ones
     #[arg(long, requires = "at", conflicts_with = "to")]
     in_place: bool,
-    /// Also delete what was added since. That comes last, and only if nothing has failed
+    /// With --in-place, also delete the entries that were added after the time of --at. They are deleted last, and only
+    /// if everything else was restored
     #[arg(long, requires = "in_place")]
     delete: bool,
-    /// If the version of that moment was thinned out, replace a file with the later one that stands in for it
+    /// With --in-place, overwrite a file even if its exact version has expired early from the history. A later version
+    /// is restored in its place
     #[arg(long, requires = "in_place")]
     stand_ins: bool,
-    /// Show what would change and what would become public, and change nothing
+    /// Only show what would change, and what would become public through S3
     #[arg(short = 'n', long, requires = "at")]
     dry_run: bool,
-    /// The --root of the S3 gateway, to tell what becomes public
+    /// The directory that the S3 gateway was given as --root. It is used to warn about restored files that become
+    /// public
     #[arg(long, value_name = "PATH", default_value = "/")]
     root: String,
-    /// Absolute path that it had
+    /// The original absolute path of the file or directory
     pub(crate) path: String,
 }
 
@@ -59,7 +63,8 @@ impl Restore {
         let (mut exposure, mut changes) = (Exposure::default(), Vec::new());
         let mut without_quota = Vec::new();
         let observe = |step: &Step| {
-            // A missing directory above the path comes back as a copy. The history does not say whether it had a quota.
+            // A missing parent directory is recreated without a quota, because the history does not record whether it
+            // had one. Warn about that.
             if step.effect() == Action::Create && to.starts_with(&format!("{}/", step.to.path)) {
                 without_quota.push(step.to.path.clone());
             }
@@ -193,7 +198,7 @@ impl Restore {
                 summary?
             }
         };
-        // Nothing was restored.
+        // If nothing at all was restored, return a failure as an error instead of as a partial result.
         match summary.created + summary.replaced == 0 && !self.in_place {
             true => summary.into_result(),
             false => Ok(summary),

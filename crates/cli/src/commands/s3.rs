@@ -1,4 +1,4 @@
-//! `s3`: a gateway for programs that speak S3.
+//! `minfs s3`: starts the S3 gateway, which the crate `minfs_s3` implements.
 
 use std::path::PathBuf;
 
@@ -17,25 +17,26 @@ use crate::shared::output::Output;
 
 /// Run the S3 gateway
 ///
-/// Buckets are the directories directly below the root, and objects the files in them. In an open cluster, the access key
-/// and its secret come from MINFS_ACCESS_KEY and MINFS_SECRET_KEY; a secured cluster has the keys of its users. The gateway
-/// is stateless: run as many as you like.
+/// Each directory directly below --root is a bucket, and the files in it are its objects. In a secured cluster, clients
+/// use the access keys of MinFS users. In a cluster without TLS and authentication, you set the access key and its
+/// secret with MINFS_ACCESS_KEY and MINFS_SECRET_KEY. The gateway is stateless, so you can run several instances.
 ///
-/// It runs until SIGTERM or SIGINT, and lets running requests finish.
+/// On SIGTERM or SIGINT, the gateway lets running requests finish, and then exits.
 #[derive(Debug, Args)]
 pub(crate) struct S3 {
-    /// Where the gateway listens. 9000: only on this machine; :9000: on all networks; port 0: any free one
+    /// The address to listen on. `9000` accepts only connections from this machine, and `:9000` listens on all
+    /// interfaces. Port 0 picks a free port
     #[arg(long, value_name = "ADDRESS", default_value = "localhost:9000")]
     listen: String,
-    /// The directory whose directories are the buckets
+    /// The directory in the cluster whose subdirectories are the buckets
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) root: String,
     #[command(flatten)]
     buckets: Buckets,
     #[command(flatten)]
     files: GatewayFiles,
-    /// Domain for virtual-hosted-style requests: s3.example.com for photos.s3.example.com; may be repeated
-    /// [default: localhost]
+    /// The domain for virtual-hosted-style requests. With s3.example.com, the host name photos.s3.example.com means the
+    /// bucket photos. May be repeated [default: localhost]
     #[arg(long, value_name = "NAME")]
     domain: Vec<String>,
     #[command(flatten)]
@@ -43,10 +44,11 @@ pub(crate) struct S3 {
     /// The region that the gateway reports
     #[arg(long, value_name = "NAME", default_value = "us-east-1")]
     region: String,
-    /// Audit log: this file gets a line for each refused connection and request; it is rotated
+    /// Write an audit log to this file, with a line for each refused connection and each refused request. The file is
+    /// rotated
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
-    /// HTTP port for /metrics, /live and /ready; 0 turns it off [default: 3,000 above the port of --listen]
+    /// HTTP port for /metrics, /live and /ready; 0 turns it off [default: the port of --listen plus 3,000]
     #[arg(long, value_name = "PORT")]
     monitoring_port: Option<u16>,
 }
@@ -74,7 +76,8 @@ impl S3 {
                 "{address} takes requests without encryption: others on the network can read the objects"
             );
         }
-        // The certificate of a gateway has no rights of its own.
+        // A gateway certificate carries no rights of its own, so create buckets and users on behalf of the
+        // administrator.
         let maker = if security == Mode::Off {
             client.clone()
         } else {

@@ -13,36 +13,39 @@ use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::options::duration;
 use crate::shared::output::Output;
 
-/// Make certificates for the servers and users of a secured cluster
+/// Create certificates for the servers and users of a secured cluster
 ///
-/// No server is needed. docs/guides/security.md says how a cluster is secured.
+/// These commands need no running server. docs/guides/security.md explains how to secure a cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecurityCommand {
-    /// Make the CA of a cluster, and the certificate of the first administrator
+    /// Create the certificate authority (CA) of a cluster, and the certificate of the first administrator
     Init(Place),
-    /// Make the certificate of a server or user, or renew it
+    /// Create or renew the certificate of a server or user
     ///
-    /// It gets a directory of its own, with all files that it needs. Copy this directory to the machine where it is used, and
-    /// name it there: as security.dir in config.yaml, with --security-dir or in MINFS_SECURITY_DIR.
+    /// The command writes a directory with all the files that this server or user needs. Copy that directory to the
+    /// machine where it will be used. There, point to it with security.dir in config.yaml, with --security-dir, or with
+    /// MINFS_SECURITY_DIR.
     Issue {
         #[command(flatten)]
         place: Place,
-        /// Clients accept a server with this certificate only at these host names and IP addresses; needed for
-        /// third-party clients, such as S3 clients and grpcurl [default: those of the certificate that is renewed, or any]
+        /// The host names and IP addresses for which the certificate is valid. Third-party clients, such as S3 clients
+        /// and grpcurl, require them [default: the hosts of the certificate being renewed; for a new certificate, any
+        /// host]
         #[arg(long = "host", value_name = "HOST[,…]", value_delimiter = ',')]
         hosts: Vec<String>,
-        /// Do not keep the hosts of the certificate that is renewed
+        /// When renewing, drop the old certificate's hosts, so that MinFS clients accept the new one for any host
         #[arg(long, conflicts_with = "hosts")]
         any_host: bool,
-        /// What it is for: metaserver, dataserver, gateway or user
+        /// The role of the certificate's holder: metaserver, dataserver, gateway or user
         role: Role,
         /// The id of the MetaServer, DataServer or gateway, or the name of the user
         name: String,
     },
-    /// Revoke all certificates that a server or user has so far, because a key was stolen or is not needed any more
+    /// Revoke all existing certificates of a server or user, for example because a key was stolen
     ///
-    /// This writes crl.pem, beside ca.pem and into the directory of each certificate. Copy it to all servers and clients: they
-    /// refuse revoked certificates as soon as they have it. A certificate that is issued afterwards is valid.
+    /// The command writes the revocation list crl.pem next to ca.pem, and into the directory of each certificate. Copy
+    /// crl.pem to all servers and clients: they refuse the revoked certificates as soon as they have the file.
+    /// Certificates that you issue afterwards for the same name are valid.
     Revoke {
         /// Directory of the CA
         #[arg(long, value_name = "DIR", default_value = "security")]
@@ -50,18 +53,18 @@ pub(crate) enum SecurityCommand {
         /// Revoke only the certificate in this file
         #[arg(long, value_name = "FILE", conflicts_with_all = ["role", "name"])]
         certificate: Option<PathBuf>,
-        /// What it is for: metaserver, dataserver, gateway or user
+        /// The role of the certificate's holder: metaserver, dataserver, gateway or user
         #[arg(required_unless_present = "certificate")]
         role: Option<Role>,
         /// The id of the MetaServer, DataServer or gateway, or the name of the user
         #[arg(required_unless_present = "certificate")]
         name: Option<String>,
     },
-    /// Copy the files of a certificate's directory, so that a reader never sees a part of a renewal
+    /// Copy a certificate's directory so that readers never see a mix of old and renewed files
     ///
-    /// The chart uses it to give each pod its own certificate, and no other.
+    /// The Helm chart uses this command to give each pod only its own certificate.
     Copy {
-        /// Go on, and copy them again whenever they change, until SIGTERM
+        /// Keep running until SIGTERM, and copy the files again whenever they change
         #[arg(long)]
         follow: bool,
         /// The directory with the certificate
@@ -81,7 +84,7 @@ pub(crate) struct Place {
     valid: Duration,
 }
 
-/// Repeats `copy` for ever. After a failure, the last copy stays.
+/// Calls `copy` once a second, forever. If it fails, the previously copied files stay in place.
 async fn copy_again(out: &mut Output, copy: impl Fn() -> std::io::Result<bool>) {
     let mut has_failed = false;
     loop {

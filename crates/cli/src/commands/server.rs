@@ -1,4 +1,5 @@
-//! The options of `server`, and the command `replace-disk`. The program `minfs` runs the server: this crate knows no servers.
+//! The options of `minfs server`, and the command `minfs replace-disk`. The server itself is in the root crate
+//! (`src/standalone.rs`), because this crate does not depend on the servers.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -19,28 +20,32 @@ use crate::shared::endpoint::Endpoint;
 use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::output::{Output, printable};
 
-/// The file that tells `minfs server` that an empty directory is a new disk, and no mount point that lacks its disk.
+/// The name of the marker file that `minfs replace-disk` creates. It tells `minfs server` that an empty directory is a
+/// new disk, and not a mount point whose disk is missing.
 pub const NEW_DISK: &str = "new-disk";
 
-/// The file that tells it that a directory has become a part of a cluster.
+/// The name of the marker file that tells `minfs server` that a data directory has been taken over by a cluster,
+/// through `minfs init-cluster --grow`.
 pub const GROWN: &str = "grown";
 
-/// How long `replace-disk` waits for a running server.
+/// How long `replace-disk` waits for a running server to start using the new disk.
 const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// The most directories of one server.
+/// The maximum number of data directories of one `minfs server`.
 const MAX_DISKS: usize = 64;
 
-/// Run all servers in this process, with S3: for a laptop, a test or a small site
+/// Run a complete MinFS with S3 on one machine: for a laptop, a test or a small site
 ///
-/// DIR has everything that belongs to it, and is created if it is missing. The first start makes a key for S3 and keeps
-/// it there. If MINFS_ACCESS_KEY and MINFS_SECRET_KEY are set, they are the key; else MINIO_ROOT_USER and
-/// MINIO_ROOT_PASSWORD. With _FILE at its end, each of these variables names a file with the value.
+/// The server keeps all its data in DIR, which is created if it does not exist. At its first start, the server
+/// generates an S3 key and saves it in DIR. To choose the key yourself, set MINFS_ACCESS_KEY and MINFS_SECRET_KEY. If
+/// these are not set, MINIO_ROOT_USER and MINIO_ROOT_PASSWORD are used. To read a value from a file, append _FILE to
+/// the variable's name.
 ///
-/// With a DIR on each of several disks, the files survive the loss of any one. A server that began with one DIR takes more.
+/// If you give one DIR on each of several disks, the files survive the loss of any one disk. You can add disks later,
+/// even to a server that started with a single DIR.
 #[derive(Debug, Clone, Args)]
 pub struct ServerArguments {
-    /// The directory for all data; one for each disk, if it is repeated, or as /d1,/d2 or /d{1...4}
+    /// The data directory. For several disks, repeat the option, or write /d1,/d2 or /d{1...4}
     #[arg(
         long,
         value_name = "DIR",
@@ -49,33 +54,36 @@ pub struct ServerArguments {
         required_unless_present = "dir"
     )]
     data: Vec<PathBuf>,
-    /// The same as --data
+    /// The data directory, as an alternative to --data
     dir: Vec<PathBuf>,
-    /// The encryption of the directories.
+    /// The options for encrypting the data directories at rest.
     #[command(flatten)]
     pub encryption: minfs_daemon::at_rest::Arguments,
-    /// Run the servers of one disk for the parent process
+    /// Internal: run as the child process that serves one disk
     #[arg(long, hide = true)]
     pub as_disk: bool,
-    /// Open the server to other machines, with TLS. They reach it at these host names or IP addresses; may be repeated
+    /// Accept connections from other machines, with TLS. Give the host names or IP addresses at which they reach this
+    /// server; may be repeated
     #[arg(long, value_name = "HOST[,…]", env = "MINFS_NETWORK", hide_env_values = true, value_parser = hosts)]
     network: Vec<String>,
-    /// With --network: where `minfs` and mounts on other machines connect [default: 443 above the port of S3]
+    /// With --network, the port to which `minfs` commands and mounts on other machines connect [default: the S3 port
+    /// plus 443]
     #[arg(long, value_name = "[HOST:]PORT", env = "MINFS_RELAY", hide_env_values = true)]
     relay: Option<String>,
-    /// Where S3 listens. 9000: only on this machine; :9000: on all networks. With --network, the default and a port alone mean
-    /// all networks
+    /// The address on which S3 listens. `9000` accepts only connections from this machine, and `:9000` listens on all
+    /// interfaces. With --network, S3 listens on all interfaces unless you give a host
     #[arg(
         long,
         alias = "address",
         value_name = "[HOST:]PORT",
         default_value = "localhost:9000",
-        // An empty variable is not set, and must not open the port.
+        // An empty MINFS_NETWORK counts as unset, and must not open the port to other machines.
         default_value_ifs = [("network", ArgPredicate::from(""), Some("localhost:9000")), ("network", ArgPredicate::IsPresent, Some(":9000"))]
     )]
     #[arg(env = "MINFS_S3", hide_env_values = true)]
     pub s3: String,
-    /// Where the web console listens, or off [default: 4,000 above the port of S3, on its address]
+    /// The address on which the web console listens, or off to disable it [default: the S3 address, with the port plus
+    /// 4,000]
     #[arg(
         long,
         alias = "console-address",
@@ -84,7 +92,7 @@ pub struct ServerArguments {
         hide_env_values = true
     )]
     pub console: Option<String>,
-    /// The URL at which others reach S3, for the URLs and commands that the console shows [env: MINFS_ENDPOINT] [default: the
+    /// The public URL of S3, used in the links and commands that the console shows [env: MINFS_ENDPOINT] [default: the
     /// address of --s3]
     #[arg(long, alias = "endpoint-url", value_name = "URL")]
     endpoint: Option<String>,
@@ -92,26 +100,28 @@ pub struct ServerArguments {
     buckets: Buckets,
     #[command(flatten)]
     files: GatewayFiles,
-    /// Domain for virtual-hosted-style requests: s3.example.com for photos.s3.example.com; may be repeated
-    /// [default: localhost]
+    /// The domain for virtual-hosted-style requests. With s3.example.com, the host name photos.s3.example.com means the
+    /// bucket photos. May be repeated [default: localhost]
     #[arg(long, value_name = "NAME")]
     pub domain: Vec<String>,
-    /// The proxies before the gateway.
+    /// The options for reverse proxies in front of the S3 gateway.
     #[command(flatten)]
     pub proxies: Proxies,
     /// Also mount all files at this directory, which is created if it is missing
     #[arg(long, value_name = "DIR")]
     pub mount: Option<PathBuf>,
-    /// First fill the new directory from a backup with content: a place for its newest one, or PLACE/NAME
+    /// Before serving, restore a backup that includes content into the new data directory. Give a backup location to
+    /// use its newest backup, or LOCATION/NAME
     #[arg(long, value_name = "BACKUP")]
     pub restore: Option<String>,
-    /// The file with the key of that backup [default: MINFS_BACKUP_KEY_FILE]
+    /// The file with the key that decrypts the backup of --restore [default: MINFS_BACKUP_KEY_FILE]
     #[arg(long, value_name = "FILE", requires = "restore")]
     pub key_file: Option<PathBuf>,
-    /// Restore the backup of an encrypted site although this server does not encrypt
+    /// Allow restoring the backup of an encrypted site onto a server without encryption at rest
     #[arg(long, requires = "restore")]
     pub without_encryption: bool,
-    /// With two disks: let the one that is there serve, although the missing one may have newer files and rights
+    /// If one of two disks is missing, serve from the remaining disk, even though the missing disk may have newer files
+    /// and rights
     #[arg(long)]
     pub alone: bool,
     /// How each DataServer uses its disk.
@@ -120,10 +130,10 @@ pub struct ServerArguments {
 }
 
 impl ServerArguments {
-    /// The directory for all data.
+    /// Returns the data directory of a server with a single disk.
     ///
     /// # Errors
-    /// The command line names two.
+    /// Fails if the command line names more than one directory.
     pub fn data(&self) -> Result<PathBuf, String> {
         match &*self.directories()? {
             [one, other, ..] => Err(two_directories(one, other)),
@@ -134,7 +144,7 @@ impl ServerArguments {
     /// The directories for the data, as absolute paths: one for each disk.
     ///
     /// # Errors
-    /// Some are named with --data and others without, or one is there twice.
+    /// Fails if directories are given both with `--data` and as operands, or if two directories are equal or nested.
     pub fn directories(&self) -> Result<Vec<PathBuf>, String> {
         let inherited = Vec::from_iter(std::env::var_os("MINFS_DATA").map(minfs_input::home::expand));
         let typed = match (&*self.dir, &*self.data) {
@@ -150,13 +160,13 @@ impl ServerArguments {
         }
     }
 
-    /// The hosts of `--network`. An IPv6 address is in brackets.
+    /// Returns the hosts given with `--network`. IPv6 addresses are in brackets.
     pub fn network_hosts(&self) -> Vec<String> {
         let hosts = self.network.iter().flat_map(|list| split_list(list));
         hosts.map(str::to_owned).collect()
     }
 
-    /// An address to listen on. With `--network`, a port without a host stands for all networks.
+    /// Adjusts a listen address for `--network`: with that option, a port without a host means all interfaces.
     pub fn on_network(&self, typed: &str) -> String {
         match Typed::parse(typed) {
             Ok(Typed {
@@ -174,10 +184,10 @@ impl ServerArguments {
         typed.map(|typed| self.on_network(typed))
     }
 
-    /// The URL at which others reach S3, if one is named.
+    /// Returns the public URL of S3, if `--endpoint` or `MINFS_ENDPOINT` sets one.
     ///
     /// # Errors
-    /// It is no URL of a server.
+    /// Fails if the value is not a valid server URL.
     pub fn endpoint(&self) -> Result<Option<String>, String> {
         Endpoint::public_url(self.endpoint.clone()).map_err(|why| format!("{why} (--endpoint)"))
     }
@@ -185,10 +195,11 @@ impl ServerArguments {
     /// Reads the files of `--https-cert`, `--sign-on`, `--webhooks` and `--apply`.
     ///
     /// # Errors
-    /// The message names the file and the option.
+    /// Fails if a file cannot be read or is invalid. The message names the file and its option.
     pub fn startup(&self) -> Result<Startup, String> {
         let startup = Startup::read(&self.files, &self.buckets, "/")?;
-        // With its own certificate, the server can serve its mounts and most of S3 meanwhile.
+        // With --network, an unusable --https-cert is not fatal: the server has its own certificate, with which it can
+        // serve mounts and most of S3 until the problem is fixed.
         if self.network_hosts().is_empty() {
             check_certificate(&startup.https)?;
             if self.relay().is_some() {
@@ -202,7 +213,7 @@ impl ServerArguments {
     }
 }
 
-/// Checks the value of `--network`, and writes each host name or address as a certificate and a URL need it.
+/// Validates the value of `--network`, and normalizes each host name or address for use in certificates and URLs.
 fn hosts(list: &str) -> Result<String, String> {
     let host = |typed: &str| {
         let name = typed.trim_end_matches('.').to_ascii_lowercase();
@@ -257,7 +268,8 @@ fn two_directories(one: &Path, other: &Path) -> String {
     format!("two data directories: {} and {}", one.display(), other.display())
 }
 
-/// The directories of `/d1,/d2`, `/d1 /d2`, `/d1:/d2` or MinIO's `/d{1...4}`. A path that exists is not split.
+/// Expands a list such as `/d1,/d2`, `/d1 /d2`, `/d1:/d2` or MinIO's `/d{1...4}` into separate directories. A path that
+/// exists is taken literally.
 fn expanded(path: &Path) -> Vec<PathBuf> {
     let parts = path.as_os_str().as_bytes().split(|byte| b", :\n".contains(byte));
     let parts = parts.filter(|part| !part.is_empty()).map(OsStr::from_bytes);
@@ -283,13 +295,15 @@ fn expanded(path: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Let `minfs server` use a new disk in the place of a lost one
+/// Tell `minfs server` to use a new disk in place of a lost one
 ///
-/// Mount the new disk where the lost one was, and run this command there, as the account of the server. The server fills the disk
-/// at once, or at its next start. It never does so by itself, because the directory may be a mount point without its disk.
+/// Mount the new disk where the lost one was. Then run this command on the server's machine, under the server's
+/// account. A running server starts filling the disk immediately; a stopped server does so at its next start. The
+/// server never uses an empty directory in place of a known disk without this command, because the directory could be a
+/// mount point whose disk is not mounted.
 #[derive(Debug, Args)]
 pub(crate) struct ReplaceDisk {
-    /// The empty directory, as the server has it in --data
+    /// The empty directory on the new disk, as it is given to the server with --data
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
@@ -314,7 +328,7 @@ impl ReplaceDisk {
             }
         }
         minfs_daemon::durable::replace_file(&dir.join(NEW_DISK), b"").map_err(failed)?;
-        // The server removes the mark when it takes the disk.
+        // The server deletes the marker file when it starts using the disk.
         let is_taken = (0..TAKEN_WITHIN.as_millis() / 100).any(|_| {
             std::thread::sleep(Duration::from_millis(100));
             !dir.join(NEW_DISK).exists()

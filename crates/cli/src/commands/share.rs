@@ -1,4 +1,4 @@
-//! `share`: a presigned URL of the S3 gateway.
+//! `minfs share`: creates a presigned URL for downloading a file from the S3 gateway.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,26 +21,28 @@ use crate::shared::output::{Output, printable};
 use crate::shared::paths::clean;
 use crate::shared::profiles::Profile;
 
-/// Make a link with which anybody can download a file for a while (a presigned URL)
+/// Create a link with which anybody can download a file for a limited time (a presigned URL)
 ///
-/// The link leads to the S3 gateway, and is signed with an S3 key: it has the rights of that key, and ends with it. The key
-/// is that of --key-file, or of MINFS_ACCESS_KEY and MINFS_SECRET_KEY, or that of the AWS CLI if it has an endpoint, too.
+/// The link points to the S3 gateway, and is signed with an S3 key. The download uses the rights of that key, and the
+/// link stops working if the key is deleted. The command takes the key from --key-file, or else from MINFS_ACCESS_KEY
+/// and MINFS_SECRET_KEY. Otherwise it uses the key of the AWS CLI, provided that an endpoint URL is configured as well.
 #[derive(Debug, Args)]
 pub(crate) struct Share {
     /// How long the link works; at most 7 days
     #[arg(long = "for", aliases = ["expire", "expires-in"], value_name = "TIME", default_value = "1day", value_parser = lifetime)]
     lasts: Duration,
-    /// The URL at which others reach the S3 gateway [env: MINFS_ENDPOINT] [default: that of the profile or of the AWS CLI, or
-    /// port 9000 on the host of the MetaServer]
+    /// The public URL of the S3 gateway [env: MINFS_ENDPOINT] [default: the endpoint in the profile or in the AWS CLI's
+    /// settings, or port 9000 on the MetaServer's host]
     #[arg(long, alias = "endpoint-url", value_name = "URL")]
     endpoint: Option<String>,
-    /// A file with an S3 key: `credentials` in the directory of `minfs server`, or what `minfs user key` prints
+    /// A file with an S3 key, such as `credentials` in the data directory of `minfs server`, or the saved output of
+    /// `minfs user key`
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// The --root of the gateway
+    /// The directory that the S3 gateway was given as --root
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) root: String,
-    /// The --region of the gateway
+    /// The region that the S3 gateway was given as --region
     #[arg(long, value_name = "NAME", default_value = "us-east-1")]
     region: String,
     /// Absolute path of a file in a bucket
@@ -101,7 +103,7 @@ impl Share {
             Some(file) => Some(read_key(file)?),
             None => of_variables(VARIABLES)?,
         };
-        // Without an endpoint, the key of the AWS CLI is one for AWS.
+        // Use the AWS CLI's key only if an endpoint is configured. Otherwise that key is meant for Amazon's S3.
         let aws = (named.is_none() || key.is_none())
             .then(minfs_backup::aws_cli)
             .flatten();
@@ -122,7 +124,7 @@ impl Share {
             None => of_variables(MINIO_VARIABLES)?.ok_or_else(|| Failure::Usage(NO_KEY.to_owned()))?,
         };
         let named = match named.or(of_aws.flatten()) {
-            // A `minfs server --network` knows its URL.
+            // Ask the server: a `minfs server --network` reports its own S3 URL.
             None => (client.entrance().await.ok().map(|it| it.endpoint)).filter(|url| !url.is_empty()),
             named => named,
         };
@@ -144,7 +146,7 @@ fn read_key(file: &Path) -> Result<AccessKey, Failure> {
     AccessKey::from_text(&text).map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))
 }
 
-/// `bucket/key` of the file at a clean path.
+/// Converts the normalized path of a file to its S3 name, `bucket/key`.
 fn object_of(path: &str, root: &str) -> Result<String, Error> {
     let outside = |why: &str| Error::InvalidArgument(format!("S3 does not reach {path}: {why}"));
     let below = path
@@ -162,7 +164,8 @@ fn object_of(path: &str, root: &str) -> Result<String, Error> {
     Ok(format!("{bucket}/{key}"))
 }
 
-/// Tries the link, so that nobody gets one that cannot work. The gateway may be reachable only from elsewhere.
+/// Tests the link, and fails if the gateway rejects it. An unreachable gateway causes only a warning, because it may be
+/// reachable from the recipient's network.
 async fn check(endpoint: &Endpoint, target: &str, out: &Output) -> Result<(), Failure> {
     let (address, host) = (&endpoint.address, endpoint.parts().1);
     match endpoint::get(address, host, target, "Range: bytes=0-0\r\n", endpoint::WITHIN).await {

@@ -1,7 +1,8 @@
-//! What a gateway does at its start for its options: `--bucket`, `--apply`, `--https-cert`, `--webhooks` and `--sign-on`.
+//! The startup work of an S3 gateway for the options `--bucket`, `--apply`, `--https-cert`, `--webhooks` and
+//! `--sign-on`. Both `minfs s3` and `minfs server` use it.
 //!
-//! Invariant: a part that fails does not keep the gateway from serving, unless it would take a right away. It becomes a problem,
-//! and is tried again.
+//! Invariant: a step that fails is reported as a problem and retried, while the gateway serves. The exception is a step
+//! that should take access away: if it fails, the gateway does not start.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,32 +21,32 @@ use crate::shared::door::{Buckets, GatewayFiles, named};
 use crate::shared::failure::Failure;
 use crate::shared::output::printable;
 
-/// The time between two tries.
+/// The interval at which failed startup steps are retried.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The options of a gateway, with their files.
+/// The loaded configuration files of an S3 gateway, and the startup work that is still to be done.
 #[derive(Debug)]
 pub struct Startup {
-    /// `--https-cert`
+    /// The HTTPS certificate given with `--https-cert`.
     pub https: Https,
-    /// `--sign-on`
+    /// The single sign-on providers given with `--sign-on`.
     pub sign_on: Option<Arc<SignOn>>,
-    /// `--webhooks`
+    /// The webhook targets given with `--webhooks`.
     pub webhooks: Arc<Webhooks>,
-    /// What is not done.
+    /// The current problems to show to the operator, such as a bucket that could not be created.
     pub problems: Problems,
-    /// The id of the gateway's own key. It hides a user's key with the same id.
+    /// The id of the gateway's own access key. That key takes precedence over a user's key with the same id.
     pub own_key: Option<String>,
     files: GatewayFiles,
     root: String,
-    /// Those that are not made yet.
+    /// The buckets of `--bucket` that have not been created yet.
     buckets: Vec<String>,
-    /// `None` before the first try.
+    /// The entries of the `--apply` file that still have to be applied, or `None` before the first attempt.
     pending: Option<Pending>,
 }
 
 impl Startup {
-    /// Reads the files. An error names the file and the option.
+    /// Reads the files that the gateway's options refer to. An error names the file and its option.
     pub(crate) fn read(files: &GatewayFiles, buckets: &Buckets, root: &str) -> Result<Startup, String> {
         let webhooks = named(files.webhooks.as_ref())
             .as_deref()
@@ -71,13 +72,15 @@ impl Startup {
         Setup::of_gateway(files, root).map(|_| startup)
     }
 
-    /// Does what is left to do. `say` gets each new problem.
+    /// Runs the startup steps that have not succeeded yet. Calls `say` with a warning for each new problem.
     ///
     /// # Errors
-    /// The file of `--apply` cannot be read, the MetaServers do not answer for it, or a right stays that it takes away.
+    /// Fails if the `--apply` file cannot be read, if the MetaServers do not answer while it is applied, or if a right
+    /// that the file removes would stay in force.
     pub fn run<'a>(&'a mut self, client: &'a Client, say: fn(&str)) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
-            // On a full disk each change would wait for its whole timeout, and the stored files with it.
+            // Fail fast on a full disk. Otherwise each change would wait for its whole timeout, and delay access to the
+            // stored files for that long.
             let (client, problems) = (&client.failing_when_full(true), self.problems.clone());
             let set = |subject, now: Vec<String>| {
                 let new = problems.set(subject, now.iter().map(|it| printable(it)).collect());
@@ -100,7 +103,8 @@ impl Startup {
             if self.pending.as_ref().is_some_and(Vec::is_empty) {
                 return Ok(());
             }
-            // An operator may have corrected the file, or a secret may have come.
+            // Read the file again on each attempt: an operator may have corrected it, or a missing secret may have
+            // appeared.
             let pending = match Setup::of_gateway(&self.files, &self.root).map_err(Failure::Usage)? {
                 Some(setup) => {
                     let hidden = self.own_key.as_deref().and_then(|id| {
@@ -130,7 +134,7 @@ impl Startup {
     pub async fn keep_trying(mut self, client: &Client, say: fn(&str)) -> Infallible {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            // The problems of the last try stay.
+            // A debug line is enough here, because the problems from the previous attempt remain reported.
             if let Err(error) = self.run(client, say).await {
                 log::debug!("the file of --apply is not applied: {error}");
             }

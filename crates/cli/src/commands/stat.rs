@@ -17,7 +17,7 @@ use crate::shared::moment::At;
 use crate::shared::output::{Output, kind_name, mode_text, printable, quota_document};
 use crate::shared::paths::clean;
 
-/// Show all attributes of a path, also extended attributes and the metadata of S3
+/// Show all attributes of a path, including extended attributes and S3 metadata
 #[derive(Debug, Args)]
 pub(crate) struct Stat {
     /// Show what a symbolic link points to, not the link
@@ -46,7 +46,7 @@ impl Stat {
                 document["erasure"] = json!(scheme.to_string());
             }
             document["since"] = json!(since);
-            // A number of this size is rounded by many JSON readers.
+            // Print the version as a string, because many JSON parsers round numbers of this size.
             document["version"] = json!(node.version.to_string());
             if node.kind() == Kind::Directory && !self.at.is_given() {
                 document["files"] = json!(node.files);
@@ -69,7 +69,8 @@ impl Stat {
     }
 }
 
-/// The scheme of the first erasure-coded block among the first ones of a file. `None` also if the user may not read the file.
+/// Returns the erasure coding scheme of a file, judging by its first page of blocks. Returns `None` if none of these
+/// blocks is erasure-coded, or if the user may not read the file.
 async fn scheme_of(client: &Client, path: &str, node: &Node) -> Option<Scheme> {
     (node.kind() == Kind::File && node.size > 0).then_some(())?;
     let files = Files::new(client.clone(), TransferOptions::default());
@@ -103,7 +104,7 @@ fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: b
         field("points to", entry.link_to.clone());
     }
     let is_directory = entry.kind == Kind::Directory;
-    // The totals of a directory have no past.
+    // The history does not record a directory's total size and file count, so omit them with --at.
     if !is_directory || !past {
         field("size", entry.size.to_string());
     }
@@ -164,7 +165,8 @@ fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: b
     }
 }
 
-/// The object lock of a file, or that of a bucket with its default. `time` writes Unix milliseconds.
+/// Returns the fields that describe a file's S3 object lock, or a bucket's default retention. `time` formats Unix
+/// milliseconds.
 fn lock(node: &Node, time: impl Fn(i64) -> String) -> BTreeMap<&'static str, String> {
     let name = |mode| match mode {
         RetentionMode::None => "none".to_owned(),
@@ -195,7 +197,8 @@ fn lock(node: &Node, time: impl Fn(i64) -> String) -> BTreeMap<&'static str, Str
     fields
 }
 
-/// The extended attributes that are not the gateway's record of an object. A value that is no text is written as `getfattr` does.
+/// Returns the extended attributes, except those in which the S3 gateway stores object metadata. Binary values are
+/// shown in hex, as `getfattr` does.
 fn extended(node: &Node) -> BTreeMap<&str, String> {
     let shown = |value: &[u8]| match std::str::from_utf8(value) {
         Ok(text) if !text.contains('\0') && !text.starts_with("0x") => text.to_owned(),

@@ -1,4 +1,5 @@
-//! The file of `minfs apply`. Reading it checks all that needs no cluster, and reads the files and secrets that it names.
+//! Parses the setup file of `minfs apply`. Parsing performs every check that needs no cluster, and loads the other
+//! files and the secrets that the setup file refers to.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -66,14 +67,14 @@ struct DirectoryEntry {
     quota_files: Option<String>,
 }
 
-/// What a file asks for.
+/// The users, buckets and directories that a setup file asks for.
 #[derive(Debug)]
 pub(crate) struct Setup {
     pub(super) file: PathBuf,
     pub(super) document: Document,
     pub(super) prune: bool,
     pub(super) users: Vec<User>,
-    /// By their paths, so each comes before those below it.
+    /// The buckets and directories, sorted by path, so that a parent comes before its subdirectories.
     pub(super) directories: BTreeMap<String, Directory>,
 }
 
@@ -90,13 +91,15 @@ pub(super) struct User {
 
 #[derive(Debug)]
 pub(super) struct Directory {
-    /// Its entry in the file, such as `buckets.photos`.
+    /// The name of this directory's entry in the setup file, such as `buckets.photos`.
     pub(super) field: String,
-    /// `None`: the file does not name it. `Some(None)`: it says `none`.
+    /// The quota in bytes. It is `None` if the file does not mention the quota, and `Some(None)` if the file sets it to
+    /// `none`.
     bytes: Option<Option<u64>>,
     files: Option<Option<u64>>,
     pub(super) bucket: Option<Wanted>,
-    /// Why its lifecycle rules or its policy cannot be read now. A server starts without this entry, unless that leaves a bucket open.
+    /// The error from reading the bucket's lifecycle rules, if any; the next field is for the policy. A server skips
+    /// such an entry and starts anyway, unless the bucket would then keep its old policy.
     pub(super) unreadable_rules: Option<String>,
     pub(super) unreadable_policy: Option<String>,
 }
@@ -117,7 +120,7 @@ impl Directory {
         })
     }
 
-    /// Its quota, with `other` for what the file does not name.
+    /// Returns the quota that the file asks for. A limit that the file does not mention is taken from `other`.
     pub(super) fn quota(&self, other: Quota) -> Quota {
         Quota {
             bytes: self.bytes.unwrap_or(other.bytes),
@@ -127,7 +130,7 @@ impl Directory {
 }
 
 impl Setup {
-    /// That of `--apply`.
+    /// Reads the setup file that a server was given with `--apply`. Returns `None` if the option is not set.
     pub(crate) fn of_gateway(files: &GatewayFiles, root: &str) -> Result<Option<Self>, String> {
         let read = named(files.apply.as_ref())
             .as_deref()
@@ -161,7 +164,8 @@ impl Setup {
                 .map_err(|why| in_entry("user", "users", &name, why))?;
             setup.users.push(user);
         }
-        // An automatic uid is above all others.
+        // Create the users with explicit uids first. An automatic uid is higher than all existing ones, so it then
+        // cannot collide with them.
         setup.users.sort_by_key(|user| user.uid.is_none());
         for (name, entry) in buckets {
             let added = bucket(path, &name, entry.unwrap_or_default())

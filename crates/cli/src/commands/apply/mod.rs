@@ -1,9 +1,11 @@
-//! `apply`: makes users and buckets match a file. `file` reads it, and `users` compares its users.
+//! `minfs apply`: changes users and buckets so that they match a YAML setup file.
 //!
-//! `plan` finds the steps. The command makes none if any entry is refused. A server that starts makes all that it can.
+//! The module `file` reads the setup file. `plan` and `users` compare it with the cluster and list the necessary steps.
+//! This file executes the steps; begin with `Apply::run`. The command executes no step if any entry of the file is
+//! refused. A server that starts with `--apply` calls `Setup::apply` instead, which executes as many steps as it can.
 //!
-//! Invariants: the whole plan is checked before its first step. No step deletes a file or a directory. A bucket gets all its
-//! settings in one change. So an interrupted run is finished by the next one.
+//! Invariants: the whole plan is checked before its first step runs. No step deletes a file or a directory. A bucket
+//! gets all its settings in one atomic change. So running the command again completes an interrupted run.
 
 mod file;
 mod plan;
@@ -23,34 +25,37 @@ pub(crate) use self::file::Setup;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, parent_of, printable};
 
-/// How often a server plans again because others apply the same file at the same time.
+/// The maximum number of attempts that a server makes when it conflicts with other servers that apply the same file.
 const TRIES: usize = 20;
 
 /// Make users, keys and buckets match a YAML file
 ///
-/// It checks the whole file, prints each change, and makes it. A second run changes nothing. It never deletes files, directories
-/// or buckets. docs/guides/apply.md describes the file.
+/// The command first checks the whole file, and then makes and prints each change. Running it a second time changes
+/// nothing. It never deletes files, directories or buckets. docs/guides/apply.md describes the format of the file.
 #[derive(Debug, Args)]
 pub(crate) struct Apply {
-    /// The file, as YAML or JSON
+    /// The file that describes the users and buckets, in YAML or JSON
     file: PathBuf,
-    /// Show the changes, and make none
+    /// Only show what would be changed
     #[arg(short = 'n', long)]
     dry_run: bool,
-    /// Also remove what the file does not name: users, and the grants, keys and settings of its users and buckets
+    /// Also remove the users that the file does not list, and any unlisted grants, keys and settings of the listed
+    /// users and buckets
     #[arg(long)]
     prune: bool,
-    /// The directory whose directories are the buckets
+    /// The directory in the cluster whose subdirectories are the buckets
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) root: String,
 }
 
+/// One change to a user, a bucket or a directory.
 struct Step {
     subject: String,
     what: String,
-    /// It removes something that the file does not name.
+    /// Whether the step removes something that the file does not list. Such a step runs only with `--prune`.
     prunes: bool,
-    /// It may take a right away. A server makes it also if the rest of its entry is refused.
+    /// Whether the step may take access away. A server executes such a step even if the rest of the file's entry is
+    /// refused.
     closes: bool,
     action: Action,
 }
@@ -62,7 +67,8 @@ enum Action {
         key: NewKey,
         replaces: bool,
     },
-    /// `version`: that of the directory when it was compared. `None`: it is missing.
+    /// Creates or changes a directory. `version` is the directory's version when the plan was made, or `None` if the
+    /// directory did not exist.
     Directory {
         path: String,
         version: Option<u64>,
@@ -70,13 +76,14 @@ enum Action {
     },
 }
 
-/// What is to be done, and what `--prune` would do, too.
+/// The result of comparing the setup file with the cluster. `steps` are to be executed; `kept` are the additional steps
+/// that `--prune` would execute.
 #[derive(Default)]
 struct Plan {
     steps: Vec<Step>,
     kept: Vec<Step>,
     refused: Pending,
-    /// A bucket exists, and its policy is among what is refused.
+    /// Whether the new policy of an existing bucket was refused, so that the old policy would stay in force.
     leaves_open: bool,
 }
 
@@ -132,17 +139,20 @@ impl Apply {
 pub(crate) type Pending = Vec<(String, Failure)>;
 
 impl Setup {
-    /// The user to whom it gives a key with this id.
+    /// Returns the name of the user to whom the setup file assigns the access key `id`.
     pub(crate) fn holder_of(&self, id: &str) -> Option<&str> {
         let mut users = self.users.iter();
         Some(&users.find(|user| user.keys.iter().any(|key| key.id == id))?.name)
     }
 
-    /// Applies what it can for a server, and logs each change. With `only`, it leaves the other entries alone: they were applied,
-    /// and an operator or a later file may have changed them since.
+    /// Applies as much of the file as possible on behalf of a server, and logs each change. Returns the entries that
+    /// could not be applied.
+    ///
+    /// If `only` is given, only those entries are retried. The other entries were applied earlier, and an operator or a
+    /// newer file may have changed them since.
     ///
     /// # Errors
-    /// The MetaServers do not answer, or a right or a policy stays that the file takes away.
+    /// Fails if the MetaServers do not answer, or if a right or a policy that the file removes would stay in force.
     pub(crate) async fn apply(
         &self,
         client: &Client,
@@ -155,7 +165,7 @@ impl Setup {
                 Err(Failure::Client(error)) if tries < TRIES && is_race(&error) => tries += 1,
                 applied => return applied,
             }
-            // Whoever was faster goes on alone.
+            // Back off, so that the server that won the race can finish undisturbed.
             tokio::time::sleep(Duration::from_millis(100 * tries as u64)).await;
         }
     }
@@ -211,7 +221,7 @@ impl Setup {
     }
 }
 
-/// Whether somebody else has changed the cluster since the plan.
+/// Returns whether `error` means that another client has changed the cluster since the plan was made.
 fn is_race(error: &Error) -> bool {
     matches!(
         error.reason(),
@@ -219,7 +229,7 @@ fn is_race(error: &Error) -> bool {
     )
 }
 
-/// Whether each further request would wait in vain, too.
+/// Returns whether `error` means that the cluster does not answer, so that further requests would time out as well.
 fn is_away(error: &Error) -> bool {
     matches!(error, Error::Unavailable(_) | Error::OutcomeUnknown(_))
 }
@@ -228,7 +238,8 @@ fn is_same_directory(one: &Step, other: &Step) -> bool {
     matches!(one.action, Action::Directory { .. }) && one.subject == other.subject
 }
 
-/// The one change for the steps of a directory. It fails if somebody has changed the directory since the plan.
+/// Combines the steps of one directory into the operations of one atomic change. That change fails if another client
+/// has modified the directory since the plan was made.
 async fn operations_of(client: &Client, steps: &[Step]) -> Result<Vec<Operation>, Error> {
     let mut all = Vec::new();
     for (index, step) in steps.iter().enumerate() {
@@ -264,7 +275,7 @@ async fn operations_of(client: &Client, steps: &[Step]) -> Result<Vec<Operation>
     Ok(all)
 }
 
-/// Makes one step, or the steps of one directory.
+/// Executes `steps`, which is either a single step for a user or all steps for one directory.
 async fn carry_out(client: &Client, steps: &[Step]) -> Result<(), Error> {
     let client = &client.linearizable();
     match &steps[0].action {

@@ -1,4 +1,4 @@
-//! Compares a file with the cluster, and checks the steps without making any.
+//! Compares a setup file with the cluster, and lists and checks the necessary steps without changing anything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -16,7 +16,8 @@ use crate::shared::failure::Failure;
 use crate::shared::output::{human, name_of, parent_of};
 
 impl Setup {
-    /// Says why an entry cannot be applied. `field` is its name in the file.
+    /// Builds the error for an entry that cannot be applied. `field` is the entry's name in the file, which is used to
+    /// find its line number.
     pub(super) fn refusal(&self, subject: &str, field: &str, why: &str) -> Failure {
         let why = self.document.with_line(field, why);
         Failure::Usage(format!("{}: {subject}: {why}", self.file.display()))
@@ -25,12 +26,13 @@ impl Setup {
     pub(super) async fn plan(&self, client: &Client, webhooks: Option<&Webhooks>) -> Result<Plan, Failure> {
         let (client, prune) = (&client.linearizable(), self.prune);
         let (mut present, began) = (client.users().await?, Instant::now());
-        // A new cluster has no users in its first moment.
+        // A cluster that has just been formed has no users yet, so wait for the first one.
         while present.is_empty() && began.elapsed() < client.options().timeout {
             tokio::time::sleep(Duration::from_millis(100)).await;
             present = client.users().await?;
         }
-        // Whoever does not administer / gets only itself from the servers. Others must be seen to be compared.
+        // The comparison needs all users, but the servers show a caller who does not administer / only that caller's
+        // own user.
         let administers = |user: &User| {
             user.grants
                 .iter()
@@ -105,7 +107,8 @@ impl Setup {
     }
 }
 
-/// How many more names fit below directories, when those that are planned so far are made. `None`: any number.
+/// Tracks how many more entries the quota of each directory allows once the directories planned so far are created. In
+/// `left`, `None` means no limit.
 #[derive(Default)]
 struct Room {
     left: BTreeMap<String, Option<u64>>,
@@ -114,7 +117,8 @@ struct Room {
 }
 
 impl Room {
-    /// Counts a missing directory, and the missing ones above it. The inner result names a quota that has no room for them.
+    /// Reserves quota for the new directory `path` and its missing parents. The inner error names the quota that would
+    /// be exceeded.
     async fn take(
         &mut self,
         client: &Client,
@@ -164,7 +168,8 @@ impl Room {
     }
 }
 
-/// The steps for a directory, and why some are missing. With `true`, a bucket keeps a policy that the file replaces.
+/// Returns the steps for one directory, and an error if some steps could not be planned. The error's flag is true if an
+/// existing bucket would keep a policy that the file replaces.
 fn of_directory(
     subject: &str,
     wanted: &Directory,
@@ -237,7 +242,8 @@ fn of_directory(
     (steps, refused.and(settings.map_err(|why| (why, false))))
 }
 
-/// Asks the servers whether they allow the steps of a directory. They take all back, because the last one is refused.
+/// Checks that the servers would accept the steps of a directory, without changing anything. The steps are sent as one
+/// atomic change that ends with a failing condition, so the servers roll all of them back.
 async fn try_out(client: &Client, steps: &[Step]) -> Result<(), Error> {
     let Some(Action::Directory { path, .. }) = steps.first().map(|step| &step.action) else {
         return Ok(());
@@ -260,8 +266,9 @@ async fn try_out(client: &Client, steps: &[Step]) -> Result<(), Error> {
     }
 }
 
-/// Old keys and users go first, so that they get no new right. Policies change before grants. A user who gets a grant loses its
-/// other grants afterwards, so that a right which moves to another path is never missing.
+/// Sorts the steps into a safe order. Old keys and users are removed first, so that they never gain a new right.
+/// Policies change before grants. A user gets new grants before losing old ones, so that access is not interrupted when
+/// a grant moves to another path.
 fn sort(steps: &mut [Step]) {
     let is_grant = |step: &&Step| matches!(step.action, Action::User(_, Change::Grant(_)));
     let granted = Vec::from_iter(steps.iter().filter(is_grant).map(|step| step.subject.clone()));

@@ -1,6 +1,6 @@
-//! The changes that make the users match a file.
+//! Plans the changes that make the cluster's users match a setup file.
 //!
-//! Invariant: whoever applies the file can go on to its end. What takes something away never hits that user.
+//! Invariant: the plan never locks out the user who applies the file, so that user can always execute it to the end.
 
 use std::time::Duration;
 
@@ -36,9 +36,11 @@ fn step(user: &str, change: Change, prunes: bool) -> Step {
 /// How long the MetaServers may take to decrypt a key.
 const DECRYPTS_WITHIN: Duration = Duration::from_secs(5);
 
-/// Whether a stored key has this secret. Only a gateway can read it; anybody can try a token that is made with it.
+/// Returns whether the cluster stores the same secret for this access key as `key` has. Only a gateway may read a
+/// stored secret; other callers test it by connecting with a token derived from `key`.
 ///
-/// `is_lost` becomes true if no MetaServer can decrypt it: their `secrets.key` was replaced, so all keys must be stored again.
+/// Sets `is_lost` if no MetaServer can decrypt the stored secret. Then their `secrets.key` was replaced, and all keys
+/// must be stored again.
 async fn has_secret(client: &Client, user: &str, key: &NewKey, is_lost: &mut bool) -> Result<bool, Error> {
     if *is_lost {
         return Ok(false);
@@ -51,7 +53,7 @@ async fn has_secret(client: &Client, user: &str, key: &NewKey, is_lost: &mut boo
 async fn compare(client: &Client, user: &str, key: &NewKey) -> Result<bool, Error> {
     if client.options().token.is_none() && is_gateway(client) {
         return match client.key(&key.id).await {
-            // The servers give no key that they cannot decrypt.
+            // The servers answer "not found" for a key that they cannot decrypt.
             Err(Error::NotFound(_)) => Ok(false),
             stored => Ok(stored?.secret == key.secret),
         };
@@ -79,7 +81,8 @@ fn is_gateway(client: &Client) -> bool {
         .is_some_and(|it| it.role == minfs_security::Role::Gateway)
 }
 
-/// The users that a file cannot delete or weaken: the one that applies it, and the one for which the servers act.
+/// Returns whether the setup file must not delete or demote the user `name`. That holds for the user who applies the
+/// file, and for the built-in administrator, as whom the servers act.
 pub(super) fn is_protected(client: &Client, name: &str) -> bool {
     let Options { token, tls, .. } = client.options();
     let own = token
@@ -89,7 +92,8 @@ pub(super) fn is_protected(client: &Client, name: &str) -> bool {
     name == ADMINISTRATOR || own.as_deref() == Some(name)
 }
 
-/// Adds the steps for the users to `plan`. Of a user that it refuses, only the steps that take something away stay.
+/// Adds the steps for all users to `plan`. If a user's entry is refused, only its steps that take access away are
+/// added.
 pub(super) async fn plan(
     client: &Client,
     setup: &Setup,
@@ -106,7 +110,8 @@ pub(super) async fn plan(
         let found = present.iter().find(|user| user.name == wanted.name);
         let mut own = of_user(client, wanted, found, &mut is_lost).await?;
         let mut checked = check(client, wanted, found, &mut own, setup.prune);
-        // A sign-in takes the next free uid, which the author of the file cannot foresee. Both would own the same files.
+        // A single sign-on user gets the next free uid, which the author of the file cannot foresee. Refuse a
+        // collision, because both users would own the same files.
         let has_its_uid = |it: &&User| wanted.uid == Some(it.uid) && minfs_sign_on::is_person(it);
         if let Some(User { name, uid, .. }) = present.iter().find(has_its_uid).filter(|_| found.is_none()) {
             checked = checked.and(Err(format!("{name} has the uid {uid}, too: choose another one")));
@@ -119,7 +124,8 @@ pub(super) async fn plan(
             let can_lose_it = |holder: &User| in_use != Some(id) && (is_named(holder) || is_other(&holder));
             checked = checked.and(match (twin, holder) {
                 (Some(twin), _) => Err(format!("{} has the key {id}, too", twin.name)),
-                // The key moves, as when a user is renamed. Its holder loses it first.
+                // The key moves to this user, for example after a rename. Pruning removes it from its current owner
+                // first.
                 (None, Some(holder)) if can_lose_it(holder) && setup.prune => Ok(()),
                 (None, Some(holder)) if can_lose_it(holder) => Err(format!(
                     "{} has the key {id}, too: --prune takes it from there",
@@ -151,9 +157,10 @@ pub(super) async fn plan(
     Ok(())
 }
 
-/// The inner result says why the servers cannot store a secret.
+/// Checks whether the servers can store the secrets of access keys. The inner error explains why they cannot.
 async fn can_store_keys(client: &Client) -> Result<Result<(), String>, Error> {
-    // No user has this name. Before the servers see that, they find out whether they can store a secret.
+    // Import a key for the nonexistent user "-". The servers check that they can store secrets before they look up the
+    // user, so "not found" means that they can.
     let probe = NewKey {
         id: "probe".to_owned(),
         secret: "-".repeat(32),
@@ -222,7 +229,8 @@ async fn of_user(
     Ok(steps)
 }
 
-/// Refuses what the servers would refuse halfway. Leaves out the steps that would prune a protected user's way in.
+/// Checks the steps of an existing user in advance, so that the servers do not refuse one halfway through. Also drops
+/// the steps that would lock out a protected user.
 fn check(
     client: &Client,
     wanted: &file::User,

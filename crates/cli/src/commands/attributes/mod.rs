@@ -15,7 +15,7 @@ use crate::shared::output::{Output, join};
 use crate::shared::paths::target;
 use crate::shared::tree::Tree;
 
-/// What is changed.
+/// The paths that `chmod` or `chown` changes.
 #[derive(Debug, Args)]
 pub(crate) struct Paths {
     /// Change directories and everything below them; symbolic links are skipped

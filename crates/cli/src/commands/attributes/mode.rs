@@ -5,7 +5,7 @@ const ALL: u32 = 0o7777;
 /// The set-user-id and set-group-id bits. A directory keeps them unless a mode names them.
 const SET_ID: u32 = 0o6000;
 
-/// A mode that was typed.
+/// A parsed mode argument of `chmod`, such as `640` or `u+x,go-w`.
 #[derive(Debug, PartialEq)]
 pub(super) struct Mode(Vec<Change>);
 
@@ -21,14 +21,16 @@ struct Change {
 #[derive(Debug, PartialEq)]
 enum Value {
     Bits(u32),
-    /// With `X`: also the execute bits, if it is a directory or somebody may execute it.
+    /// The bits of a mode that contains `X`. The execute bits are added if the entry is a directory or already has an
+    /// execute bit.
     BitsOrExecute(u32),
-    /// The permissions that another class has: 6 for the user, 3 for the group, 0 for others.
+    /// Copies the permissions of another class, as in `g=u`. The value is that class's bit shift: 6 for the user, 3 for
+    /// the group, 0 for others.
     Like(u32),
 }
 
 impl Mode {
-    /// `None` if it is not a mode.
+    /// Parses an octal or symbolic mode. Returns `None` if `text` is invalid.
     pub(super) fn parse(text: &str) -> Option<Self> {
         if text.starts_with(|c: char| c.is_ascii_digit()) {
             let bits = u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= ALL)?;
@@ -37,7 +39,8 @@ impl Mode {
                 affected: ALL,
                 value: Value::Bits(bits),
             };
-            // Only a fifth digit says that a directory loses these bits.
+            // An octal mode clears a directory's setuid and setgid bits only if it has at least five digits, such as
+            // `00755`.
             let lost = if text.len() > 4 { SET_ID } else { 0 };
             return Some(Mode(vec![change('-', lost), change('=', bits)]));
         }
@@ -125,7 +128,7 @@ impl Value {
     }
 }
 
-/// The bits that new files of this process do not get. A mode without a class, such as `+w`, leaves them alone.
+/// Returns the umask of this process. A mode without a class, such as `+w`, does not change the bits in the umask.
 pub(super) fn umask() -> u32 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let umask = status.lines().find_map(|line| line.strip_prefix("Umask:"));

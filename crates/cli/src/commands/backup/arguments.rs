@@ -11,9 +11,9 @@ use crate::shared::options::Bandwidth;
 
 /// Make, verify and prune backups, and get files back from them
 ///
-/// `metaserver restore` and `minfs server --restore` restore a whole cluster from one. The settings of S3 are those
-/// of the AWS CLI: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL, or the profile
-/// AWS_PROFILE in ~/.aws.
+/// To restore a whole cluster from a backup, use `metaserver restore` or `minfs server --restore`. For backups in S3,
+/// the command reads the same settings as the AWS CLI: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
+/// AWS_ENDPOINT_URL, or the profile AWS_PROFILE in ~/.aws.
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
     /// The file with the key that encrypts the backups: a passphrase, or random bytes
@@ -31,83 +31,90 @@ pub(crate) struct Backup {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Make a backup of one moment, while clients go on
+    /// Make a consistent backup while the cluster stays in use
     ///
-    /// Without --with-content it holds no content of files, only their names, attributes and block locations. The content stays on
-    /// the DataServers, which keep it for history.keep.
+    /// Without --with-content, the backup contains only metadata: the names, attributes and block locations of files.
+    /// Such a backup relies on the DataServers, which keep the content for the time set in history.keep.
     #[command(mut_arg("bwlimit", |limit| limit.requires("with_content")))]
     Create {
-        /// Also copy the content: all blocks that the place lacks. After an interruption, run it again
+        /// Also back up the content of files. Only blocks that the backup location does not have yet are copied, so you
+        /// can resume an interrupted backup by running the command again
         #[arg(long)]
         with_content: bool,
         #[command(flatten)]
         bandwidth: Bandwidth,
-        /// A directory or s3://bucket/path [default: backup.to of the cluster]
+        /// The backup location: a directory or s3://bucket/path [default: backup.to of the cluster]
         place: Option<String>,
     },
     /// List the backups, the oldest first
     List {
-        /// A directory or s3://bucket/path [default: backup.to of the cluster]
+        /// The backup location: a directory or s3://bucket/path [default: backup.to of the cluster]
         place: Option<String>,
     },
-    /// Check a backup, and name the files that its damage affects
+    /// Check a backup, and list the files affected by any damage
     ///
-    /// It reads the metadata, and compares it with its hash. Of a backup with content it checks that all bundles are there, and reads
-    /// the content only if an option says so.
+    /// The command reads the backup's metadata and verifies its hash. If the backup includes content, the command also
+    /// checks that all bundles (the objects that store the blocks) exist. It reads the content itself only with
+    /// --read-data or --read-data-subset.
     Verify {
-        /// Read all content
+        /// Also read and verify all file content
         #[arg(long)]
         read_data: bool,
-        /// Read a random share of the content, such as 5%
+        /// Also read and verify a random sample of the content, such as 5%
         #[arg(long, value_name = "PERCENT", value_parser = share, conflicts_with = "read_data")]
         read_data_subset: Option<f64>,
-        /// PLACE/NAME, or a place for its newest backup [default: the newest one in backup.to of the cluster]
+        /// The backup, as LOCATION/NAME. A location alone selects its newest backup [default: backup.to of the cluster]
         backup: Option<String>,
     },
-    /// Copy a file or a tree out of a backup with content; needs no cluster
+    /// Copy a file or directory out of a backup that includes content; works without a cluster
     Extract {
-        /// As this snapshot in the backup has it
+        /// Extract the files as they were in this snapshot
         #[arg(long, value_name = "NAME")]
         snapshot: Option<String>,
-        /// Do not leave out files with damaged blocks: write zeros there
+        /// Also extract files that have damaged blocks, with zeros in place of those blocks
         #[arg(long)]
         keep_damaged: bool,
-        /// PLACE/NAME, or a place for its newest backup with content
+        /// The backup, as LOCATION/NAME. A location alone selects its newest backup that includes content
         backup: String,
         /// Absolute path of a file or directory in the backup
         path: std::ffi::OsString,
-        /// A new path or an empty directory; for a file, any directory
+        /// The local destination: a path that does not exist yet, or an empty directory. A single file can go into any
+        /// directory
         local: PathBuf,
     },
-    /// Give the cluster the blocks back that it has lost, from a backup with content
+    /// Restore the blocks that the cluster has lost, from a backup that includes content
     ///
-    /// It stores each block of the backup that has no good replica on a running DataServer, and changes nothing else. After
-    /// `metaserver restore` onto empty machines, that is all content. Start all DataServers first.
+    /// The command uploads each block of the backup that has no good replica on a running DataServer, and changes
+    /// nothing else. After `metaserver restore` onto empty machines, it therefore uploads all content. Start all
+    /// DataServers first.
     Repair {
-        /// PLACE/NAME, or a place for its newest backup with content [default: the newest one in backup.to of the cluster]
+        /// The backup, as LOCATION/NAME. A location alone selects its newest backup that includes content [default:
+        /// backup.to of the cluster]
         backup: Option<String>,
     },
-    /// Delete the backups that no rule keeps, and free what no other one needs
+    /// Delete old backups, and free the data that no remaining backup needs
     ///
-    /// The newest backup always stays, and so does the newest one that is sound. Days, weeks and months are those of UTC, and count only if they have a backup.
+    /// A backup is kept if any of the keep options selects it. The newest backup and the newest undamaged backup are
+    /// always kept. Days, weeks and months are in UTC, and periods without a backup are not counted.
     Prune {
         #[command(flatten)]
         rules: Rules,
         /// Only show what would be deleted
         #[arg(short = 'n', long)]
         dry_run: bool,
-        /// A directory or s3://bucket/path [default: backup.to of the cluster]
+        /// The backup location: a directory or s3://bucket/path [default: backup.to of the cluster]
         place: Option<String>,
     },
-    /// Delete a backup, and free what no other one needs
+    /// Delete a backup, and free the data that no other backup needs
     Delete {
-        /// PLACE/NAME, or only the name of one in backup.to of the cluster
+        /// The backup, as LOCATION/NAME. For a backup in the cluster's backup.to, the name alone is enough
         backup: String,
     },
 }
 
 impl BackupCommand {
-    /// A copy leaves the CPU to servers on the same machine. The threads that start later inherit that.
+    /// Lowers the CPU priority for a backup with content, so that it does not slow down servers on the same machine.
+    /// Threads that start later inherit the priority.
     pub(crate) fn set_priority(&self) {
         if let BackupCommand::Create {
             with_content: true, ..
@@ -118,23 +125,23 @@ impl BackupCommand {
     }
 }
 
-/// Which backups stay.
+/// The options of `backup prune` that select the backups to keep.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct Rules {
     /// Keep the N newest backups
     #[arg(long, value_name = "N")]
     keep_last: Option<usize>,
-    /// Keep the newest backup of each of N days
+    /// Keep the newest backup of each of the last N days
     #[arg(long, value_name = "N")]
     keep_daily: Option<usize>,
-    /// Keep the newest backup of each of N weeks
+    /// Keep the newest backup of each of the last N weeks
     #[arg(long, value_name = "N")]
     keep_weekly: Option<usize>,
-    /// Keep the newest backup of each of N months
+    /// Keep the newest backup of each of the last N months
     #[arg(long, value_name = "N")]
     keep_monthly: Option<usize>,
-    /// Keep all backups that are younger, such as 7d
+    /// Keep all backups that are younger than this, such as 7d
     #[arg(long, value_name = "DURATION", value_parser = age)]
     keep_within: Option<Duration>,
 }
@@ -157,7 +164,8 @@ fn age(text: &str) -> Result<Duration, String> {
     any_duration(text)
 }
 
-/// Without its sign, `0.5` could be a half, or half a percent.
+/// Parses a percentage into a fraction. The `%` sign is required, because `0.5` could mean either a half or half a
+/// percent.
 fn share(text: &str) -> Result<f64, String> {
     let percent = text
         .trim()

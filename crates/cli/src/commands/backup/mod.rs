@@ -1,6 +1,10 @@
-//! `backup`: backups in a directory or in S3.
+//! `minfs backup`: manages backups in a directory or in S3.
 //!
-//! Only `create`, `repair` and the deletion of a backup without content need the cluster: it may be lost.
+//! The crate `minfs_backup` does the work. Here, `arguments` defines the subcommands, `Backups::run` executes them, and
+//! `report` prints the results.
+//!
+//! Most subcommands work without the cluster, because the cluster may be lost. Only `create`, `repair` and the deletion
+//! of a metadata-only backup need it.
 
 mod arguments;
 mod report;
@@ -26,7 +30,7 @@ use crate::shared::output::{Output, counted, human, printable};
 use crate::shared::paths::cluster_path;
 use crate::shared::progress::Progress;
 
-/// The blocks in transfer that may have a call of their own.
+/// The maximum number of blocks that are transferred concurrently in separate requests.
 const JOBS: usize = 8;
 
 impl From<BackupError> for Failure {
@@ -62,7 +66,7 @@ impl Backup {
     }
 }
 
-/// What all commands of `backup` need.
+/// The context that all subcommands of `minfs backup` share.
 struct Backups<'c> {
     client: &'c Client,
     key_file: Option<PathBuf>,
@@ -154,7 +158,8 @@ impl Backups<'_> {
         if manifest.sealed_secret.is_none() && users.iter().any(|user| !user.keys.is_empty()) {
             out.note("after a restore, the keys of users need the cluster's secrets.key: keep a copy, or encrypt with backup.key_file");
         }
-        // Whoever has deleted a file forever does not miss it.
+        // Fail only for unreadable files. Blocks that are missing because a user deleted their file permanently are not
+        // an error.
         Ok(if manifest.unreadable_files() > 0 {
             exit
         } else {
@@ -277,7 +282,8 @@ impl Backups<'_> {
         Ok(Exit::Ok)
     }
 
-    /// Opens what a user typed. Without a place it is that of the cluster.
+    /// Opens the backup location that the user typed, by default the cluster's `backup.to`. Also returns the name of
+    /// the backup, if the user gave one.
     async fn open(&self, typed: Option<String>) -> Result<(Place, Option<String>), Failure> {
         let name = typed
             .as_deref()
@@ -291,7 +297,8 @@ impl Backups<'_> {
         Ok((place.with_key_file(self.key_file.as_deref())?, name))
     }
 
-    /// Opens the place of a new backup. Its disk must be mounted, and the account that makes backups there must keep its access.
+    /// Opens the location for a new backup, and checks that its disk is mounted. When root runs the command, the files
+    /// are given to the account that usually makes backups there, so that this account keeps its access.
     async fn place_to_write(&self, out: &Output, typed: Option<String>) -> Result<Place, Failure> {
         let mut place = self.only_place(typed).await?;
         let Ok(path) = std::fs::canonicalize(place.to_string()) else {
@@ -331,7 +338,7 @@ impl Backups<'_> {
     }
 }
 
-/// A path as listings or as a mount show it.
+/// Converts a path, typed as either `minfs ls` or a mount shows it, to the form that the cluster stores.
 fn in_cluster(typed: &OsStr) -> String {
     let names = typed
         .as_bytes()
@@ -341,7 +348,8 @@ fn in_cluster(typed: &OsStr) -> String {
     names.collect::<Vec<_>>().join("/")
 }
 
-/// The backup with content that files or blocks are taken from. Says if a newer one exists.
+/// Chooses the backup from which to take files or blocks; it must include content. Tells the user if a newer backup
+/// exists.
 async fn choose(out: &mut Output, place: &Place, name: Option<String>) -> Result<Manifest, Failure> {
     let chosen = place.choose(name, true).await?;
     if !chosen.newer.is_empty() {
@@ -354,7 +362,7 @@ async fn choose(out: &mut Output, place: &Place, name: Option<String>) -> Result
     Ok(chosen.manifest)
 }
 
-/// `backup.to` of the MetaServers.
+/// Asks the MetaServers for their configured backup location, `backup.to`.
 async fn configured(client: &Client) -> Result<String, Failure> {
     let mut answers = Statuses::default();
     answers.ask(client, client.addresses()).await;

@@ -1,4 +1,4 @@
-//! What `backup` prints.
+//! Prints the results of `minfs backup`, as text or as JSON.
 
 use minfs_backup::{Damage, Listed, Manifest, NO_CONTENT, Place};
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::shared::failure::Exit;
 use crate::shared::output::{Output, human, printable};
 
-/// A manifest for `--json`.
+/// Converts a manifest to its `--json` form, which omits the sealed secret.
 fn document(manifest: &Manifest) -> Value {
     let mut document = json!(manifest);
     document["has_content"] = manifest.content.is_some().into();
@@ -17,7 +17,8 @@ fn document(manifest: &Manifest) -> Value {
     document
 }
 
-/// Prints what was done with a backup: `lines`, or the manifest with these `fields`. Then the damage.
+/// Prints the result of a backup command, followed by any damage, and returns the exit code. Text output consists of
+/// `lines`; JSON output is the manifest plus `fields`.
 pub(super) fn outcome(
     out: &mut Output,
     manifest: &Manifest,
@@ -65,7 +66,8 @@ fn print_damage(
         .for_each(|file| out.line(printable(&format!("    {file}"))));
 }
 
-/// Says what a backup holds, after what was `done` with it.
+/// Returns the lines that summarize a backup. `done` goes into the first line, and tells what the command did with the
+/// backup.
 pub(super) fn description(manifest: &Manifest, done: &str) -> Vec<String> {
     let Manifest {
         name,
@@ -140,6 +142,6 @@ pub(super) fn list(out: &mut Output, place: &Place, backups: Vec<Listed>) {
         .map(|[name, files, size, entry, ..]| [name, files, size, entry])
         .collect();
     out.table(&lines);
-    // Not a line of the table, which scripts read.
+    // Print this note to stderr, because scripts parse the table on stdout.
     out.remark(NO_CONTENT);
 }

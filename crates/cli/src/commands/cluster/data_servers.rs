@@ -1,4 +1,4 @@
-//! The DataServers, as `cluster` shows them.
+//! Formats the DataServers for `minfs cluster`, as a table or as JSON.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::shared::output::{Output, fields, human, printable};
 
-/// In one word, or two.
+/// Returns the short text for the STATE column.
 fn state(server: &DataServer) -> String {
     let words = match server.state {
         DataServerState::EmptyDirectory => "empty directory",
@@ -56,7 +56,7 @@ pub(crate) fn print(out: &mut Output, servers: &[DataServer], moving: u64) {
     let mut rows = vec![header.map(str::to_owned)];
     rows.extend(servers.iter().map(|server| {
         let zone = if server.zone.is_empty() { "-" } else { &server.zone };
-        // Nobody knows this of a DataServer that is away.
+        // Sizes are unknown for a DataServer that is down, so show a dash.
         let known = |text: String| if server.alive { text } else { "-".to_owned() };
         [
             printable(&server.id),

@@ -1,6 +1,7 @@
-//! `cluster` and `leader`: the servers of the cluster.
+//! `minfs cluster` and `minfs leader`: show the servers of the cluster.
 //!
-//! `cluster` prints its table even when there is no leader and most nodes do not answer.
+//! Begin with `Cluster::run`. It prints its table even when there is no leader and most MetaServers do not answer.
+//! `data_servers` formats the table of DataServers, and `verify` implements `--verify`.
 
 mod data_servers;
 mod verify;
@@ -41,16 +42,16 @@ async fn admit(client: &Client, out: &mut Output, names: &[String]) -> Result<Ex
 ///
 /// The exit code is 1 when a MetaServer does not answer or accepts no writes.
 ///
-/// With --verify every MetaServer reads its whole state and compares it with the hash of the state; then
-/// the hashes of all MetaServers are compared. The exit code is 0 when all agree, 1 when some differ, 10
-/// when a state is damaged, and 6 when a MetaServer did not answer.
+/// With --verify, every MetaServer reads all its metadata and checks it against its stored hash. The command then
+/// compares the hashes of all MetaServers. The exit code is 0 if they all agree, 1 if some differ, 10 if a MetaServer's
+/// metadata is damaged, and 6 if a MetaServer did not answer.
 #[derive(Debug, Args)]
 pub(crate) struct Cluster {
-    /// Verify the state of every MetaServer and compare them
+    /// Verify the metadata on every MetaServer, and check that all copies are equal
     #[arg(long)]
     verify: bool,
-    /// Instead, allow these DataServers (ids or addresses, separated by commas) to take new blocks
-    /// although they have a new, empty disk, or hold blocks of another cluster
+    /// Allow these DataServers (ids or addresses, separated by commas) to store new blocks, even though they have a
+    /// new, empty disk or hold blocks of another cluster
     #[arg(long, value_name = "ID", value_delimiter = ',', conflicts_with = "verify", value_parser = server_name)]
     admit: Vec<String>,
 }

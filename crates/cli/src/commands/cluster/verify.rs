@@ -20,7 +20,7 @@ use crate::shared::output::{Output, printable};
 /// The interval at which a running verification is polled.
 const POLL: Duration = Duration::from_millis(200);
 
-/// The number of polls while the nodes have no log entry in common, because one of them lags.
+/// The maximum number of polls to wait until a lagging node has a log entry in common with the other nodes.
 const TRIES: usize = 25;
 
 /// The result for one node.
@@ -31,7 +31,7 @@ struct Report {
     applied: Option<u64>,
     records: Option<u64>,
     took_ms: Option<u64>,
-    /// The hash after the common log entry.
+    /// The node's state hash at the log index at which all nodes are compared.
     hash: Option<String>,
     verdict: Agreement,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -127,7 +127,8 @@ fn hashes(answer: &VerifyStateResponse, verification: Option<&StateVerification>
         .collect()
 }
 
-/// The last log entry after which the hashes of all nodes are known.
+/// Returns the highest log index for which every responding node has reported a state hash. Polls the nodes again if
+/// there is no such index yet.
 async fn common_index(
     client: &Client,
     addrs: &[&str],

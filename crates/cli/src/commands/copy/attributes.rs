@@ -1,7 +1,8 @@
-//! The attributes of what exists at the destination: directories, and files whose content stays.
+//! Updates the attributes of destination directories, and of destination files whose content is unchanged.
 //!
-//! While a copy runs, the owner of a local directory may change it, and others may do no more than they finally may. Each
-//! directory gets its attributes at the end, because each new entry changes its time.
+//! While a copy runs, each local directory is writable for its owner, and gives other users no more access than its
+//! final mode will. Directories get their final attributes at the end, because every new entry changes a directory's
+//! modification time.
 
 use std::sync::PoisonError;
 
@@ -16,11 +17,12 @@ use crate::shared::batch::MAX_CHANGES;
 use crate::shared::failure::Failure;
 use crate::shared::local::Kind;
 
-/// New attributes for a file whose content stays.
+/// An attribute change for a destination file whose content is already correct.
 pub(super) struct FileChange {
     pub(super) location: Location,
     pub(super) attributes: AttributeChange,
-    /// In the cluster: the version that was compared.
+    /// For a file in the cluster, its version at the time of the comparison. The change fails if the file has changed
+    /// since.
     pub(super) version: u64,
 }
 
@@ -31,8 +33,9 @@ impl Copying<'_> {
         directories.insert(directory.key(), (directory.clone(), attributes));
     }
 
-    /// Makes a directory that exists ready for changes. `has`: its mode, if it is known. With `archive` it gets the attributes
-    /// of `source`; else it keeps its own.
+    /// Adjusts the permissions of an existing destination directory before entries are copied into it. `has` is its
+    /// current mode, if known. In archive mode the directory ends up with the attributes of `source`; otherwise it
+    /// keeps its own.
     pub(super) async fn prepare(
         &self,
         directory: &Location,
@@ -42,7 +45,8 @@ impl Copying<'_> {
         let allowed = if self.archive { source.mode } else { 0o7777 };
         if self.archive {
             let mut attributes = source.attributes(self.owners);
-            // Otherwise it would narrow the mask of an ACL that both have.
+            // Do not set a mode that is already equal. If source and destination have an ACL, setting the mode would
+            // narrow the ACL's mask.
             attributes
                 .mode
                 .take_if(|mode| has == Some(*mode) && !directory.is_local());
@@ -66,7 +70,7 @@ impl Copying<'_> {
         Ok(())
     }
 
-    /// Sets the attributes of directories, those below before those above.
+    /// Gives the directories their final attributes, subdirectories before their parents.
     pub(super) async fn finish_directories(&self, report: &mut Report) {
         let directories =
             std::mem::take(&mut *self.directories.lock().unwrap_or_else(PoisonError::into_inner));
@@ -87,8 +91,8 @@ impl Copying<'_> {
         self.change_each(remote, report).await;
     }
 
-    /// Sends changes of entries in the cluster. One that another client deleted meanwhile needs none. Returns how many
-    /// were carried out.
+    /// Sends `changes` to the cluster in batches, and returns how many succeeded. It is not an error if another client
+    /// has deleted an entry in the meantime.
     pub(super) async fn change_each(&self, changes: Vec<(Operation, Location)>, report: &mut Report) -> u64 {
         let mut done = 0;
         for changes in changes.chunks(MAX_CHANGES) {
@@ -127,7 +131,8 @@ impl Copying<'_> {
                     }
                 }
                 Location::Remote(place) => {
-                    // The servers would follow a link that has taken the file's place.
+                    // Require the compared version. If a symbolic link has replaced the file, the servers would
+                    // otherwise change the link's target.
                     let target = Some(place.target.clone());
                     let require = Operation::Require(Require { target, version });
                     remote.push(([require, set_attributes(place, attributes)], location));
@@ -142,6 +147,7 @@ impl Copying<'_> {
             let all = changes.iter().flat_map(|(operations, _)| operations.clone());
             let results = match client.change_all(all.collect()).await {
                 Ok(_) => continue,
+                // One refused change fails the whole batch, so retry each file separately.
                 Err(error) if error.is_user_mistake() => {
                     join_all(changes.iter().map(|(each, _)| client.change_all(each.to_vec()))).await
                 }

@@ -1,6 +1,8 @@
-//! Compares two trees for `sync`, and lists what has to be done.
+//! Compares two trees for `sync`, and produces the plan of copies, deletions and attribute changes. The header of
+//! `sync.rs` explains the algorithm.
 //!
-//! Invariant: nothing is deleted because its source could not be read, or because it is excluded, unless that is asked for.
+//! Invariant: a destination entry is never deleted just because its source could not be read. An excluded entry is
+//! deleted only with `--delete-excluded`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +18,7 @@ use crate::shared::failure::Failure;
 use crate::shared::local::Kind;
 use crate::shared::walk;
 
-/// How two trees are compared.
+/// The options for comparing a source tree with a destination tree.
 pub(super) struct Comparison<'a> {
     pub(super) copying: &'a Copying<'a>,
     pub(super) checksum: bool,
@@ -31,20 +33,20 @@ pub(super) struct Pair {
     pub(super) to: Location,
     pub(super) new: Found,
     pub(super) old: Found,
-    /// For the filter.
+    /// The entry's path from the root of the copy, which the filter matches its patterns against.
     pub(super) way: String,
 }
 
-/// What has to be done in some directories.
+/// The work that makes the destination, or a part of it, equal to the source.
 #[derive(Default)]
 pub(super) struct Plan {
     pub(super) copies: Vec<Task>,
     pub(super) deletes: Vec<(Location, Kind)>,
-    /// The directories that exist and change, those above first.
+    /// The existing destination directories whose entries or attributes will change, parents first.
     pub(super) directories: Vec<Pair>,
     pub(super) files: Vec<FileChange>,
     pub(super) unchanged: u64,
-    /// What cannot be copied.
+    /// The entries that cannot be copied, with their errors.
     pub(super) problems: Done,
 }
 
@@ -82,7 +84,7 @@ impl Comparison<'_> {
         let copying = self.copying;
         pair.to = pair.to.entered(&pair.old);
         if pair.to.is_local() && pair.old.mode & 0o500 != 0o500 && !self.dry_run {
-            // Its owner could not list it.
+            // The directory's mode does not let its owner list it, so add those permissions first.
             copying.prepare(&pair.to, None, &pair.new).await?;
         }
         let (there, here) = futures::try_join!(
@@ -138,14 +140,15 @@ impl Comparison<'_> {
                 Err(failure) => plan.problems.failed.push((to.shown(), failure)),
             }
         }
-        // Each change in a directory changes its time.
+        // Adding or deleting an entry changes the directory's modification time, which must then be set again.
         if !self.has_same_attributes(&pair) || !plan.copies.is_empty() || !plan.deletes.is_empty() {
             plan.directories.push(pair);
         }
         Ok((plan, below))
     }
 
-    /// What may be deleted of an entry of the destination, and whether that is all of it. A directory stays with what is excluded.
+    /// Returns the parts of a destination entry that `--delete` may remove, and whether they cover the whole entry.
+    /// Excluded entries are kept, and so are the directories that contain them.
     async fn unprotected(
         &self,
         to: Location,
@@ -193,7 +196,8 @@ impl Comparison<'_> {
             way,
         } = pair;
         match (new.kind, old.kind) {
-            // A change of attributes would also change the other names of a file, or what a link points to.
+            // Only a file with a single name is updated in place. For a hard or symbolic link, the update would also
+            // affect the file's other names or the link's target.
             (Kind::File, _) if same && !old.has_hard_links => {
                 plan.unchanged += 1;
                 plan.files.push(FileChange {
@@ -246,14 +250,15 @@ impl Comparison<'_> {
         }
         let digest = async |files: &Files, location: &Location, found: &Found| match location {
             Location::Local(local) => md5_of_local(local).await,
-            // A file that a mount wrote, or that was changed in part. A copy inside the cluster costs less than a read.
+            // A file has no stored MD5 if a mount wrote it or if it was partly changed, so read it to compute one.
+            // Between two cluster paths, copying the file again is cheaper than reading it.
             Location::Remote(place) if found.md5.is_empty() && (from.is_local() || to.is_local()) => {
                 let read = files.read_to(&place.path, io::sink(), place.path.as_ref(), &|_| ());
                 Ok(read.await?.md5)
             }
             Location::Remote(_) => Ok(found.md5.clone()),
         };
-        // A copy that cannot be read is replaced.
+        // An unreadable destination file counts as different, so it is replaced.
         let (new, old) = (
             digest(self.copying.source, from, new).await?,
             digest(self.copying.target, to, old).await.unwrap_or_default(),

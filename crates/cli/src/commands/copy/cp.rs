@@ -20,25 +20,26 @@ use crate::shared::{content, glob};
 
 /// Copy files and directories to, from and inside the cluster
 ///
-/// Write paths in the cluster as minfs:/path, for example `minfs cp -r docs minfs:/docs` or `minfs cp -r
-/// minfs:/docs out`.
+/// Write paths in the cluster as minfs:/path, for example `minfs cp -r docs minfs:/docs` or
+/// `minfs cp -r minfs:/docs out`.
 ///
-/// The rules are those of coreutils' cp: if DESTINATION is a directory, the copy goes into it; if it does
-/// not exist, the copy gets this name. `docs/.` means the content of docs. Permissions, modification times and
-/// symbolic links are kept.
+/// The command follows the rules of GNU cp: if DESTINATION is a directory, the copy goes into it; if DESTINATION does
+/// not exist, the copy gets that name. `docs/.` means the content of docs. Permissions, modification times and symbolic
+/// links are preserved.
 ///
-/// Inside the cluster no data is moved: both files have the same blocks. A directory is copied as it was at one
-/// moment, also while others change it.
+/// A copy inside the cluster moves no data, because both files share the same blocks. It captures a directory as it was
+/// at a single point in time, even while other clients change it.
 ///
-/// If a file cannot be copied, the others are still copied; the exit code is that of the first error.
-/// A pipe or device is streamed if you name it, and is an error in a directory. Links below DESTINATION are never
-/// followed.
+/// If a file cannot be copied, the command continues with the other files, and exits with the code of the first error.
+/// A pipe or device is streamed if you give it as an argument, but is an error if it is found inside a directory.
+/// Symbolic links below DESTINATION are never followed.
 #[derive(Debug, Args)]
 pub(crate) struct Cp {
     /// Copy directories and everything below them; symbolic links stay links
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
-    /// Like -r, and keep the whole mode, also of what exists already; as root, keep owners
+    /// Like -r, but also copy all mode bits, even onto files and directories that already exist. When run as root, also
+    /// preserve owners
     #[arg(short, long)]
     archive: bool,
     /// Do not replace existing files
@@ -50,12 +51,12 @@ pub(crate) struct Cp {
     at_once: AtOnce,
     #[command(flatten)]
     at: At,
-    /// What to copy, and as the last argument the destination
+    /// The paths to copy, followed by the destination
     #[arg(required = true, num_args = 2.., value_names = ["SOURCE", "DESTINATION"])]
     pub(crate) places: Vec<OsString>,
 }
 
-/// Replaces the patterns in cluster paths.
+/// Expands the wildcards in those `sources` that are cluster paths.
 async fn expand(client: &Client, sources: &[OsString]) -> Result<Vec<OsString>, Failure> {
     let mut expanded = Vec::new();
     for source in sources {
@@ -66,7 +67,8 @@ async fn expand(client: &Client, sources: &[OsString]) -> Result<Vec<OsString>, 
         match glob::expand(client, &[path]).await {
             Ok(found) => expanded.extend(found.iter().map(|path| format!("{REMOTE}{path}").into())),
             Err(failure) if failure.is_cluster_unavailable() => return Err(failure),
-            // As a path it fails by itself, and stops no other source.
+            // Keep the pattern as a literal path. It then fails later on its own, and the other sources are still
+            // copied.
             Err(_) => expanded.push(source.clone()),
         }
     }
@@ -137,7 +139,8 @@ impl Cp {
     }
 }
 
-/// A file must not replace the copy of another source. `made` has, for each destination, its source and that source's kind.
+/// Drops a task whose source was given twice, and refuses a task that would overwrite the copy of another source.
+/// `made` maps each destination planned so far to its source and the source's kind.
 fn unless_repeated(
     task: Task,
     made: &mut HashMap<String, (Location, Kind)>,
@@ -161,7 +164,8 @@ fn unless_repeated(
 }
 
 impl Copying<'_> {
-    /// Decides where one source goes. `there`: what `to` leads to. A directory has been entered.
+    /// Builds the task for one source argument. `there` is the kind of entry at `to`, after following links. If it is a
+    /// directory, the caller must have applied `Location::entered` to it.
     pub(super) async fn plan(
         &self,
         from: &PathArgument,
@@ -192,12 +196,13 @@ impl Copying<'_> {
             (_, Kind::File | Kind::Special) => (to.location.clone(), There::Named),
         };
         if let (Location::Remote(from), Location::Remote(to)) = (&mut source, &target) {
-            // The servers copy a link as a link.
+            // Resolve the links here, because the servers would copy a link itself instead of following it.
             let real = self.real_paths.of(client, &from.path, follow).await?;
             if client.moment() == Moment::PRESENT {
                 let is_entered = to.target.path.is_empty();
                 let to = self.real_paths.of(client, &to.path, is_entered).await?;
-                // A link must not replace what it points to. One that leads nowhere cannot.
+                // The copy of a link must not overwrite the link's own target. A link that cannot be resolved poses no
+                // such risk.
                 let followed = self
                     .real_paths
                     .of(client, &real, found.kind == Kind::Symlink)

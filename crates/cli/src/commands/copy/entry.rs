@@ -25,12 +25,13 @@ impl Copying<'_> {
 
     async fn copy_entry(&self, task: &mut Task) -> Result<Done, Failure> {
         if let Location::Remote(to) = &task.to {
-            // By inodes the servers would take a path that is too long to be read.
+            // Check the length of the full path. Requests name the entry by its parent's inode, so the servers would
+            // accept an entry whose path is too long to read it back.
             clean(&to.path)?;
         }
         match (&task.from, &task.to) {
             (Location::Remote(from), Location::Remote(to)) if self.inside => {
-                // Each has many requests under way.
+                // A copy inside the cluster sends many concurrent requests, so it counts as a large file.
                 match self.large_files.acquire().await {
                     Ok(_permit) => Box::pin(self.copy_inside(&task.found, &from.path, to, &task.way)).await,
                     Err(_stopped) => Ok(Done::default()),
@@ -48,7 +49,7 @@ impl Copying<'_> {
         let size = task.found.size;
         let is_large = size > MAX_BLOCK_BYTES as u64;
         let Ok(_permit) = self.large_files.acquire_many(is_large.into()).await else {
-            // The whole copy has stopped, and its report says so.
+            // The semaphore is closed because the whole copy has stopped. The report already records that.
             return Ok(Done::default());
         };
         self.progress.name(&printable(name_of(&task.from.shown())));
@@ -65,13 +66,13 @@ impl Copying<'_> {
                 task.from.shown()
             ))),
         };
-        // The bar expected the whole file, also if it was skipped or could not be copied.
+        // The progress bar's total includes the whole file, so advance it even if the file was skipped or failed.
         let size = i64::try_from(size).unwrap_or(i64::MAX);
         self.progress.moved(size.saturating_sub(moved.into_inner()));
         done
     }
 
-    /// What is at the destination itself.
+    /// Returns the entry that exists at the task's destination, without following a symbolic link there.
     async fn there(&self, task: &Task) -> Result<Option<Found>, Failure> {
         match &task.there {
             There::Named => task.to.itself().stat(self.target.client()).await,
@@ -220,17 +221,18 @@ impl Copying<'_> {
             let same = Task::new(from, to, task.found.clone(), task.there.clone()).by(task.way.clone());
             done.below.push(Task { rest, ..same });
         }
-        // The last entry leaves the stack first.
+        // The tasks go onto a stack, so reverse them to process them in listing order.
         done.below.reverse();
         Ok(done)
     }
 
-    /// Creates the copy of a directory, unless a directory is there; a link to one is not enough. Returns it, and what is known
-    /// of the names in it.
+    /// Creates the destination directory, or reuses an existing one. A symbolic link to a directory is not accepted.
+    /// Returns the directory's location and what is known about its entries.
     async fn make(&self, to: &Location, source: &Found) -> Result<(Location, There), Failure> {
         let made = match to {
             Location::Local(local) => {
-                // The permissions of the group are not for the group that it has until the end.
+                // If owners are preserved, the directory gets its final group only at the end. Keep it private until
+                // then, so that the wrong group gets no access.
                 let mode = if self.owners { 0 } else { source.mode };
                 if !blocking(local, move |it| local_tree::make_directory(it, mode)).await? {
                     self.prepare(to, None, source).await?;
@@ -248,13 +250,14 @@ impl Copying<'_> {
             }
         };
         let mut attributes = source.attributes(self.owners);
-        // In the cluster it has its mode already, and may have inherited the setgid bit.
+        // A directory in the cluster got its mode when it was created. Setting the mode again would clear an inherited
+        // setgid bit.
         attributes.mode.take_if(|_| !made.is_local() && !self.archive);
         self.set_at_end(&made, attributes);
         Ok((made, There::Seen(None)))
     }
 
-    /// The same in the cluster, when the name is taken.
+    /// Prepares an existing directory in the cluster as the destination. Fails if the entry at `to` is not a directory.
     async fn reuse(&self, to: &Location, source: &Found) -> Result<(Location, There), Failure> {
         let there = to.stat(self.target.client()).await?;
         let Some(there) = there.filter(|there| there.kind == Kind::Directory) else {

@@ -1,7 +1,8 @@
-//! `--exclude` and `--include`, with the rules of rsync: the first pattern that matches decides, and nothing below an excluded
-//! directory is looked at.
+//! Implements `--exclude` and `--include` with the rules of rsync: the first matching pattern decides, and excluded
+//! directories are not entered.
 //!
-//! A pattern is compared with the *way* to an entry: its path from the top of the copy, with a slash at the beginning.
+//! Patterns are matched against an entry's path from the root of the copy, with a leading slash. The code calls this
+//! path `way`.
 
 use std::ffi::OsString;
 use std::io::{self, Read};
@@ -16,7 +17,7 @@ use crate::shared::failure::{Failure, local_failure};
 use crate::shared::local::Kind;
 use crate::shared::pattern::{WILDCARDS, translate, whole};
 
-/// The name of each option, that of its value, and its help.
+/// The name, the value placeholder and the help text of each filter option.
 const OPTIONS: [(&str, &str, &str); 4] = [
     (
         "exclude",
@@ -106,7 +107,7 @@ impl Patterns {
     }
 }
 
-/// A file with patterns. Like names, they may have any bytes.
+/// Reads a file of patterns, or stdin for `-`. Like file names, patterns need not be valid UTF-8.
 fn read(file: &OsString) -> io::Result<String> {
     let mut bytes = Vec::new();
     match file == "-" {
@@ -119,7 +120,7 @@ fn read(file: &OsString) -> io::Result<String> {
     }
 }
 
-/// Says which entries are left out.
+/// The ordered rules that decide which entries a copy skips.
 #[derive(Debug, Default)]
 pub(super) struct Filter(Vec<Rule>);
 
@@ -127,7 +128,7 @@ pub(super) struct Filter(Vec<Rule>);
 struct Rule {
     includes: bool,
     only_directories: bool,
-    /// For the way to an entry.
+    /// The pattern, as a regular expression for an entry's path from the root of the copy.
     regex: Regex,
 }
 
@@ -144,7 +145,7 @@ impl Filter {
             _ => (includes, line),
         };
         if let Some(directory) = pattern.strip_suffix("/***") {
-            // The directory itself, and all that is below it.
+            // As in rsync, `dir/***` matches the directory itself as well as everything below it.
             self.0.push(Rule::new(&format!("{directory}/"), includes, true)?);
         }
         self.0
@@ -156,7 +157,8 @@ impl Filter {
         self.0.is_empty()
     }
 
-    /// The way to `name` in the directory at `way`. Without rules nobody looks at it, so it takes no memory.
+    /// Appends `name` to the path `way`. If the filter has no rules, the path is never used, so this returns an empty
+    /// string to save memory.
     pub(super) fn below(&self, way: &str, name: &str) -> String {
         match self.is_empty() {
             true => String::new(),

@@ -1,4 +1,4 @@
-//! What a copy finds at a path.
+//! The type and attributes of an entry, in a form that is common to local entries and cluster entries.
 
 use minfs_client::proto::modes::plain_mode;
 use minfs_client::{AttributeChange, Node};
@@ -7,32 +7,36 @@ use crate::shared::failure::Failure;
 use crate::shared::local::Kind;
 use crate::shared::output::hard_links;
 
-/// A name in a directory, as the cluster has it, and what is there.
+/// One entry of a directory listing: its name in the cluster's escaped form, and its attributes or the error from
+/// reading them.
 pub(super) type Listed = (String, Result<Found, Failure>);
 
 /// A file, directory or link, local or in the cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Found {
     pub(super) kind: Kind,
-    /// In bytes. For a directory in the cluster: of everything below it; for a local one it means nothing.
+    /// The size in bytes. For a directory in the cluster, it is the total size of the tree. For a local directory, it
+    /// is meaningless.
     pub(super) size: u64,
-    /// That for a copy without the POSIX ACL.
+    /// The mode to give to a copy. It takes into account that the source's POSIX ACL is not copied.
     pub(super) mode: u32,
     /// The user and the group.
     pub(super) owner: (u32, u32),
     pub(super) mtime_ms: i64,
-    /// The path to which a link points, as the cluster has it.
+    /// The target of a symbolic link, in the cluster's escaped form.
     pub(super) link_to: String,
-    /// The file has more names, which may be outside the tree.
+    /// Whether the file has other hard links, which may be outside the copied tree.
     pub(super) has_hard_links: bool,
-    /// Only in the cluster: the MD5 digest of a file if it is known, the inode and the version.
+    /// The MD5 digest of a file, or empty if it is unknown. This field, `inode` and `version` are set only for entries
+    /// in the cluster.
     pub(super) md5: String,
     pub(super) inode: u64,
     pub(super) version: u64,
 }
 
 impl Found {
-    /// What a copy gets: the time, the mode unless it is a link, and with `owner` the user and the group.
+    /// Returns the attributes to set on a copy of this entry: the modification time, the mode (except for a link), and,
+    /// if `owner` is set, the user and group.
     pub(super) fn attributes(&self, owner: bool) -> AttributeChange {
         AttributeChange {
             mode: (self.kind != Kind::Symlink).then_some(self.mode),

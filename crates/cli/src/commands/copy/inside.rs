@@ -10,7 +10,8 @@ use crate::shared::local::Kind;
 use crate::shared::paths::REMOTE;
 
 impl Copying<'_> {
-    /// `from` has no link on its way.
+    /// Copies a file, link or tree inside the cluster. The caller must have resolved the symbolic links in the parent
+    /// directories of `from`.
     pub(super) async fn copy_inside(
         &self,
         found: &Found,

@@ -1,6 +1,7 @@
-//! Reads and changes the entries of a local tree. All functions but [`blocking`] may block.
+//! Reads and changes the entries of a local tree. All functions except [`blocking`] may block.
 //!
-//! Invariant: each call names an entry by its open directory, and follows no link. A mode is changed only through an open file.
+//! Invariant: each system call addresses an entry relative to its open parent directory, and follows no symbolic link.
+//! A mode is changed only through an open file descriptor.
 
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
@@ -21,10 +22,10 @@ use super::found::{Found, Listed};
 use crate::shared::failure::{Failure, local_failure};
 use crate::shared::local::Kind;
 
-/// What the owner of a directory needs to change its content.
+/// The permission bits that the owner of a directory needs to change its entries.
 const OWNER: u32 = 0o700;
 
-/// Does `work` on a separate thread. Its error names `local`.
+/// Runs `work` on a blocking thread, and adds the path `local` to any error.
 pub(super) async fn blocking<T: Send + 'static>(
     local: &LocalPath,
     work: impl FnOnce(&LocalPath) -> io::Result<T> + Send + 'static,
@@ -35,7 +36,7 @@ pub(super) async fn blocking<T: Send + 'static>(
         .map_err(|error| local_failure(local.path(), error))
 }
 
-/// What is there; `None` when nothing is.
+/// Returns the attributes of the entry at `local`, or `None` if it does not exist.
 pub(super) fn stat(local: &LocalPath) -> io::Result<Option<Found>> {
     let found = match local.is_root() {
         true => fs::stat(local.path()).map(found_of).map_err(io::Error::from),
@@ -102,7 +103,7 @@ pub(super) fn list(local: &LocalPath) -> io::Result<Vec<Listed>> {
             continue;
         }
         match stat_in(&directory, name) {
-            // It was deleted meanwhile.
+            // The entry was deleted after the directory was read.
             Err(error) if error.kind() == io::ErrorKind::NotFound => (),
             found => {
                 let path = local.path().join(name);
@@ -117,7 +118,8 @@ pub(super) fn list(local: &LocalPath) -> io::Result<Vec<Listed>> {
     Ok(entries)
 }
 
-/// Creates a directory with at most the permissions of `mode` for others. Returns false if one is there.
+/// Creates a directory that gives its owner full access, and other users at most the permissions in `mode`. Returns
+/// false if the directory already exists.
 pub(super) fn make_directory(local: &LocalPath, mode: u32) -> io::Result<bool> {
     if local.is_root() {
         return Ok(false);
@@ -130,8 +132,9 @@ pub(super) fn make_directory(local: &LocalPath, mode: u32) -> io::Result<bool> {
     }
 }
 
-/// Lets the owner of a directory change its content, and takes from others what `allowed` does not give them. Returns the
-/// mode that it had, if that was changed. A directory of another user stays as it is: each change in it reports its own error.
+/// Gives the owner full access to a directory, and removes the permissions of other users that are not in `allowed`.
+/// Returns the previous mode if it was changed. Failures, as for another user's directory, are ignored: each later
+/// change in that directory reports its own error.
 pub(super) fn unlock(local: &LocalPath, allowed: u32) -> Option<u32> {
     let (directory, had) = open_for_attributes(local, Kind::Directory).ok()?;
     let mode = had & (allowed | 0o7000) | OWNER;
@@ -143,7 +146,8 @@ pub(super) fn set_attributes(local: &LocalPath, kind: Kind, attributes: &Attribu
     files::set_attributes(&open_for_attributes(local, kind)?.0, attributes)
 }
 
-/// Opens a file or directory, also if its mode forbids that to its owner. Also returns the mode that it had.
+/// Opens a file or directory, first granting its owner read access if necessary. Returns the open file and its original
+/// mode.
 fn open_for_attributes(local: &LocalPath, kind: Kind) -> io::Result<(File, u32)> {
     match local.open() {
         #[cfg(target_os = "linux")]
@@ -161,7 +165,8 @@ fn open_for_attributes(local: &LocalPath, kind: Kind) -> io::Result<(File, u32)>
     }
 }
 
-/// The mode of an open entry, if it may be changed: another name of a file may be outside the tree.
+/// Returns the mode of an open entry. Fails if the entry is not of the expected `kind`, or is a file with other hard
+/// links, since those may be outside the tree.
 fn mode_of(file: &File, kind: Kind) -> io::Result<u32> {
     let there = file.metadata()?;
     match Kind::of(there.file_type()) == kind && (there.is_dir() || there.nlink() <= 1) {
@@ -170,7 +175,8 @@ fn mode_of(file: &File, kind: Kind) -> io::Result<u32> {
     }
 }
 
-/// Returns the mode that it had. `chmod` by name would follow a link, and `fchmod` does not take a handle without read access.
+/// Grants the owner read access to an entry, and returns the previous mode. The change goes through `/proc/self/fd`,
+/// because `chmod` by name would follow a link, and `fchmod` rejects an `O_PATH` descriptor.
 #[cfg(target_os = "linux")]
 fn let_owner_read(local: &LocalPath, kind: Kind) -> io::Result<u32> {
     use std::os::fd::AsRawFd;
@@ -190,8 +196,8 @@ fn let_owner_read(local: &LocalPath, kind: Kind) -> io::Result<u32> {
     Ok(had)
 }
 
-/// Creates a symbolic link. With `replace` it takes the place of anything but a directory, in one step. Returns false if
-/// something is there and stays.
+/// Creates a symbolic link. If `replace` is set, the link atomically replaces any existing entry except a directory.
+/// Returns false if an existing entry was kept.
 pub(super) fn make_link(local: &LocalPath, link: &Found, owner: bool, replace: bool) -> io::Result<bool> {
     static TEMPORARY: AtomicU64 = AtomicU64::new(0);
     let (directory, name) = local.open_parent()?;
@@ -229,7 +235,7 @@ pub(super) fn make_link(local: &LocalPath, link: &Found, owner: bool, replace: b
     Ok(true)
 }
 
-/// Deletes an entry with everything below it, also in read-only directories. Goes on after an error, and returns the first.
+/// Deletes an entry recursively, including read-only directories. Continues after errors, and returns the first error.
 pub(super) fn delete(local: &LocalPath, kind: Kind) -> Result<(), Failure> {
     enum Step {
         Empty,

@@ -1,7 +1,9 @@
-//! Local paths and cluster paths, and what is there. As in coreutils' `cp`, the end of an argument matters.
+//! A common interface to local paths and cluster paths. As in GNU `cp`, a trailing `/` or `/.` changes the meaning of
+//! an argument.
 //!
-//! Invariant: links are followed in what the user typed, and nowhere below a destination. There, a local entry is opened from
-//! the open root, and an entry in the cluster is named by the inode of its directory.
+//! Invariant: symbolic links are followed in the paths that the user typed, but never below a destination. Below a
+//! destination, a local entry is opened relative to the open root directory, and a cluster entry is addressed by the
+//! inode of its parent.
 
 use std::ffi::OsStr;
 use std::io;
@@ -26,13 +28,13 @@ pub(super) enum Location {
     Remote(Place),
 }
 
-/// A path as it was given.
+/// A parsed source or destination argument.
 #[derive(Debug)]
 pub(super) struct PathArgument {
     pub(super) location: Location,
-    /// The path ends with a slash or means a content, so it must be a directory.
+    /// Whether the path must be a directory, because it ends with `/`, `.` or `..`.
     pub(super) directory: bool,
-    /// See [`names_content`].
+    /// Whether the path means the directory's content instead of the directory itself, as [`names_content`] decides.
     pub(super) content: bool,
 }
 
@@ -72,7 +74,7 @@ impl Location {
         }
     }
 
-    /// Another text for each path. That of a directory sorts before those below it.
+    /// Returns a map key that is unique to this path. A directory's key sorts before the keys of the entries below it.
     pub(super) fn key(&self) -> String {
         match self {
             Location::Local(local) => escape(local.path().as_os_str()),
@@ -84,7 +86,7 @@ impl Location {
         matches!(self, Location::Local(_))
     }
 
-    /// `name` is a name as the cluster has it.
+    /// Returns the location of the entry `name` in this directory. `name` is in the cluster's escaped form.
     pub(super) fn child(&self, name: &str) -> Self {
         match self {
             Location::Local(local) => Location::Local(local.join(&unescape(name))),
@@ -92,7 +94,7 @@ impl Location {
         }
     }
 
-    /// The last part of the path, as the cluster has it.
+    /// Returns the last component of the path, in the cluster's escaped form.
     pub(super) fn name(&self) -> String {
         match self {
             Location::Remote(place) => name_of(&place.path).to_string(),
@@ -100,7 +102,7 @@ impl Location {
         }
     }
 
-    /// For an argument: the entry itself, also if it is a link.
+    /// Returns a location for this argument that does not follow a symbolic link in the last component.
     pub(super) fn itself(&self) -> Self {
         match self {
             Location::Local(local) => Location::Local(LocalPath::entry(&local.path())),
@@ -108,7 +110,8 @@ impl Location {
         }
     }
 
-    /// For an argument that is written to: what is below it stays there, whatever its path comes to mean.
+    /// Opens the root of a local destination and keeps it open. Later writes then go into that directory, even if it is
+    /// renamed or its path is replaced by a link.
     pub(super) async fn held(self) -> Result<Self, Failure> {
         match &self {
             Location::Local(local) => Ok(Location::Local(blocking(local, |it| it.clone().held()).await?)),
@@ -116,7 +119,8 @@ impl Location {
         }
     }
 
-    /// The directory that was found here, to write into it.
+    /// Returns a location for writing into the directory `found`. In the cluster, that location addresses the directory
+    /// by its inode.
     pub(super) fn entered(&self, found: &Found) -> Self {
         match self {
             Location::Local(_) => self.clone(),
@@ -124,7 +128,7 @@ impl Location {
         }
     }
 
-    /// What is there; `None` when nothing is.
+    /// Returns the attributes of the entry at this location, or `None` if it does not exist.
     pub(super) async fn stat(&self, client: &Client) -> Result<Option<Found>, Failure> {
         match self {
             Location::Remote(place) => found(client.stat_link(place.target.clone()).await),
@@ -132,7 +136,7 @@ impl Location {
         }
     }
 
-    /// For an argument: what it leads to.
+    /// Returns the attributes of the entry that a command-line argument refers to, following symbolic links.
     pub(super) async fn stat_followed(&self, client: &Client) -> Result<Option<Found>, Failure> {
         match self {
             Location::Remote(place) => found(client.stat(place.target.clone()).await),
@@ -162,7 +166,7 @@ impl Location {
         Error::from(refusals::not_a_directory(self.shown())).into()
     }
 
-    /// Why a pipe, socket or device in a tree is not copied.
+    /// Returns the error for a pipe, socket or device that was found in a tree and cannot be copied.
     pub(super) fn special(&self) -> Failure {
         let why = io::Error::other("a pipe, socket or device is copied only through a mount");
         local_failure(self.shown(), why)
@@ -173,12 +177,12 @@ fn found(node: Result<Node, Error>) -> Result<Option<Found>, Failure> {
     Ok(existing(node)?.map(Found::from))
 }
 
-/// The kind of a listed entry, for a filter. What cannot be read counts as a file.
+/// Returns the kind of a listed entry for the filter. An unreadable entry is treated as a file.
 pub(super) fn kind_of(found: &Result<Found, Failure>) -> Kind {
     found.as_ref().map_or(Kind::File, |found| found.kind)
 }
 
-/// A node in the listing of `directory`.
+/// Converts one entry from the cluster's listing of `directory`, and validates its name.
 pub(super) fn listed(directory: &str, node: Node) -> Listed {
     (
         node.name.clone(),
@@ -186,7 +190,7 @@ pub(super) fn listed(directory: &str, node: Node) -> Listed {
     )
 }
 
-/// A wrong name from a server must not lead to a write outside the directory.
+/// Rejects names such as `..` in a server's listing, which could cause a write outside the destination directory.
 pub(super) fn check_name(directory: &str, node: &Node) -> Result<(), Failure> {
     let name = node.name.as_str();
     if name.is_empty() || name == "." || name == ".." || name.contains('/') {
@@ -196,7 +200,7 @@ pub(super) fn check_name(directory: &str, node: &Node) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where a file goes that replaces `there`.
+/// Builds the upload destination for a file at `place`. `there` is the existing entry that the file replaces, if any.
 pub(super) fn destination(place: &Place, there: Option<&Found>) -> Destination {
     let seen = there.map(|there| Node {
         version: there.version,

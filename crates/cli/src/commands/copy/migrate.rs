@@ -22,20 +22,20 @@ use crate::shared::progress::Progress;
 
 /// Copy a tree from a cluster of the older MinFS server, written in Go, to the same path in this cluster
 ///
-/// `minfs migrate --from old-server:9090` copies everything and changes nothing in the old cluster. Every
-/// file is read back and compared before it appears. You can run it again after an interruption, or to
-/// copy changes: files with the same size and content are not copied again. Files that cannot be copied
-/// are listed; the exit code is that of the first error.
+/// `minfs migrate --from old-server:9090` copies everything, and changes nothing in the old cluster. Each copy is read
+/// back and verified before it becomes visible. You can run the command again to resume after an interruption, or to
+/// copy later changes: files with the same size and content are skipped. The command lists the files that it could not
+/// copy, and exits with the code of the first error.
 #[derive(Debug, Args)]
 pub(crate) struct Migrate {
     /// Addresses of the old cluster's MetaServers, host:port[,host:port…]
     #[arg(long, value_name = "ADDRESSES")]
     from: String,
-    /// Replace files that have other content in this cluster; without this option they are errors (exit
-    /// code 4)
+    /// Overwrite files that already exist in this cluster with different content. Without this option, such files are
+    /// errors (exit code 4)
     #[arg(long)]
     replace: bool,
-    /// Maximum number of files, and of blocks, in transfer at once
+    /// Maximum number of files, and of blocks, to transfer in parallel
     #[arg(short, long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
     #[command(flatten)]
@@ -52,13 +52,13 @@ impl Migrate {
         let path = clean(&self.path)?;
         let options = Options {
             timeout: client.timeout(),
-            // To answer the size of a directory, the first server reads the whole tree below it.
+            // Allow slow answers: the old Go server reads a whole tree to compute the size of a directory.
             attempt_timeout: client.timeout(),
             legacy_server: true,
             ..Options::default()
         };
         let old = Client::connect(Source::Servers(servers(&self.from, META_SERVER)?), options).await?;
-        // Followers of the first server can lack recent changes.
+        // Read from the leader, because followers of the old Go server can lack recent changes.
         old.prefer_leader().await;
         let source = TransferOptions {
             jobs: at_once.large(),
@@ -97,8 +97,8 @@ impl Migrate {
 }
 
 impl Copying<'_> {
-    /// Whether the file was copied before. A file with other content may be newer: it is an error, unless it
-    /// must be replaced.
+    /// Returns whether the destination already has the same content as the source. Different content is an error unless
+    /// `replace` is set, because the destination may be the newer file.
     pub(super) async fn is_copied(
         &self,
         task: &Task,

@@ -1,21 +1,24 @@
 //! `cp`, `sync` and `migrate`: copy files and trees to, from and inside the cluster, several files at once.
 //!
-//! An entry is copied after its directory was created; there is no other order. The work list is a stack. When a file
-//! cannot be copied, the others are still copied. When the MetaServers do not answer, no further copy starts.
+//! Each of the three commands builds a list of `Task`s and passes it to `Copying::run`, which is the place to begin
+//! reading. The task for a directory creates that directory, and pushes a task for each of its entries onto a stack.
+//! Apart from that, entries are copied in no particular order. When a file cannot be copied, the other files are still
+//! copied. When the MetaServers do not answer, no further task starts.
 //!
-//! Invariants: nothing outside the destination is changed (see `location`), and each entry that does not arrive is a failure
-//! in the report.
+//! Invariants: nothing outside the destination is changed (see `location`), and the report lists a failure for every
+//! entry that could not be copied.
 //!
-//! - `cp`: where each source goes
-//! - `sync`, `compare`: copy what differs
-//! - `migrate`: copies from another cluster
-//! - `entry`: copies one file, link or directory
-//! - `filter`: what is left out
-//! - `inside`: copies trees inside the cluster without moving data
-//! - `attributes`: of directories, and of files whose content stays
-//! - `location`: local paths and cluster paths. `real_path`: cluster paths without links
-//! - `local_tree`: the system calls for local entries
-//! - `report`: the result of a copy
+//! - `cp` decides where each source goes.
+//! - `sync` and `compare` find the differences between two trees, and copy only those.
+//! - `migrate` copies from another cluster.
+//! - `entry` copies one file, link or directory.
+//! - `filter` implements `--exclude` and `--include`.
+//! - `inside` copies trees inside the cluster without moving data.
+//! - `attributes` updates the attributes of directories, and of files whose content is unchanged.
+//! - `location` and `found` give local entries and cluster entries a common form.
+//! - `real_path` resolves the symbolic links in cluster paths.
+//! - `local_tree` makes the system calls for local entries.
+//! - `report` collects and prints the result.
 
 mod attributes;
 mod compare;
@@ -57,10 +60,10 @@ use crate::shared::local::Kind;
 use crate::shared::options::Bandwidth;
 use crate::shared::progress::Progress;
 
-/// How much is in transfer at once.
+/// The options that limit the concurrency and the bandwidth of a copy.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct AtOnce {
-    /// Maximum number of files, and of blocks, in transfer at once (default: 8, and 64 files of up to 256 KiB)
+    /// Maximum number of files, and of blocks, to transfer in parallel (default: 8, or 64 for files of up to 256 KiB)
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
     #[command(flatten)]
@@ -68,17 +71,19 @@ pub(crate) struct AtOnce {
 }
 
 impl AtOnce {
-    /// What reads the sources of a copy, or writes its destinations. Only one of the two moves content.
+    /// Creates the transfer client for one side of a copy. Each side gets the full limits, because only one side
+    /// transfers content.
     fn transfers(self, client: &Client) -> Files {
         self.bandwidth.limit(content::files(client, self.large()))
     }
 
-    /// Large files, and their blocks. They take the memory.
+    /// Returns how many large files, and how many blocks, may be in transfer at once. This limit bounds the memory use.
     fn large(self) -> usize {
         self.jobs.unwrap_or(8).into()
     }
 
-    /// All files. Small ones share requests and flushes, so many are much faster than few.
+    /// Returns how many files of any size may be in transfer at once. The default is high, because concurrent small
+    /// files share requests and disk flushes.
     fn files(self) -> usize {
         self.jobs.unwrap_or(64).into()
     }
@@ -89,13 +94,14 @@ impl AtOnce {
 struct Task {
     from: Location,
     to: Location,
-    /// What is at `from`.
+    /// The type and attributes of the source entry.
     found: Found,
-    /// What is at `to`. With `rest`: at each name in it.
+    /// What is known to exist at `to`. If `rest` is set, this describes the entries inside `to` instead.
     there: There,
-    /// The directory exists at `to`, and some of its names were read. These are the others.
+    /// The remaining pages of the source directory's listing. If set, the task continues a directory that already
+    /// exists at `to`.
     rest: Option<Pages>,
-    /// For the [`Filter`].
+    /// The entry's path from the root of the copy, which the [`Filter`] matches its patterns against.
     way: String,
 }
 
@@ -123,10 +129,12 @@ impl Task {
 /// What is known of the destination of a task.
 #[derive(Debug, Clone)]
 enum There {
-    /// The user has named this file. A link is followed, and a pipe or device is written to.
+    /// The user gave this destination on the command line. So a symbolic link there is followed, and a pipe or device
+    /// is written to.
     Named,
     Unknown,
-    /// What a listing has shown, or nothing in a new directory. It may have changed since.
+    /// The entry that a listing showed at the destination, or `None` if there was none or the directory is new. The
+    /// destination may have changed since.
     Seen(Option<Box<Found>>),
 }
 
@@ -143,25 +151,25 @@ enum Existing {
 
 /// One run of `cp`, `sync` or `migrate`.
 struct Copying<'a> {
-    /// The clusters of remote sources and of remote destinations.
+    /// The client that reads sources in a cluster. `target` is the client that writes destinations in a cluster.
     source: &'a Files,
     target: &'a Files,
-    /// Both are the same cluster.
+    /// Whether `source` and `target` belong to the same cluster.
     inside: bool,
     existing: Existing,
     filter: Filter,
-    /// Every entry gets the whole mode of its source, also one that exists.
+    /// Whether every destination entry gets all mode bits of its source, even if the entry already exists.
     archive: bool,
-    /// And its user and its group.
+    /// Whether every destination entry gets the owner and group of its source.
     owners: bool,
-    /// The most tasks at once.
+    /// The maximum number of concurrent tasks.
     jobs: usize,
     /// A permit for each large file in transfer.
     large_files: Semaphore,
     progress: Progress,
     /// The attributes that directories get at the end, by [`Location::key`].
     directories: Mutex<BTreeMap<String, (Location, AttributeChange)>>,
-    /// At the moment of the source.
+    /// Resolves symbolic links in cluster paths, as of the point in time at which the source is read.
     real_paths: RealPaths,
 }
 
@@ -189,7 +197,8 @@ impl<'a> Copying<'a> {
         }
     }
 
-    /// Keeps what `rsync -a` keeps.
+    /// Makes the copy preserve the attributes that `rsync -a` preserves. Owners are preserved only when root runs the
+    /// command.
     fn archiving(self) -> Self {
         Self {
             archive: true,
@@ -229,7 +238,7 @@ impl<'a> Copying<'a> {
             };
             match done {
                 Ok(done) => {
-                    // A tree inside the cluster names its entries itself.
+                    // For a tree inside the cluster, `copy_tree` has already printed each copied entry.
                     if done.files + done.directories > 0 && !(task.is_directory() && self.is_inside(&task)) {
                         self.progress.detail(|| format!("copied {}", task.to.shown()));
                     }

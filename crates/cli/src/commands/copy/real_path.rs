@@ -1,4 +1,5 @@
-//! Cluster paths without symbolic links. Only such paths show whether one tree is inside another.
+//! Resolves the symbolic links in cluster paths, like `realpath`. A copy needs resolved paths to detect that one tree
+//! is inside another.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -8,18 +9,19 @@ use minfs_client::{Client, Error};
 
 use crate::shared::output::{join, parent_of};
 
-/// The most links on one path, as on the servers.
+/// The maximum number of symbolic links to follow in one path. The servers have the same limit.
 const MAX_LINKS: usize = 40;
 
-/// Resolves paths at one moment. Many arguments have the same directories, so each is asked for once.
+/// Resolves cluster paths, and caches each lookup, because many arguments share their parent directories.
 #[derive(Default)]
 pub(super) struct RealPaths {
-    /// What each path points to; empty if it is no link.
+    /// The link target of each path that was looked up, or an empty string if the path is not a link.
     links: Mutex<HashMap<String, String>>,
 }
 
 impl RealPaths {
-    /// The path to which the clean `path` leads. It need not exist. A link at its end is followed only with `follow`.
+    /// Returns the normalized `path` with its symbolic links resolved. The result need not exist. A link in the last
+    /// component is resolved only if `follow` is set.
     pub(super) async fn of(&self, client: &Client, path: &str, follow: bool) -> Result<String, Error> {
         let parts = |path: &str| -> Vec<String> {
             let parts = path.rsplit('/').filter(|part| !part.is_empty() && *part != ".");
@@ -79,7 +81,8 @@ impl RealPaths {
     }
 }
 
-/// The way from the directory `above` to `path`, if `path` is below it. Both are real paths.
+/// Returns `path` relative to the directory `above`, or `None` if it is not below that directory. Both paths must be
+/// free of symbolic links.
 pub(super) fn below<'p>(path: &'p str, above: &str) -> Option<&'p str> {
     let rest = path.strip_prefix(above.trim_end_matches('/'))?.strip_prefix('/');
     rest.filter(|rest| !rest.is_empty())

@@ -22,12 +22,12 @@ pub(super) struct Done {
     pub(super) unverified: bool,
     pub(super) below: Vec<Task>,
     pub(super) skipped: Skipped,
-    /// What could not be copied, with its path.
+    /// The path and the error of each entry that could not be copied.
     pub(super) failed: Vec<(String, Failure)>,
 }
 
 impl Done {
-    /// A file or link that was copied, or else kept.
+    /// Returns the result for one file or link. If `copied` is false, the existing destination was kept.
     pub(super) fn entry(copied: bool) -> Self {
         Self {
             files: u64::from(copied),
@@ -36,14 +36,14 @@ impl Done {
         }
     }
 
-    /// A pipe, socket or device in a tree does not arrive.
+    /// Records a pipe, socket or device in a tree as skipped and as a failure.
     pub(super) fn skip_special(&mut self, special: &Location) {
         self.skipped.count(Kind::Special);
         self.failed.push((special.shown(), special.special()));
     }
 }
 
-/// The JSON document.
+/// The totals and failures of a whole copy. `--json` prints this struct.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Report {
     files: u64,
@@ -59,7 +59,7 @@ pub(super) struct Report {
     failed: Vec<Problem>,
     /// Whether the copy stopped early.
     pub(super) stopped: bool,
-    /// Only of `sync`: files that were the same, and what was deleted.
+    /// The number of files that were already up to date. Only `sync` sets this field and `deleted`.
     #[serde(skip_serializing_if = "Option::is_none")]
     unchanged: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -89,7 +89,8 @@ impl Report {
         self.stopped |= failure.is_cluster_unavailable();
     }
 
-    /// The same for a failure that may be about the destination `to`.
+    /// Records a failure like `fail`. If the server's message identifies the destination `to` by inode, the message is
+    /// rewritten to show the path.
     pub(super) fn fail_at(&mut self, path: String, to: &Location, failure: &Failure) {
         self.fail(path, failure);
         if let (Location::Remote(place), Some(problem)) = (to, self.failed.last_mut()) {

@@ -1,7 +1,37 @@
-//! `sync`: makes one directory equal to another one, and copies only what differs.
+//! `minfs sync`: makes one directory equal to another one, and copies only what differs.
 //!
-//! Copies keep the modification time, so a file with the same size and time is the same file. That is also why an
-//! interrupted run can be repeated: it goes on with what is missing.
+//! Reading every file on both sides would cost as much as copying it. So every copy gets the modification time of its
+//! source, and a later run assumes that a file with the same size and modification time has the same content.
+//!
+//! A run has two phases. First, `compare.rs` lists both trees, several directories at a time, matches the entries by
+//! name, and builds a `Plan`. A directory that exists only in the source becomes a single copy task. `--dry-run` prints
+//! the plan and stops. For example:
+//!
+//! ```text
+//! name     source            destination       plan
+//! a.txt    5 bytes, 10:00    5 bytes, 10:00    nothing
+//! b.txt    5 bytes, 11:00    5 bytes, 10:00    copy
+//! c.sh     mode 755          same, mode 644    change the mode only
+//! new/     directory         -                 copy the whole tree
+//! old.txt  -                 file              delete, but only with --delete
+//! x        file              directory         error; with --delete, delete and then copy
+//! ```
+//!
+//! Second, `perform` executes the plan in this order:
+//!
+//! 1. It restricts the permissions of directories, so that new files never appear in a directory that is more open than
+//!    its source.
+//! 2. It updates the attributes of files whose content is unchanged.
+//! 3. It deletes entries, which frees the names of the entries that change their type.
+//! 4. It copies the new and changed entries.
+//! 5. It gives the directories their final attributes, because steps 3 and 4 changed their modification times.
+//!
+//! Invariant: an entry is never deleted just because its source could not be read. The command keeps no state between
+//! runs; after an interruption, the next comparison finds the remaining work.
+//!
+//! Trade-offs: a change that preserves both size and modification time goes unnoticed, unless `--checksum` compares MD5
+//! digests instead. A changed file is copied as a whole. The plan stays in memory, and grows with the number of
+//! differences.
 
 use std::ffi::OsString;
 
@@ -24,26 +54,26 @@ use crate::shared::progress::Progress;
 
 /// Make a directory equal to another one, and copy only what differs
 ///
-/// One or both of the directories are in the cluster: write them as minfs:/path. The content of SOURCE goes into
-/// DESTINATION. A file with the same size and modification time is not copied. You can run it again after an
-/// interruption: it goes on with what is missing.
+/// At least one of the directories must be in the cluster; write it as minfs:/path. The content of SOURCE goes into
+/// DESTINATION. A file is skipped if it has the same size and modification time on both sides. To resume after an
+/// interruption, run the command again.
 ///
-/// Modes, times and symbolic links are kept, and as root also owners. Links below DESTINATION are never followed. The exit
-/// code is 0 only if everything arrived.
+/// Modes, modification times and symbolic links are preserved, and so are owners when you run the command as root.
+/// Symbolic links below DESTINATION are never followed. The exit code is 0 only if there was no error for any file.
 #[derive(Debug, Args)]
 pub(crate) struct Sync {
     /// Compare the content of files by MD5, not their modification times
     #[arg(short, long)]
     checksum: bool,
-    /// Delete what is in DESTINATION and not in SOURCE; what is excluded stays
+    /// Delete entries in DESTINATION that do not exist in SOURCE. Entries that match --exclude are kept
     #[arg(long)]
     delete: bool,
-    /// Like --delete, and also delete what is excluded
+    /// Like --delete, but also delete the entries in DESTINATION that match --exclude
     #[arg(long)]
     delete_excluded: bool,
     #[command(flatten)]
     patterns: Patterns,
-    /// rsync's options for what sync always does
+    /// Accepted for compatibility with rsync; sync always behaves as if these options were given
     #[arg(short = 'a', long = "archive", short_aliases = ['r', 'l', 'p', 't', 'P'], aliases = ["recursive", "progress"])]
     #[arg(action = ArgAction::Count, hide = true)]
     _without_effect: u8,
@@ -56,7 +86,7 @@ pub(crate) struct Sync {
     at: At,
     /// The directory to copy from
     pub(crate) source: OsString,
-    /// The directory that gets the same content; it is created if it is missing
+    /// The directory to update. It is created if it does not exist
     pub(crate) destination: OsString,
 }
 
@@ -89,9 +119,10 @@ impl Sync {
             return Err(from.not_a_directory());
         }
         if let (Location::Remote(from), Location::Remote(to)) = (&mut from, &to) {
-            // The servers' copies have the owners of their sources.
+            // A copy inside the cluster always preserves owners, so compare the owners too.
             copying.owners = true;
-            // A link on the way to the source may be in the destination, and be deleted.
+            // Resolve the source path now. It may pass through a link inside the destination, which this run may
+            // delete.
             let real = copying.real_paths.of(source.client(), &from.path, true).await?;
             *from = real.as_str().into();
             if source.client().moment() == Moment::PRESENT {
@@ -139,7 +170,8 @@ impl Sync {
         self.delete || self.delete_excluded
     }
 
-    /// Refuses two real paths if the run would delete or overwrite its own source.
+    /// Fails if `from` and `to` are nested so that the run would delete or overwrite its own source. Both paths must be
+    /// free of symbolic links.
     async fn check_overlap(&self, client: &Client, from: &str, to: &str) -> Result<(), Failure> {
         let why = match (below(from, to), below(to, from)) {
             (Some(_), _) if self.deletes() => {
@@ -190,7 +222,8 @@ fn show(out: &mut Output, plan: Plan) -> Exit {
 async fn perform(copying: Copying<'_>, out: &mut Output, plan: Plan) -> Exit {
     let mut report = Report::default();
     report.add(plan.problems, &mut Vec::new());
-    // What becomes private does so before anything new is in it.
+    // Restrict the permissions of directories first, so that new files never appear in a directory that is more open
+    // than its source.
     let prepared = stream::iter(&plan.directories).map(async |pair| {
         let prepared = copying.prepare(&pair.to, Some(pair.old.mode), &pair.new).await;
         (&pair.to, prepared)
@@ -213,7 +246,7 @@ async fn perform(copying: Copying<'_>, out: &mut Output, plan: Plan) -> Exit {
     report.synced(out, rate, plan.unchanged, deleted)
 }
 
-/// Returns how many were deleted.
+/// Deletes `entries` recursively, and returns how many of them were deleted.
 async fn delete_all(copying: &Copying<'_>, entries: Vec<(Location, Kind)>, report: &mut Report) -> u64 {
     let (mut deleted, mut remote) = (0, Vec::new());
     for (location, kind) in entries {

@@ -1,4 +1,37 @@
-//! `fsck --deep`: reads every replica of every file, at a limited rate, and compares the content with the checksums.
+//! `minfs fsck --deep`: reads every replica of every file, verifies the content, and has wrong replicas replaced.
+//!
+//! A DataServer detects damage through the checksums that it stores with each replica. It cannot detect a replica whose
+//! bytes are wrong but match those checksums. An ordinary reader uses only one replica, so the others may be wrong
+//! unnoticed. This check therefore compares all replicas with each other, and with the checksum of the whole file. The
+//! client's `Verifier` does that for one file.
+//!
+//! When replicas differ, the check must decide which of them to delete. If the file has a checksum, the checksum
+//! decides. If it has none, only a majority vote of the replicas is left. But a majority can be wrong, for example
+//! after a repair has copied a wrong replica. Files can share blocks, so another file's checksum may be able to settle
+//! the question. `read_all` therefore works in three passes:
+//!
+//! 1. It verifies all files below the given path. If the replicas of a file without a checksum differ, it sets the file
+//!    aside as *disputed*.
+//! 2. If any file is disputed, it verifies all other files of the cluster, including the history. Their checksums
+//!    repair any blocks that they share with the disputed files.
+//! 3. It verifies the disputed files again, and this time lets the majority decide.
+//!
+//! For example, with `minfs fsck --deep /a`:
+//!
+//! ```text
+//! block 7 has three replicas with the bytes X, Y, Y. X is correct.
+//! /a/f uses block 7, and has no checksum.  /b/g uses block 7, and has a checksum.
+//!
+//! pass 1   /a/f is disputed. A vote would choose Y, and delete the only correct replica.
+//! pass 2   /b/g matches its checksum only with X, so both Y replicas are discarded.
+//! pass 3   The replicas of /a/f agree, so no vote is needed.
+//! ```
+//!
+//! Invariant: a majority never overrules a checksum. If the user may not list all files for pass 2, no vote takes
+//! place, and the disputed files are reported as damaged.
+//!
+//! Trade-off: a single disputed file makes the check read the whole cluster. `--rate` limits the load on the
+//! DataServers.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -18,26 +51,26 @@ use crate::shared::failure::Failure;
 use crate::shared::output::{Output, counted, name_of, printable};
 use crate::shared::progress::Progress;
 
-/// The files that are read at once.
+/// The number of files that are verified concurrently.
 pub(crate) const FILES_AT_ONCE: usize = 8;
 
-/// A read counts for at least this many bytes, because a small one costs a disk a seek.
+/// The rate limit charges each read at least this many bytes, because even a small read costs a disk seek.
 const MIN_READ_BYTES: u64 = 16 << 10;
 
 /// How long the leader may take to learn of a damaged replica: two heartbeats.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What was read.
+/// The counts and problems that the deep check has found.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Content {
-    /// All that were read, or tried.
+    /// The number of files that the check read or tried to read.
     files: u64,
     bytes: u64,
     damaged: u64,
     unreadable: u64,
     with_damaged_replica: u64,
     without_checksum: u64,
-    /// Deleted or replaced during the check.
+    /// The number of files that were deleted or replaced during the check.
     changed: u64,
     unread_replicas: u64,
     problems: Vec<Problem>,
@@ -51,22 +84,23 @@ struct Problem {
     path: String,
     snapshot: Option<String>,
     state: &'static str,
-    /// It begins with the name of the file.
+    /// The description of the problem, which begins with the file's name.
     message: String,
 }
 
 /// Limits the bytes that are read in a second.
 struct Throttle {
-    /// 0: no limit.
+    /// The limit in bytes per second, or 0 for no limit.
     rate: u64,
-    /// When everything that was read so far is paid for.
+    /// The earliest time at which the bytes read so far are within the rate limit.
     paid_at: Cell<Instant>,
 }
 
 impl Throttle {
     async fn pay(&self, bytes: u64) {
         if self.rate > 0 {
-            // A slow phase gives no credit for a burst. The time of the read itself counts.
+            // The time that the read itself took counts toward the delay. But `max` keeps a slow phase from building up
+            // credit for a later burst.
             let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
             let due = (self.paid_at.get() + cost).max(Instant::now());
             self.paid_at.set(due);
@@ -75,7 +109,8 @@ impl Throttle {
     }
 }
 
-/// Reads the files at or below `path`, which `checked` has counted. `rate` is in bytes per second; 0: no limit.
+/// Verifies the content of all files at or below `path`. `checked` supplies their total size for the progress bar.
+/// `rate` is in bytes per second, and 0 means no limit.
 pub(super) async fn read_all(
     client: &Client,
     out: &Output,
@@ -149,8 +184,8 @@ pub(super) async fn read_all(
     Ok(content)
 }
 
-/// Lets the checksums of all other files decide before a majority does, because they may share the disputed blocks. That includes
-/// the history. Returns why no majority may decide, if so.
+/// Verifies all files outside the path `verified`, and the history, because their checksums may settle blocks that they
+/// share with disputed files. Returns `None` if a majority vote may follow, and otherwise the reason why it must not.
 async fn consult_checksums(
     client: &Client,
     verifier: &Verifier,
@@ -179,7 +214,7 @@ async fn consult_checksums(
             verifier.verify(target, at, &file.path, read).await
         });
         let mut results = stream::iter(results).buffer_unordered(FILES_AT_ONCE);
-        // Problems of these files are not those of this check.
+        // Do not report problems of these files: the user did not ask to check them.
         while let Some(result) = results.next().await {
             if let Err(TransferError::Meta(error @ Error::Unavailable(_))) = result {
                 return Err(error.into());
@@ -208,7 +243,8 @@ async fn await_reports(client: &Client, addresses: &BTreeSet<String>) -> Result<
     Ok(())
 }
 
-/// Where and when a file can be read.
+/// Returns the target and the point in time at which `file` can be read. A file from the history is addressed through
+/// the inode of its directory.
 pub(crate) fn place_of(file: &FileProblem) -> (Target, Moment) {
     match &file.kept {
         None => (file.path.as_str().into(), Moment::PRESENT),
@@ -250,7 +286,7 @@ impl Content {
                 "unreadable",
                 format!("{}: {why}", label(file)),
             ),
-            // A directory has its name now, or its snapshot was deleted.
+            // The file is gone: it was deleted or replaced, possibly by a directory, or its snapshot was deleted.
             Err(
                 TransferError::Changed(_)
                 | TransferError::Meta(Error::NotFound(_) | Error::FailedPrecondition(_)),
@@ -274,7 +310,8 @@ impl Content {
         Verdict::of_content(self.damaged, self.unreadable, self.with_damaged_replica)
     }
 
-    /// Takes back the leader's promise if files are lost already. No report shows wrong bytes with matching block checksums.
+    /// Sets the reported fault tolerance to zero if this check found damaged or unreadable files. The leader's figure
+    /// can be too high, because block reports do not reveal wrong bytes that match their block checksums.
     pub(super) fn correct(&self, tolerance: &mut FaultTolerance) {
         let lost = self.damaged + self.unreadable;
         if lost > 0 {

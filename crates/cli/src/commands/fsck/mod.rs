@@ -1,4 +1,7 @@
-//! `fsck`: the problems of files and DataServers, and what to do about them.
+//! `minfs fsck`: reports the problems of files and DataServers, and advises what to do about them.
+//!
+//! Begin with `Fsck::run`. A plain check reads no content: the leader compares the metadata with the DataServers' block
+//! reports, and this file prints the result. The module `deep` implements `--deep`, which reads the content as well.
 
 pub(super) mod deep;
 
@@ -24,22 +27,23 @@ async fn allow_mass_delete(client: &Client, out: &mut Output) -> Result<Exit, Fa
     Ok(Exit::Ok)
 }
 
-/// Check files, DataServers and garbage collection, and say what to do
+/// Check files, DataServers and garbage collection, and suggest how to fix problems
 ///
-/// The files of snapshots and the versions of objects are checked, too. The exit code is 1 when a file is
-/// under-replicated, missing or corrupt, and 10 when --deep finds content that does not match its checksum.
+/// The check includes files in snapshots and older versions of S3 objects. The exit code is 1 if a file is
+/// under-replicated, missing or corrupt, and 10 if --deep finds content that does not match its checksum.
 #[derive(Debug, Args)]
 pub(crate) struct Fsck {
-    /// Maximum number of unhealthy files to describe; all are counted
+    /// List details for at most this many unhealthy files. The totals still include all files
     #[arg(long, value_name = "N", default_value_t = 100)]
     max_problems: u32,
-    /// Instead of a check, allow the deletes that the cluster holds back now
+    /// Do not check. Instead, let garbage collection delete the orphan blocks that it is holding back as a precaution
+    /// (see scheduler.mass_delete_share)
     #[arg(long, conflicts_with_all = ["path", "max_problems", "deep"])]
     allow_mass_delete: bool,
-    /// Also read every replica, compare the content with the files' checksums, and have replicas with wrong bytes replaced
+    /// Also read every replica, verify the content against the files' checksums, and replace damaged replicas
     #[arg(long)]
     deep: bool,
-    /// With --deep, the most bytes to read in a second, like 20M; 0: no limit
+    /// With --deep, the maximum bytes to read per second, such as 20M. 0 means no limit
     #[arg(long, value_name = "SIZE", default_value = "100M", requires = "deep", value_parser = size_change::rate)]
     rate: u64,
     /// Absolute path of a file or directory [default: everything]
@@ -60,7 +64,7 @@ impl Fsck {
             Some(rate) => Some(deep::read_all(client, out, (below, &result), rate, max_problems).await?),
             None => None,
         };
-        // It comes last, because reading finds damage.
+        // Ask for the fault tolerance last, so that it reflects any damage that the deep read has found.
         let mut tolerance = fault_tolerance(client, patience).await?;
         if let (Some(content), Some(tolerance)) = (&content, &mut tolerance) {
             content.correct(tolerance);
@@ -130,7 +134,8 @@ async fn upkeep(client: &Client, begun: Instant, are_whole: bool) -> Result<GetU
     }
 }
 
-/// Waits for a check that is newer than this call. The leader needs about as long for it as for the pages of all files.
+/// Returns the cluster's fault tolerance, waiting up to `patience` for a result that the leader computed after this
+/// call began. That computation takes about as long as checking all files.
 async fn fault_tolerance(client: &Client, patience: Duration) -> Result<Option<FaultTolerance>, Failure> {
     let begun = Instant::now();
     loop {
@@ -145,7 +150,7 @@ async fn fault_tolerance(client: &Client, patience: Duration) -> Result<Option<F
 
 // --- Text ---
 
-/// The path of a file, and what keeps it if it is not of the present.
+/// Returns the path of a file for display, with the snapshot or S3 version that it belongs to, if any.
 pub(super) fn label(file: &FileReport) -> String {
     match (&file.snapshot, &file.version) {
         (Some(snapshot), _) => format!("{} (in snapshot {snapshot})", file.path),

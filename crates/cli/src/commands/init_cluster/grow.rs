@@ -1,7 +1,8 @@
-//! `init-cluster --grow`: the directories of a `minfs server` become the first host.
+//! `minfs init-cluster --grow`: turns the data directories of a `minfs server` into the first host of a cluster.
 //!
-//! Its servers go on there with new addresses and with certificates. `ops/grow.sh` then adds the MetaServers of the other hosts, and
-//! removes those of further disks. Both are ordinary changes of the members, so nothing is copied by hand or recovered.
+//! The existing MetaServers and DataServers keep their directories, but get new addresses and certificates.
+//! `ops/grow.sh` then adds the MetaServers of the other hosts, and removes all but one of the first host's MetaServers.
+//! These are ordinary membership changes, so no manual copy and no recovery is needed.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -37,10 +38,11 @@ RestartSec=5s
 WantedBy=multi-user.target
 ";
 
-/// The settings that a cluster has of its own.
+/// The sections of `config.yaml` that are not carried over from `minfs server`, because the cluster needs its own
+/// values.
 const REPLACED: [&str; 5] = ["server", "raft", "etcd", "security", "monitoring"];
 
-/// The variables of the unit `minfs-server` that a gateway takes, too.
+/// The environment variables of the systemd unit `minfs-server` that are carried over to the S3 gateway.
 const OF_THE_GATEWAY: [&str; 5] = [
     "MINFS_HTTPS_CERT",
     "MINFS_HTTPS_KEY",
@@ -49,19 +51,20 @@ const OF_THE_GATEWAY: [&str; 5] = [
     "MINFS_ALLOW_SSE_C",
 ];
 
-/// A server that becomes the first host.
+/// The existing `minfs server` that becomes the first host of the cluster.
 pub(super) struct Former {
     /// Each directory, with the id of its DataServer.
     disks: Vec<(PathBuf, String)>,
-    /// The name of each MetaServer, and its directory if that has its data. The first one stays.
+    /// The name of each MetaServer, and the directory that holds its data, if there is one. Only the first MetaServer
+    /// remains in the grown cluster.
     meta_servers: Vec<(String, Option<PathBuf>)>,
-    /// It encrypts the keys of users.
+    /// The path of `secrets.key`, which encrypts the users' access keys.
     pub secret: PathBuf,
     settings: Map<String, Value>,
     key: Option<AccessKey>,
 }
 
-/// `None`: there is no such file.
+/// Reads a text file. Returns `None` if the file does not exist.
 fn text(path: &Path) -> Result<Option<String>, Failure> {
     match minfs_input::text_file::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -142,7 +145,8 @@ impl Former {
         })
     }
 
-    /// Says whether the scheme of its erasure-coded files fits, if it has any. Each of the `further` hosts has so many `disks`.
+    /// Returns a message that tells whether the server's erasure coding scheme fits the new cluster, or `None` if no
+    /// shards were found. The cluster gains `further` hosts with `disks` disks each.
     pub fn about_erasure(&self, further: usize, disks: usize) -> Option<String> {
         let scheme = self
             .disks
@@ -162,7 +166,8 @@ impl Former {
         })
     }
 
-    /// The MetaServers that run on the first host at first: the name, the directory, and the distance from the usual ports.
+    /// Returns the MetaServers that initially run on the first host, each with its name, its directory and the offset
+    /// of its ports from the default ports.
     pub fn running(&self) -> impl Iterator<Item = (&str, &Path, u16)> {
         let running = self
             .meta_servers
@@ -173,7 +178,7 @@ impl Former {
             .map(|((name, dir), offset)| (&**name, &**dir, offset))
     }
 
-    /// Its own settings, for `config.yaml`.
+    /// Returns the settings that are carried over from the server, as text for the cluster's `config.yaml`.
     pub fn settings(&self) -> String {
         self.settings
             .iter()
@@ -181,7 +186,8 @@ impl Former {
             .collect()
     }
 
-    /// Writes its first key for the gateway of the host in `dir`. Returns the variables that name it.
+    /// Writes the server's own S3 key into the host directory `dir`, for that host's gateway. Returns the environment
+    /// lines that point to the written files.
     pub fn write_key(&self, dir: &Path) -> Result<String, Failure> {
         let mut variables = String::new();
         for (name, value) in self
@@ -196,7 +202,8 @@ impl Former {
         Ok(variables)
     }
 
-    /// Writes the units and certificates of its servers into `dir`, which is that of the first host. Returns the units.
+    /// Writes the systemd units and certificates for the existing servers into `dir`, the first host's output
+    /// directory. Returns the names of the units.
     pub fn write_servers(&self, plan: &Plan<'_>, dir: &Path) -> Result<Vec<String>, Failure> {
         let (mut units, host) = (Vec::new(), plan.hosts[0].address.trim_matches(['[', ']']));
         let issue = |role, name: &str| {
@@ -207,9 +214,10 @@ impl Former {
                 &dir.join("etc/minfs/security").join(name),
             )
         };
-        // The later lines of a unit count.
+        // Append the overrides to the template, because later lines in a unit file take precedence.
         let mut unit = |name: String, template: &str, (disk, command): (&Path, String)| {
-            // The wrapped keys are above the data.
+            // In an encrypted directory, the wrapped keys are one level above the data, so the unit needs access to
+            // that parent.
             let disk = disk
                 .parent()
                 .filter(|top| minfs_daemon::at_rest::data_in(top) == disk)
@@ -279,7 +287,8 @@ impl Former {
     }
 }
 
-/// The scheme of the first shard among the block files in `dir`. The server may be stopped, so it cannot be asked.
+/// Returns the erasure coding scheme of the first shard among the block files in `dir`. The function inspects the files
+/// because the server may be stopped.
 fn scheme_in(dir: &Path) -> Option<Scheme> {
     const MAX_FILES: usize = 100_000;
     let below = |dir: PathBuf| {
@@ -318,14 +327,16 @@ fn unit_variables() -> String {
     text.ok().flatten().unwrap_or_default()
 }
 
-/// The lines of `server.env` for the gateway of the first host. Only that host has the files which they name.
+/// Returns the lines of `server.env` to carry over to the first host's gateway. The other hosts do not get them,
+/// because they lack the files that these lines refer to.
 pub(super) fn gateway_variables() -> String {
     let of_unit = unit_variables();
     let line = |name| Some(format!("{name}=\"{}\"\n", value_of(&of_unit, name)?));
     OF_THE_GATEWAY.into_iter().filter_map(line).collect()
 }
 
-/// The key that the server has: that of the environment, of its unit, or of its directory.
+/// Finds the server's own S3 key: in the environment, in the variables of its systemd unit, or in the `credentials`
+/// file in `home`.
 fn key_of(home: &Path) -> Result<Option<AccessKey>, Failure> {
     let of_unit = unit_variables();
     for names @ [id, secret] in [VARIABLES, MINIO_VARIABLES] {

@@ -1,4 +1,5 @@
-//! `node drain` and `node forget`, and what all changes of servers share.
+//! `minfs node drain` and `minfs node forget`, plus the `--no-wait` option and the output function that the `node`
+//! subcommands share.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +10,13 @@ use serde_json::json;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, printable};
 
-/// The pause between two looks at a DataServer that is drained.
+/// The interval at which the progress of a drain is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often to say how many blocks are left.
 const REMARK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Moves everything away from a DataServer, or takes that back.
+/// Starts moving all blocks off a DataServer, or cancels the drain if `cancel` is set.
 pub(crate) async fn drain(
     client: &Client,
     out: &mut Output,
@@ -39,7 +40,7 @@ pub(crate) async fn drain(
     }
 }
 
-/// Waits until nothing needs a DataServer. Prints every few seconds how many blocks are left.
+/// Waits until the DataServer `id` is fully drained, and prints the number of remaining blocks every few seconds.
 async fn until_drained(client: &Client, out: &Output, id: &str) -> Result<(), Failure> {
     let mut last_remark = Instant::now();
     loop {
@@ -65,7 +66,7 @@ async fn until_drained(client: &Client, out: &Output, id: &str) -> Result<(), Fa
     }
 }
 
-/// Removes a DataServer that is down for good from all lists.
+/// Removes a permanently failed DataServer from the cluster's lists.
 pub(crate) async fn forget(
     client: &Client,
     out: &mut Output,
@@ -80,7 +81,7 @@ pub(crate) async fn forget(
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct Wait {
-    /// Do not wait until the cluster has carried it out
+    /// Return immediately, and let the cluster complete the change in the background
     #[arg(long)]
     pub(crate) no_wait: bool,
 }

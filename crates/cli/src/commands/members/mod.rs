@@ -1,8 +1,10 @@
-//! `node`: the MetaServers of the cluster. [`drain`] has the commands for DataServers, and [`stop`] those for
-//! servers that stop for a while.
+//! `minfs node`: adds, removes and checks the servers of a cluster. Begin with `run`.
 //!
-//! A change is one request. The cluster carries it out by itself, also when this command is interrupted. The command waits
-//! until the members are as wanted.
+//! This file has the subcommands for MetaServers. [`drain`] removes DataServers, and [`stop`] has the subcommands for
+//! stopping servers temporarily.
+//!
+//! A membership change is a single request. The cluster completes the change even if this command is interrupted; the
+//! command only polls until the change is done.
 
 mod drain;
 mod stop;
@@ -22,18 +24,19 @@ use crate::shared::failure::{Exit, Failure};
 use crate::shared::options::{duration, server_name};
 use crate::shared::output::{Output, fields, printable};
 
-/// The pause between two looks at the members.
+/// The interval at which the list of members is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Add, replace and decommission servers, and check whether one can be stopped
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Show the MetaServers, and whether they vote
+    /// List the MetaServers, and show which of them are voting members
     List,
     /// Add a MetaServer
     ///
-    /// Start it first, with an empty data directory. In its configuration, raft.peers lists the members and
-    /// itself. It is filled, and then it votes.
+    /// First start the new MetaServer with an empty data directory. In its configuration, raft.peers must list the
+    /// current members and the new MetaServer itself. It receives a copy of the metadata, and then becomes a voting
+    /// member.
     Add {
         #[command(flatten)]
         wait: Wait,
@@ -42,69 +45,76 @@ pub(crate) enum NodeCommand {
     },
     /// Remove a MetaServer
     ///
-    /// Refused if the others would have no quorum without it. The node serves its clients for some more seconds and stops by
-    /// itself.
+    /// The command is refused if the remaining MetaServers would have no quorum. The removed MetaServer serves its
+    /// clients for a few more seconds, and then stops by itself.
     Remove {
         #[command(flatten)]
         wait: Wait,
-        /// Its name, such as meta-9090
+        /// The name of the MetaServer, such as meta-9090
         name: String,
     },
     /// Replace a MetaServer with a new one
     ///
-    /// The old MetaServer leaves as soon as the new one votes. It may be dead already.
+    /// The old MetaServer is removed as soon as the new one has become a voting member. The old MetaServer does not
+    /// need to be running.
     Replace {
         #[command(flatten)]
         wait: Wait,
-        /// The name of the MetaServer that leaves
+        /// The name of the MetaServer to remove
         name: String,
         /// The new MetaServer's address for clients, host:port
         address: String,
     },
-    /// Decommission a DataServer: move all its blocks to others
+    /// Decommission a DataServer by moving all its blocks to other DataServers
     ///
-    /// It gets no new blocks, and still serves reads. The command waits until nothing needs it. Repeating it goes on. Refused if
-    /// the others have too little space, or are too few.
+    /// While it is drained, the DataServer gets no new blocks, but still serves reads. The command waits until the
+    /// DataServer can be shut down; if you interrupt the command, run it again to continue waiting. The drain is
+    /// refused if the other DataServers are too few or have too little space.
     Drain {
         #[command(flatten)]
         wait: Wait,
-        /// Cancel the drain: the DataServer takes blocks again
+        /// Cancel the drain, so that the DataServer gets new blocks again
         #[arg(long, conflicts_with = "no_wait")]
         cancel: bool,
-        /// Its id or address
+        /// The id or address of the DataServer
         #[arg(value_parser = server_name)]
         name: String,
     },
-    /// Put DataServers into maintenance for a while: their blocks are not copied to others meanwhile
+    /// Put DataServers into maintenance, so that you can stop them for a while without triggering repairs
     ///
-    /// They get no new blocks until the time is over. Blocks that lose another replica are repaired as always.
+    /// During the maintenance, these DataServers get no new blocks, and their replicas are not recreated elsewhere. A
+    /// block that also loses a replica on another DataServer is repaired as usual.
     Maintenance {
-        /// How long, such as 30m or 2h; at most 24h
+        /// How long the maintenance lasts, such as 30m or 2h; at most 24h
         #[arg(long = "for", value_name = "TIME", value_parser = duration, required_unless_present = "end")]
         lasts: Option<Duration>,
-        /// End it now
+        /// End the maintenance now
         #[arg(long, conflicts_with = "lasts")]
         end: bool,
         #[command(flatten)]
         selection: Selection,
     },
-    /// Remove a DataServer that does not come back from all lists
+    /// Remove a DataServer that is permanently gone from the cluster's lists
     ///
-    /// Refused while it is alive, and if it has the last replicas of blocks. If it comes back, it is known again.
+    /// The command is refused if the DataServer is still running, or if it holds the last replica of any block. If the
+    /// DataServer does start again, it is registered again.
     Forget {
-        /// Give up blocks of which no other DataServer has a good replica
+        /// Forget the DataServer even if some blocks have no good replica elsewhere. Those blocks are lost
         #[arg(long)]
         lose_blocks: bool,
-        /// Its id or address
+        /// The id or address of the DataServer
         #[arg(value_parser = server_name)]
         name: String,
     },
-    /// Say what would be unavailable or less safe without some servers, a host or a zone
+    /// Check whether some servers, a host or a zone can be stopped safely
     ///
-    /// All servers are judged together. The exit code is 0 if they can be stopped, otherwise 1. With two replicas or one parity
-    /// shard, every stop leaves blocks without redundancy. That is only a warning, as long as those blocks are healthy now.
+    /// The command shows what would become unavailable or less redundant if all the named servers stopped at the same
+    /// time. The exit code is 0 if they can be stopped, and 1 otherwise. With only two replicas or one parity shard,
+    /// any stop leaves some blocks without redundancy. The command reports that only as a warning, provided that those
+    /// blocks are currently healthy.
     SafeToStop {
-        /// Refuse only if files could not be read; accept that writes stop, or that blocks lose their last spare replica
+        /// Fail only if files would become unreadable. Accept that writes may stop, and that blocks may be left without
+        /// redundancy
         #[arg(long)]
         allow_degraded: bool,
         #[command(flatten)]
@@ -198,7 +208,8 @@ async fn change(
     if wait.no_wait {
         return client.change_members(request).await;
     }
-    // The servers that the client was given may leave, so the others are remembered from before the change on.
+    // Learn the addresses of all members before the change, because it may remove the only servers that the client
+    // knows.
     let mut statuses = Statuses::of_members(client, None).await;
     client.change_members(request).await?;
     let mut led = Instant::now();

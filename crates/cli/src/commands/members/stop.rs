@@ -1,4 +1,5 @@
-//! `node safe-to-stop` and `node maintenance`: for one server, several, or all of a host or zone.
+//! `minfs node safe-to-stop` and `minfs node maintenance`. Both accept individual servers, or all servers of a host or
+//! zone.
 
 use std::time::Duration;
 
@@ -11,22 +12,22 @@ use crate::shared::failure::{Exit, Failure};
 use crate::shared::options::server_name;
 use crate::shared::output::{Output, printable};
 
-/// The servers that stop.
+/// The arguments that select the servers to be stopped.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Selection {
-    /// NAME is a host: all servers on it
+    /// Treat NAME as a host, and select all servers on that host
     #[arg(long)]
     host: bool,
-    /// NAME is a zone: its DataServers, and the MetaServers on its hosts
+    /// Treat NAME as a zone, and select its DataServers and the MetaServers on the same hosts
     #[arg(long, conflicts_with = "host")]
     zone: bool,
-    /// A DataServer's id or address; for safe-to-stop also a MetaServer's name
+    /// The id or address of a DataServer. safe-to-stop also accepts the name of a MetaServer
     #[arg(value_name = "NAME", required = true, value_parser = server_name)]
     names: Vec<String>,
 }
 
 impl Selection {
-    /// `None`: the names are those of servers.
+    /// Looks up the servers of the selected hosts or zones. Returns `None` if the user named individual servers.
     async fn group(&self, client: &Client) -> Result<Option<ServerGroup>, Error> {
         let domain = match (self.host, self.zone) {
             (true, _) => FailureDomain::Host,
@@ -78,7 +79,8 @@ pub(crate) async fn safe_to_stop(
     Ok(if safe { Exit::Ok } else { Exit::Differences })
 }
 
-/// Begins a maintenance; `None` ends it.
+/// Puts the selected DataServers into maintenance for the duration `lasts`, or ends their maintenance if `lasts` is
+/// `None`.
 pub(crate) async fn maintenance(
     client: &Client,
     out: &mut Output,
@@ -90,7 +92,7 @@ pub(crate) async fn maintenance(
         Some(group) => for_maintenance(group, out, lasts.is_some())?,
         None => selection.names,
     };
-    // A wrong name in a list must change nothing.
+    // Check all names first, so that a typo does not leave the list half applied.
     if group.is_none() && names.len() > 1 {
         let known = client.upkeep().await?.data_servers;
         let is_unknown = |name: &&String| {
@@ -113,7 +115,8 @@ pub(crate) async fn maintenance(
     let mut ids = Vec::new();
     for name in &names {
         let id = client.change_data_server(name, Change::MaintenanceMs(ms)).await?;
-        // At once: the operator sees which ones are done if the next one fails.
+        // Print each result immediately, so that the operator knows which DataServers were changed if a later one
+        // fails.
         if !out.json() {
             out.line(printable(&format!("{id} {done}")));
         }
@@ -133,8 +136,9 @@ pub(crate) async fn maintenance(
     Ok(Exit::Ok)
 }
 
-/// The ids of the DataServers. If the maintenance `begins`, without those whose blocks are copied to others anyway: a broken
-/// disk must not prevent the maintenance of its host.
+/// Returns the ids of the DataServers in `group`. When a maintenance `begins`, DataServers that are down or being
+/// drained are skipped: their blocks are being copied anyway, and one broken disk must not prevent the maintenance of
+/// its host.
 fn for_maintenance(group: &ServerGroup, out: &Output, begins: bool) -> Result<Vec<String>, Error> {
     let mut ids = Vec::new();
     for server in &group.data_servers {

@@ -1,7 +1,7 @@
-//! `--daemon`: the program starts itself again, and ends when that process has mounted.
+//! `minfs mount --daemon`: the program starts a second instance of itself, and exits when that daemon has mounted.
 //!
-//! The daemon prints one JSON document to a pipe: that it is ready, or its error. It keeps neither stdin, stdout nor
-//! stderr of its starter, so a script that reads those sees their end.
+//! The daemon writes one JSON document to a pipe, which reports either success or an error. The daemon does not inherit
+//! its parent's stdin, stdout or stderr, so a script that reads the parent's output is not kept waiting.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -19,15 +19,16 @@ use super::{Mount, announce, local};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, Style, print_error, printable};
 
-/// Only the daemon has this variable. Its value is the log file, or empty.
+/// The environment variable that marks a process as the daemon. Its value is the path of the log file, or empty.
 const DETACHED: &str = "MINFS_MOUNT_DETACHED";
 
-/// Whether this process is the daemon. If so, it leaves the terminal.
+/// Returns whether this process is the daemon. If it is, also detaches it from the terminal and switches its output to
+/// JSON.
 pub(super) fn enter(mount: &mut Mount, out: &mut Output) -> bool {
     let Some(log) = std::env::var_os(DETACHED) else {
         return false;
     };
-    // Only the leader of a process group fails here, and a child is none.
+    // `setsid` fails only for the leader of a process group, which a newly spawned child is not.
     let _ = rustix::process::setsid();
     mount.log_file = (!log.is_empty()).then(|| log.into());
     out.set_style(Style {
@@ -37,7 +38,8 @@ pub(super) fn enter(mount: &mut Mount, out: &mut Output) -> bool {
     true
 }
 
-/// Starts the daemon with the command line `words`, and prints what it says. Returns 0 when it is ready, or else its exit code.
+/// Starts the daemon with the command line `words`, and prints its report. Returns 0 once the mount is ready, or the
+/// daemon's exit code if it fails.
 pub(super) fn start(mount: &Mount, words: &[OsString], out: &mut Output) -> Result<u8, Failure> {
     let (log, stderr) = match &mount.log_file {
         Some(file) => (file.clone(), open_log(file).map_err(local(file))?),
@@ -75,14 +77,15 @@ pub(super) fn start(mount: &Mount, words: &[OsString], out: &mut Output) -> Resu
         .unwrap_or(Exit::LocalIo as u8))
 }
 
-/// The file also takes the daemon's stderr, which has the message of a panic.
+/// Opens the log file for use as the daemon's stderr, so that panic messages are logged too.
 fn open_log(file: &Path) -> io::Result<Stdio> {
     file.parent().map_or(Ok(()), fs::create_dir_all)?;
     let opened = File::options().create(true).append(true).mode(0o600).open(file);
     opened.map(Stdio::from)
 }
 
-/// A machine must get its mounts also if this file cannot be written.
+/// Opens the default log file. If that fails, prints a warning and discards the log, because a missing log must not
+/// prevent the mount.
 fn default_log(out: &Output) -> (PathBuf, Stdio) {
     let file = match rustix::process::geteuid().is_root() {
         true => Some(PathBuf::from("/var/log/minfs-mount.log")),

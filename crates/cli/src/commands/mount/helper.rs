@@ -25,7 +25,7 @@ struct Helper {
     /// The options of `minfs mount -o`
     #[arg(short)]
     options: Vec<String>,
-    /// Mount nothing
+    /// Do not actually mount
     #[arg(short)]
     fake: bool,
     #[arg(short = 'n', short_aliases = ['s', 'v'], action = ArgAction::Count, hide = true)]
@@ -41,7 +41,8 @@ pub(crate) fn is_called(words: &[OsString]) -> bool {
         || matches!(words, [_, source, _, option, _] if option == "-o" && source.to_string_lossy().starts_with(REMOTE))
 }
 
-/// Gives `run` the same request as a command line of `minfs`. Returns an exit code of mount(8).
+/// Translates the arguments from mount(8) into a `minfs mount` command line, and passes it to `run`. Returns an exit
+/// code in the convention of mount(8).
 pub(crate) fn main(words: Vec<OsString>, run: impl FnOnce(Vec<OsString>) -> u8) -> u8 {
     let helper = match Helper::try_parse_from(words) {
         Ok(helper) if helper.fake => return 0,

@@ -1,7 +1,7 @@
-//! `minfs mount`: runs a mount of [`minfs_mount`] until it is unmounted, or until a signal comes.
+//! `minfs mount`: runs a mount of [`minfs_mount`] until it is unmounted or receives a signal. Begin with `main`.
 //!
-//! `options` reads `-o`, `helper` and `privileges` the command line of mount(8), and `daemon` starts the mount in the background.
-//! `unmount` ends or changes a mount that runs.
+//! `options` parses `-o`. `helper` and `privileges` handle calls from mount(8). `daemon` starts the mount in the
+//! background. `unmount` unmounts or remounts a running mount.
 
 mod daemon;
 pub(crate) mod helper;
@@ -38,12 +38,14 @@ use crate::shared::paths::{REMOTE, cluster_path};
 ///
 /// PATH is a directory in the cluster; the default is /. DIR is the mount point: a local directory.
 ///
-/// It runs until the directory is unmounted (umount DIR, or fusermount3 -u DIR), or until SIGTERM or SIGINT. Then it
-/// stores its buffered writes, and ends. --timeout is for the start: afterwards, calls wait for the servers.
+/// The command runs until you unmount DIR (umount DIR, or fusermount3 -u DIR), or until it receives SIGTERM or SIGINT.
+/// It then sends its buffered writes to the servers, and exits. --timeout applies only while mounting; afterwards, file
+/// operations wait until the servers answer.
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "minfs mount [OPTIONS] [PATH] <DIR>")]
 pub(crate) struct Mount {
-    /// PATH, or DIR if it is alone. clap's optional first argument fails when options or `--` are among the two.
+    /// The first operand: PATH if there are two operands, and DIR otherwise. It is not declared as an optional PATH,
+    /// because clap fails to parse that when options or `--` come between the operands.
     #[arg(value_name = "DIR", hide = true)]
     first: OsString,
     #[arg(hide = true)]
@@ -51,40 +53,44 @@ pub(crate) struct Mount {
     /// Run in the background, and return when the mount is ready
     #[arg(short, long)]
     daemon: bool,
-    /// Refuse all changes
+    /// Mount read-only
     #[arg(long)]
     read_only: bool,
-    /// Let the other accounts of this machine in. A user needs user_allow_other in /etc/fuse.conf for it
+    /// Allow the other accounts on this machine to access the mount. Unless you are root, this requires
+    /// user_allow_other in /etc/fuse.conf
     #[arg(long)]
     allow_other: bool,
     #[command(flatten)]
     at: At,
-    /// The most memory for read-ahead, like 512M [default: 128M]
+    /// The maximum memory for read-ahead, such as 512M [default: 128M]
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     cache_size: Option<u64>,
-    /// Let each change and each close wait until the servers have it
+    /// Do not queue changes in the mount. Each change and each close of a file waits until the servers have stored it
     #[arg(long)]
     no_write_leases: bool,
-    /// Cache no names and attributes either, so that no other client ever waits for this mount
+    /// Like --no-write-leases, but also do not cache names and attributes. Other clients then never have to wait for
+    /// this mount
     #[arg(long)]
     no_read_leases: bool,
-    /// A file with a token, instead of MINFS_TOKEN or MINFS_TOKEN_FILE
+    /// Read the token from this file, instead of from MINFS_TOKEN or MINFS_TOKEN_FILE
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// The log; SIGHUP reopens it [default: stderr; with --daemon /var/log/minfs-mount.log for root, else
-    /// ~/.local/state/minfs/mount.log]
+    /// The log file; SIGHUP reopens it [default: stderr; with --daemon, /var/log/minfs-mount.log for root and
+    /// ~/.local/state/minfs/mount.log for other accounts]
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
-    /// HTTP port for /metrics, /live and /ready. Without a host: only on this machine [default: none]
+    /// HTTP port for /metrics, /live and /ready. If you give no host, the port is reachable only from this machine
+    /// [default: none]
     #[arg(long, value_name = "[HOST:]PORT")]
     monitoring_port: Option<String>,
-    /// Options as in /etc/fstab, separated by commas: ro, noexec, suid, dev, sync, and the other options of this command, such
-    /// as allow_other or cache_size=1G. map_root shows what root owns as yours, and map_root=UID as that user's. own_past hides earlier directories of the same path in
-    /// .past. for_kubelet lets stat outside containers fail after 5 s without an answer. remount,ro and remount,rw change a
-    /// mount that runs
+    /// Mount options as in /etc/fstab, separated by commas: ro, noexec, suid, dev, sync, and the other options of this
+    /// command, written like allow_other or cache_size=1G. map_root shows root's files as owned by you, and
+    /// map_root=UID as owned by that user. own_past makes .past hide earlier directories that had the same path as the
+    /// mounted one. for_kubelet makes a stat call from outside a container fail if it gets no answer within 5 s.
+    /// remount,ro and remount,rw switch a running mount to read-only or read-write
     #[arg(short, long, value_name = "OPTIONS")]
     options: Vec<String>,
-    /// Those of `options` that are for the kernel.
+    /// The `-o` options that this crate does not interpret. `minfs_mount` handles them or passes them to the kernel.
     #[arg(skip)]
     for_kernel: Vec<String>,
     #[arg(skip)]
@@ -137,7 +143,7 @@ async fn serve(mount: Mount, connection: Connection, out: &mut Output) -> Result
     let (path, shown) = (mount.path(), directory.display().to_string());
     log::info!("mounted {path} at {shown}");
     announce(out, &path, &shown);
-    // Whoever has started a daemon may have given up meanwhile.
+    // If the pipe is closed, the process that started this daemon has stopped waiting for it, so unmount again.
     let is_wanted = out.finish().is_ok() && !(mount.daemon && out.closed());
     if is_wanted {
         daemon::tell_systemd();
@@ -160,7 +166,7 @@ async fn serve(mount: Mount, connection: Connection, out: &mut Output) -> Result
     }
 }
 
-/// A script that has started the mount waits for this line.
+/// Prints the line that reports the mount as ready. Scripts that start a mount wait for this line.
 fn announce(out: &mut Output, path: &str, directory: &str) {
     let document = json!({"path": path, "directory": directory, "pid": std::process::id()});
     out.result(&document, printable(&format!("mounted {path} at {directory}")));
@@ -195,7 +201,8 @@ impl Mount {
     async fn start(&self, connection: Connection, directory: &Path) -> Result<Mounted, Failure> {
         let client = self.connect(connection).await?;
         let listener = self.listen().await?;
-        // A mount must not keep another file system in use. All paths are absolute by now.
+        // Leave the working directory, so that this process does not keep its file system busy. All paths are already
+        // absolute.
         std::env::set_current_dir("/").map_err(local("/"))?;
         let options = self.settings()?;
         let files = Files::new(self.at.client(&client).await?, TransferOptions::default());
@@ -211,7 +218,7 @@ impl Mount {
         let environment = Environment::read();
         let mut settings = connection.settings(&environment)?;
         settings.token_file = self.token_file.clone().or(settings.token_file);
-        // Certificates are read again when they change, and the working directory does not stay.
+        // Make the path absolute, because certificates are reloaded later, after the working directory has changed.
         let default =
             (settings.tls.is_some() || environment.security.tls.is_some()).then(|| "security".into());
         let dir = settings.security_dir.or(default);
@@ -248,7 +255,7 @@ impl From<minfs_mount::Error> for Failure {
     }
 }
 
-/// SIGINT and SIGTERM. None is missed between two waits.
+/// Listeners for SIGINT and SIGTERM. They stay registered, so a signal between two calls of `next` is not lost.
 struct Signals(Signal, Signal);
 
 impl Signals {

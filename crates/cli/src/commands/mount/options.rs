@@ -1,4 +1,4 @@
-//! `-o`: options as `/etc/fstab` has them. `cache_size=1G` means `--cache-size 1G`.
+//! Parses the fstab-style options of `minfs mount -o`. For example, `cache_size=1G` means `--cache-size 1G`.
 
 use minfs_daemon::values::parse_bytes;
 use minfs_input::home;
@@ -8,14 +8,15 @@ use crate::shared::connection::Connection;
 use crate::shared::failure::Failure;
 use crate::shared::options::duration;
 
-/// These are for mount(8) or systemd, which pass them on. So are all that begin with `x-`.
+/// Options that are meant for mount(8) or systemd, but are passed to this program as well. They are ignored, like all
+/// options that begin with `x-`.
 const NOT_FOR_US: [&str; 13] = [
     "", "_netdev", "auto", "comment", "defaults", "group", "noauto", "nofail", "nouser", "owner", "user",
     "users", "atime",
 ];
 
-/// Moves each option of `-o` to its place. A later one overrides an earlier one. [`minfs_mount`] gets those that are not known
-/// here, and refuses what it does not know.
+/// Stores each `-o` option in the matching field of `mount` or `connection`. A later option overrides an earlier one.
+/// Unrecognized options are passed to [`minfs_mount`], which rejects those that it does not know either.
 pub(super) fn apply(mount: &mut Mount, connection: &mut Connection) -> Result<(), Failure> {
     let (mut servers, mut etcd) = (Vec::new(), Vec::new());
     let lists = std::mem::take(&mut mount.options);
@@ -31,7 +32,7 @@ pub(super) fn apply(mount: &mut Mount, connection: &mut Connection) -> Result<()
         match (name.replace('-', "_").as_str(), value) {
             _ if NOT_FOR_US.contains(&name) || name.to_ascii_lowercase().starts_with("x-") => {}
             ("ro" | "read_only", None) => mount.read_only = true,
-            // mount(8) always passes it. It must not undo --read-only.
+            // Ignore `rw`: mount(8) passes it by default, and it must not undo --read-only.
             ("rw", None) => {}
             ("remount", None) => mount.remount = true,
             ("allow_other", None) => mount.allow_other = true,

@@ -1,14 +1,16 @@
-//! Finds out whether mount(8) was asked for `suid` and `dev`.
+//! Finds out whether the user explicitly asked mount(8) for the options `suid` and `dev`.
 //!
-//! They are its default and not ours. So it passes neither to a helper, and mount.fuse3 adds both. Only its command line and its
-//! fstab say what was written.
+//! These options are on by default in mount(8), but off by default in MinFS. mount(8) never passes them to a helper
+//! program, and mount.fuse3 always adds them. So this module reads the command line of the parent mount(8) process and
+//! the fstab entry, to see what the user wrote.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 
-/// `options` with `suid` and `dev` where they were written, and without them elsewhere. A remount needs that of `exec`, too.
+/// Returns `options`, adjusted to contain `suid`, `dev` and `exec` only if the user wrote them. `exec` matters for a
+/// remount.
 pub(super) fn as_written(options: &str, source: &OsStr, directory: &OsStr) -> String {
     let Some(request) = command_line().map(|words| Request::parse(&words)) else {
         return options.to_owned();
@@ -18,7 +20,7 @@ pub(super) fn as_written(options: &str, source: &OsStr, directory: &OsStr) -> St
     let mut options: Vec<_> = options.split(',').collect();
     for (option, opposite) in [("suid", "nosuid"), ("dev", "nodev"), ("exec", "noexec")] {
         options.retain(|it| *it != option);
-        // If the opposite has won, mount(8) passes it.
+        // If the user wrote both forms and the negative one takes effect, mount(8) has put it into `options`.
         if has(&written, option) && !options.contains(&opposite) {
             options.push(option);
         }
@@ -26,7 +28,8 @@ pub(super) fn as_written(options: &str, source: &OsStr, directory: &OsStr) -> St
     options.join(",")
 }
 
-/// The arguments of the mount(8) that has started this process. The shell of mount.fuse3 may be between the two.
+/// Returns the arguments of the mount(8) process that started this one. It may be the grandparent, if mount.fuse3 ran a
+/// shell in between.
 fn command_line() -> Option<Vec<OsString>> {
     let read = |process: &str, name| fs::read(format!("/proc/{process}/{name}")).ok();
     let parent = |process: &String| {
@@ -46,12 +49,12 @@ fn command_line() -> Option<Vec<OsString>> {
     Some(words.map(|word| OsStr::from_bytes(word).to_owned()).collect())
 }
 
-/// What a command line of mount(8) says.
+/// The relevant parts of a mount(8) command line.
 #[derive(Debug, Default, PartialEq)]
 struct Request {
     options: String,
     fstabs: Vec<String>,
-    /// How many of source and mount point it names.
+    /// The number of operands (source and mount point) on the command line.
     operands: usize,
 }
 
@@ -91,7 +94,8 @@ impl Request {
         request
     }
 
-    /// The options of the line that mount(8) has used. It uses none if it is given both operands.
+    /// Returns the options of the fstab entry that mount(8) used. mount(8) ignores fstab when it is given both a source
+    /// and a mount point.
     fn line_of_fstab(&self, source: &OsStr, directory: &OsStr) -> String {
         let mut findmnt = Command::new("findmnt");
         findmnt.args([

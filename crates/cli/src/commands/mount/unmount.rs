@@ -14,21 +14,21 @@ use super::local;
 use crate::shared::failure::Failure;
 use crate::shared::output::{print_error, printable};
 
-/// Unmount a MinFS mount when its closed files are stored. It fails if writes were lost.
+/// Unmount a MinFS mount after its closed files have been stored on the servers. The command fails if writes were lost.
 #[derive(Debug, Parser)]
 struct Unmount {
     /// The mount point
     directory: PathBuf,
-    /// Also if it is in use. Wait 5 s at most
+    /// Unmount even if the mount is in use. Wait at most 5 s for buffered writes
     #[arg(short)]
     lazy: bool,
-    /// End the calls that wait for it. Wait 5 s at most
+    /// Abort the system calls that are waiting for the mount. Wait at most 5 s for buffered writes
     #[arg(short)]
     force: bool,
-    /// Make it read-only if it cannot be unmounted
+    /// Remount read-only if unmounting fails
     #[arg(short)]
     read_only: bool,
-    /// The file of its mount namespace
+    /// Unmount in the mount namespace that this file refers to
     #[arg(short = 'N')]
     namespace: Option<PathBuf>,
     #[arg(short = 'n', short_alias = 'v', action = ArgAction::Count, hide = true)]
@@ -37,7 +37,8 @@ struct Unmount {
     _type: Option<OsString>,
 }
 
-/// Returns an exit code of umount(8). `None`: the program was not started as this helper.
+/// Unmounts if the program was started as `umount.fuse.minfs`, and returns an exit code in the convention of umount(8).
+/// Otherwise returns `None`.
 pub(crate) fn run_if_called(words: &[OsString]) -> Option<u8> {
     (Path::new(words.first()?).file_name()? == "umount.fuse.minfs").then_some(())?;
     Some(match Unmount::try_parse_from(words).map(Unmount::run) {
@@ -70,7 +71,8 @@ impl Unmount {
             }
             unmounted => unmounted.map_err(Failure::from),
         };
-        // Nothing reports the loss a second time.
+        // Only the unmount error is returned below. Print the loss of writes here, because a later attempt would not
+        // report it again.
         if let (Err(loss), Err(_)) = (&stored, &unmounted) {
             print_error(&printable(&loss.to_string()));
         }
@@ -78,7 +80,7 @@ impl Unmount {
     }
 }
 
-/// `-o remount`
+/// Applies `options` to the running mount at `directory`, for `-o remount`.
 pub(super) fn remount(directory: &Path, options: Options) -> Result<(), Failure> {
     judge(Existing::at(directory)?.remount(options)?, directory)
 }

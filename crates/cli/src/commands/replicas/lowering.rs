@@ -1,8 +1,9 @@
-//! Reads the files whose factor `replicas --set` lowers, before it changes any.
+//! Verifies the replicas of files before `minfs replicas --set` lowers their replication factor.
 //!
-//! The leader chooses the replicas that stay by block reports. These are some seconds old, and do not show unnoticed damage.
+//! The leader decides from block reports which replicas to keep. Those reports are a few seconds old, and do not show
+//! undetected damage. Without this check, the leader could keep a damaged replica and delete the good ones.
 //!
-//! Invariant: each replica that the leader may prefer was read, or the command is refused.
+//! Invariant: the command proceeds only if every replica that the leader might keep was read successfully.
 
 use futures::{StreamExt, stream};
 use minfs_client::files::{Files, TransferError, TransferOptions, Verifier};
@@ -40,7 +41,8 @@ pub(super) async fn verify(
         let (files, servers) = match pages.next(client).await {
             Ok(Some((page, _))) => (page.problems, client.upkeep().await?.data_servers),
             Ok(None) => break,
-            // Only an administrator of the root may check files. Others see the present ones.
+            // Only an administrator of / may use this request. For other users and older servers, verify just the
+            // current files, without the history.
             Err(
                 Error::Denied(_)
                 | Error::Server {
@@ -55,7 +57,8 @@ pub(super) async fn verify(
             Err(error) => return Err(error.into()),
         };
         let is_dead = |addr: &String| servers.iter().any(|it| it.addr == *addr && !it.alive);
-        // A restore can leave history whose blocks are gone. It cannot lose more.
+        // After a restore from a backup, the history can contain files whose blocks are gone. Skip them, because they
+        // have nothing left to lose.
         let is_lost = |file: &FileProblem| file.kept.is_some() && file.state() == FileState::FileMissing;
         let lowered = files
             .iter()
@@ -68,7 +71,8 @@ pub(super) async fn verify(
             (file, name, verified)
         });
         let mut verified = stream::iter(verified).buffer_unordered(FILES_AT_ONCE);
-        // It goes on after a problem: each read shows a DataServer a replica to repair.
+        // Keep reading after the first problem, because each read lets a DataServer discover a damaged replica, which
+        // is then repaired.
         while let Some((file, name, verified)) = verified.next().await {
             let why = match verified {
                 Ok(found) => {
@@ -79,7 +83,7 @@ pub(super) async fn verify(
                     found.dispute.or(bad)
                 }
                 Err(TransferError::Damaged(why) | TransferError::DataServers(why)) => Some(why),
-                // It was deleted or replaced meanwhile, or has expired.
+                // The file was deleted or replaced in the meantime, or has expired from the history.
                 Err(TransferError::Changed(_) | TransferError::Meta(Error::NotFound(_))) => None,
                 Err(error) if error.reason() == Some(Reason::PastExpired) => None,
                 Err(error) => return Err(error.into()),
@@ -96,7 +100,8 @@ pub(super) async fn verify(
     }
 }
 
-/// Whether the leader knows that this replica is not good, and has a good one.
+/// Returns whether the leader already knows that the replica of `block` on `addr` is missing, and knows of a good
+/// replica elsewhere.
 fn is_known(file: &FileProblem, block: u64, addr: &String) -> bool {
     let mut blocks = file.blocks.iter();
     blocks.any(|it| it.block_id == block && it.missing.contains(addr) && !it.live.is_empty())

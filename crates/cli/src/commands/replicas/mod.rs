@@ -1,4 +1,7 @@
-//! `replicas`: how many DataServers have the blocks of each file, and which ones; and how many there should be.
+//! `minfs replicas`: shows which DataServers store the blocks of each file, and changes the replication factor of
+//! files.
+//!
+//! Begin with `Replicas::run`. Before a factor is lowered, the module `lowering` verifies the affected replicas.
 
 mod lowering;
 
@@ -25,15 +28,15 @@ const FILES_AT_ONCE: usize = 16;
 
 /// Show the replicas of files, or change their replication factor
 ///
-/// New files get `cluster.default_replication` replicas. --set changes the files that exist. The servers make or
-/// delete replicas in the background; `minfs fsck` shows how far they are.
+/// New files get the number of replicas that is set in `cluster.default_replication`. Use --set to change existing
+/// files. The servers then create or delete replicas in the background, and `minfs fsck` shows their progress.
 #[derive(Debug, Args)]
 pub(crate) struct Replicas {
-    /// The new replication factor of the file, or of all files below the directory, with their versions, snapshots and history
+    /// Set the replication factor of the file, or of all files below the directory. This also applies to their S3
+    /// versions, snapshots and history
     #[arg(long, value_name = "N", requires = "path", conflicts_with = "blocks")]
     set: Option<u32>,
-    /// Show every block with the DataServers that report it and those that should have it; always on for
-    /// a single file
+    /// For every block, show which DataServers store it and which ones should. This is always shown for a single file
     #[arg(short, long)]
     blocks: bool,
     /// Absolute path [default: every file]
@@ -90,14 +93,14 @@ impl Replicas {
 /// Changes how many replicas a file, or each file below a directory, should have.
 async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Result<Exit, Failure> {
     let kind = client.stat(path).await?.kind();
-    // The servers refuse a factor of 0.
+    // Skip the verification for a factor of 0, which the servers will refuse anyway.
     let has_read_past = replicas == 0 || lowering::verify(client, out, path, replicas).await?;
-    // Only for the root does the leader know how much the history has.
+    // Check the free space only for /, because the leader knows the size of the history only for the whole cluster.
     if clean(path)? == "/"
         && let Ok(upkeep) = client.upkeep().await
     {
         let coded = super::erasure::coded(client).await.unwrap_or_default();
-        // With another factor, coded blocks go back to replicas.
+        // Erasure-coded blocks are converted back to replicas if their replication factor changes.
         let stays_coded = coded.replaced_bytes == coded.coded_bytes.saturating_mul(replicas.into());
         if let Some(shortage) =
             Shortage::of_all(&upkeep, replicas, if stays_coded { coded.coded_bytes } else { 0 })
@@ -125,7 +128,7 @@ async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Re
     } else {
         batch.add(path.to_owned(), set(path)?).await?;
     }
-    // The past comes last, because a file that is replaced meanwhile goes there.
+    // Change the history last, so that it includes any file that was replaced while this command ran.
     batch.send().await?;
     let past = match has_read_past {
         true => client.set_past_replicas(path, replicas).await,
@@ -148,7 +151,7 @@ async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Re
     batch.finish(out).await
 }
 
-/// Requests a file, or every file below a directory.
+/// Returns the replication status of the file at `path`, or of every file below it if it is a directory.
 async fn info(client: &Client, path: &str) -> Result<GetReplicationInfoResponse, Error> {
     match client.replication_info(path).await {
         // The servers answer for one file or for all files, but not for a directory.
@@ -157,7 +160,7 @@ async fn info(client: &Client, path: &str) -> Result<GetReplicationInfoResponse,
     }
 }
 
-/// Requests every file below a directory.
+/// Walks a directory tree, and collects the replication status of every file.
 async fn below(client: &Client, path: &str) -> Result<GetReplicationInfoResponse, Error> {
     let visit = |directory: String| async move {
         let nodes = client.list(&directory).await?;
