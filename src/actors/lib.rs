@@ -1,18 +1,22 @@
-//! The actors. Each piece of mutable state of a MetaServer belongs to one actor, and only messages in that actor's
-//! mailbox change it.
+//! The actors that make up a MetaServer. Each piece of mutable state belongs to one actor, and changes only when that
+//! actor handles a message from its mailbox.
 //!
-//! - [`raft_node`] proposes commands and grants read permits. [`proposer`] is how the others ask it.
-//! - [`store`] applies the log to the state.
-//! - [`data_servers`] tracks the DataServers, and [`delivery`] gives them the contents of small files that MetaServers took.
-//! - [`scheduler`] runs the upkeep, and [`surveyor`] says which losses the cluster survives.
-//! - [`auditor`] compares the states of the nodes.
+//! - [`gateway`] answers gRPC requests. To follow a request through the server, begin reading there.
+//! - [`raft_node`] proposes commands to Raft, and grants the permits that reads wait for. The other actors send it
+//!   their commands through [`proposer`].
+//! - [`store`] applies the Raft log to the state.
+//! - [`data_servers`] tracks the health and the blocks of the DataServers.
+//! - [`delivery`] copies the content of small files, which the MetaServers store at first, to DataServers.
+//! - [`scheduler`] runs the upkeep: repair, rebalancing, garbage collection and expiry.
+//! - [`surveyor`] computes how many zones, hosts or disks the cluster can lose without losing data.
+//! - [`auditor`] checks that all MetaServers have the same state.
 //! - [`registrar`] registers this node in etcd.
-//! - [`gateway`] answers gRPC requests. To follow a request, begin there.
 //!
-//! `minfs::node` creates and connects them. Each actor has a folder: `messages.rs` with the messages that it handles, `mod.rs` with its state and handlers, and
-//! tests that replace the other actors by probes (`testing.rs`).
+//! `minfs::node` creates the actors and connects them. In the folder of an actor, `messages.rs` defines its messages,
+//! and `mod.rs` contains its state and handlers. The tests of an actor replace the other actors with probes
+//! (`testing.rs`).
 
-// Its macros log under the paths that the root crate gives these modules.
+// The macros of `minfs_log` use the module paths under which the root crate exports these modules as log targets.
 extern crate minfs_log as log;
 
 use std::time::{Duration, Instant};
@@ -34,19 +38,20 @@ mod testing;
 
 pub use minfs_raft::clock::unix_ms;
 
-/// The time by the clock of the runtime, which also drives the timers of the actors. So a test can pause both together.
+/// Returns the current time on tokio's clock. That clock also drives the timers of the actors, so a test can pause the
+/// time and the timers together.
 pub(crate) fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// Sends `due` to an actor again and again, with a pause of `every` in between. Ends when no other address of the actor
-/// is left.
+/// Sends the message `due` to the actor repeatedly, with a pause of `every` in between. Stops once nothing else holds
+/// an address of the actor.
 fn notify_every<A, M>(ctx: &mut Context<A>, every: Duration, due: M)
 where
     A: Actor<Context = Context<A>> + Handler<M>,
     M: Message<Result = ()> + Clone + 'static,
 {
-    // Not `run_interval`: after a pause of the process it would send all missed messages at once.
+    // `run_interval` does not fit here: after the process was suspended, it would send all missed messages at once.
     ctx.run_later(every, move |_, ctx| {
         if ctx.connected() {
             ctx.notify(due.clone());

@@ -34,20 +34,20 @@ pub struct VerifyStatus {
 /// The result of a verification.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Verification {
-    /// Its number, from 1 on since the start of the node.
+    /// The sequence number of this verification. The first verification after the node starts has number 1.
     pub number: u64,
     /// The last log entry that the state had applied.
     pub applied: Option<u64>,
     /// The hashes, or why the state cannot be read.
     pub found: Result<Found, String>,
-    /// How long it took.
+    /// How long the verification took.
     pub took: Duration,
 }
 
 /// The two hashes of one state. They must be equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The hash that every applied command has updated.
+    /// The hash that is stored with the state, and updated incrementally by every applied command.
     pub recorded: StateHash,
     /// The hash that the verification computed from all records.
     pub computed: StateHash,

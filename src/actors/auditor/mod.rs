@@ -1,11 +1,12 @@
-//! The auditor: finds nodes whose state is wrong, and stops this node if its own is.
+//! The auditor detects MetaServers whose state is wrong, and stops this node if its own state is wrong.
 //!
-//! At intervals it compares the recent state hashes of this node with those of the other members
-//! (`domain::apply::state_hash`). At an operator's request it reads the whole state on a background thread and computes its hash
-//! anew.
+//! A timer makes the auditor compare the recent state hashes of this node with the hashes of the other members (see
+//! `domain::apply::state_hash`). An operator can also request a *verification* through the gateway. The auditor then
+//! reads the whole state on a background thread and recomputes its hash. Begin reading at the handlers of `CompareDue`
+//! and `VerifyState`.
 //!
-//! Invariant: a state that differs from a majority, or does not match its own hash, is marked on the disk before the node
-//! stops. So it is not served after a restart.
+//! Invariant: if the state differs from the majority's state, or does not match its own hash, the auditor marks it on
+//! disk before the node stops. So the node does not serve that state after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -42,13 +43,14 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many recent hashes an operator gets.
 const RECENT: u64 = 1024;
 
-/// The delay before the node stops after a verification found damage: the operator's command reads the result in this
-/// time.
+/// How long the node keeps running after a verification has found damage. The delay lets the operator's command fetch
+/// the result.
 const STOP_DELAY: Duration = Duration::from_secs(1);
 
 /// The auditor's requests to other nodes.
 pub trait PeerHashes {
-    /// Up to `limit` state hashes of a member, from the one after log entry `from` on.
+    /// Fetches up to `limit` state hashes from `member`. The first is the hash of its state after it applied log entry
+    /// `from`.
     fn state_hashes(
         &self,
         member: &MemberStatus,
@@ -58,20 +60,20 @@ pub trait PeerHashes {
     ) -> LocalBoxFuture<'static, Result<Hashes, String>>;
 }
 
-/// The auditor. See the module's documentation.
+/// The actor that compares state hashes with the other members, and verifies this node's state on request.
 pub struct AuditorActor {
     interval: Duration,
     state: StateReader,
     status: Recipient<GetStatus>,
     peers: Rc<dyn PeerHashes>,
-    /// Gets the reason why the node must stop.
+    /// The auditor stops the node by sending the reason to this channel.
     stop: mpsc::Sender<String>,
     comparing: bool,
     /// The running comparison has found a difference.
     differs: bool,
     /// Up to this log entry, this node agrees with all members that answered.
     agreed: u64,
-    /// The difference that was logged last. It is logged once.
+    /// The difference that was logged last. It is remembered so that the same difference is not logged again.
     logged: Option<Difference>,
     /// How many verifications have begun.
     begun: u64,
@@ -81,7 +83,7 @@ pub struct AuditorActor {
 }
 
 impl AuditorActor {
-    /// An auditor that compares every `interval`.
+    /// Creates an auditor that compares hashes with the other members once per `interval`.
     pub fn new(
         interval: Duration,
         state: StateReader,
@@ -127,7 +129,7 @@ impl AuditorActor {
                 if !self.differs {
                     self.agreed = self.agreed.max(up_to.unwrap_or_default());
                 }
-                // Hashes that are missing here or at the peers were removed, or never existed: they are skipped.
+                // Skip hashes that this node or its peers lack. Those hashes were removed, or never existed.
                 further.or(after)
             }
             Comparison::Diverged(difference) => {
@@ -207,7 +209,7 @@ impl AuditorActor {
     }
 }
 
-/// The hashes of the other members: `meta-2 is 00ff…, that of meta-3 is 11ee…`.
+/// Formats the hashes of the other members for a log message, as in `meta-2 is 00ff…, that of meta-3 is 11ee…`.
 fn others(difference: &Difference, members: &[MemberStatus]) -> String {
     let name = |id: &u64| {
         let member = members.iter().find(|member| member.incarnation == *id);
@@ -230,7 +232,8 @@ struct Compared {
     comparison: Comparison,
 }
 
-/// Compares one page of hashes, from log index `from` on. `None` when no member answered.
+/// Compares one page of hashes with the other members, starting at log index `from`. Returns `None` if no member
+/// answered, or if this node cannot read its own hashes.
 async fn compare(
     status: Recipient<GetStatus>,
     state: StateReader,
@@ -239,7 +242,7 @@ async fn compare(
 ) -> Option<Compared> {
     let NodeStatus { raft, .. } = status.send(GetStatus).await.ok()?;
     let read = state.read(|view| {
-        // Old hashes are removed. Then the page begins at the oldest that can exist.
+        // Old hashes get removed, so do not start before the oldest hash that can still exist.
         let applied = view.progress()?.applied.map_or(0, |applied| applied.index);
         let oldest = applied.saturating_sub(u64::from(PAGE) * MAX_PAGES as u64);
         let from = from.max(oldest);
@@ -264,7 +267,7 @@ async fn compare(
     for (id, name, answer) in join_all(asked).await {
         match answer {
             Ok(hashes) => drop(theirs.insert(id, hashes)),
-            // It is down, or its version does not know this request. Operators see that in other places.
+            // The member is down, or too old to know this request. Both are reported to operators elsewhere.
             Err(why) => log::debug!("{name} sent no state hashes: {why}"),
         }
     }
@@ -302,7 +305,7 @@ impl Handler<CompareDue> for AuditorActor {
     fn handle(&mut self, _: CompareDue, ctx: &mut Self::Context) {
         if !self.comparing {
             (self.comparing, self.differs) = (true, false);
-            // It begins with the last hash that agreed, so the first difference is found exactly.
+            // Start at the last hash on which the members agreed, to find the exact entry where they begin to differ.
             self.compare_from(self.agreed, MAX_PAGES, ctx);
         }
     }

@@ -1,13 +1,14 @@
-//! Decides which DataServers may register, and which blocks they may get.
+//! Decides which DataServers may register, and which blocks they may receive.
 //!
 //! **One id, one address.** Two live DataServers with the same id (a copied data directory) or the same address are
-//! never merged. The registered one stays. The heartbeats of the other are refused, and [`Conflicts`] keeps the reason
-//! for operators. A DataServer that has left makes room for its successor, but not for an older directory: it may only restart.
-//! A directory that is known to lack acknowledged blocks never takes the place, until an operator forgets the DataServer.
+//! never merged. The registered DataServer stays. The heartbeats of the second one are refused, and [`Conflicts`] keeps
+//! the reason for operators. Once the registered DataServer has left, a successor may register at once. An older copy
+//! of its directory may not, because the DataServer may only be restarting. A directory that is known to lack
+//! acknowledged blocks cannot replace the DataServer until an operator runs `minfs node forget`.
 //!
-//! **Blocks of another cluster.** A DataServer may have blocks, and no proof that they belong to this cluster. This
-//! happens when the MetaServers have lost their data. Such a DataServer gets no new blocks until an operator admits
-//! it. The blocks that it brought are ignored everywhere ([`DataServer::own_from`]).
+//! **Blocks of another cluster.** A DataServer may store blocks without proof that they belong to this cluster. This
+//! happens when the MetaServers have lost their data. Such a DataServer receives no new blocks until an operator admits
+//! it. The blocks that it already had are ignored everywhere ([`DataServer::own_from`]).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -27,35 +28,38 @@ use super::leader_view::{Heartbeat, LeaderView};
 use super::messages::{AdmitDataServer, HeartbeatError, HeartbeatReceived};
 use super::registration::committed;
 
-/// The most conflicts that are kept.
+/// The maximum number of conflicts that are remembered.
 const MAX_CONFLICTS: usize = 64;
 
-/// Block numbers from here on are never reached in practice. A foreign block with such a number need not be skipped.
+/// When a DataServer is admitted, allocation skips the numbers of its foreign blocks below this limit. Higher numbers
+/// need not be skipped, because allocation never reaches them in practice.
 const SKIPPED_BELOW: u64 = ID_LIMIT / 2;
 
 /// The id and the address of a DataServer.
 type Claim = (String, String);
 
-/// What is known of a registered DataServer and another one with its id or address.
+/// A conflict between a registered DataServer and a rival that claims the same id or address.
 #[derive(Debug)]
 struct Conflict {
-    /// When the other one was last heard.
+    /// When the last message from the rival arrived.
     seen: Instant,
-    /// Whether a heartbeat of the other one was refused. Otherwise it has only signed off.
+    /// True if a heartbeat of the rival was refused. False if the rival only announced that it is stopping.
     waits: bool,
-    /// Whether the registered one has reported since. Until then, the other one may be the same DataServer after a move.
+    /// Whether the registered DataServer has sent a heartbeat since the rival appeared. Until it does, the rival may be
+    /// the same DataServer at a new address.
     is_proven: bool,
 }
 
-/// The conflicts, by the registered DataServer and the other one.
+/// The recent conflicts over ids and addresses, keyed by the registered DataServer and its rival.
 #[derive(Debug, Default)]
 pub struct Conflicts(BTreeMap<(Claim, Claim), Conflict>, OldDirectories);
 
-/// Why the old directory at each address is refused, and when it was last heard.
+/// Maps the address of each outdated data directory to the reason for refusing it and the time of its last heartbeat.
 type OldDirectories = BTreeMap<String, (String, Instant)>;
 
 impl Conflicts {
-    /// Records that `other` was heard in the place of `known`, and whether it `waits` for that place. Returns why it is refused.
+    /// Records that `other` claims the id or address of the registered DataServer `known`. `waits` is true if `other`
+    /// is trying to register. Returns the message that explains why `other` is refused.
     pub fn report(
         &mut self,
         known: &DataServer,
@@ -95,7 +99,8 @@ impl Conflicts {
         }
     }
 
-    /// Records an accepted heartbeat. It ends the conflicts in which its sender waited, and proves those in which it is registered.
+    /// Records an accepted heartbeat. This ends the conflicts in which the sender was the refused rival. It confirms
+    /// the conflicts in which the sender is the registered DataServer, because both DataServers evidently exist.
     pub fn accepted(&mut self, id: &str, addr: &str) {
         self.1.remove(addr);
         let is_sender = |claim: &Claim| claim.0 == id && claim.1 == addr;
@@ -107,7 +112,7 @@ impl Conflicts {
         });
     }
 
-    /// The conflicts whose other DataServer was heard within `lasts`.
+    /// Returns a message for each conflict whose refused DataServer was heard from within the last `lasts`.
     pub fn current(&self, now: Instant, lasts: Duration) -> Vec<String> {
         let old = self
             .1
@@ -168,8 +173,9 @@ pub fn check_unique(
     Err(Refusal::about_servers(conflict))
 }
 
-/// Refuses an old data directory of a DataServer that is off. If it took the place, the blocks that only the newer directory has would be
-/// lost, because that one would then count as the copy.
+/// Refuses an outdated copy of the data directory of a DataServer that is not running. If the copy could register, the
+/// newer directory would later be refused as the copy, and the blocks that only the newer directory contains would be
+/// lost.
 fn check_newest(
     received: &HeartbeatReceived,
     servers: &[DataServer],
@@ -202,8 +208,8 @@ fn check_newest(
     Err(Refusal::about_servers(why))
 }
 
-/// The [`DataServer::own_from`] of a new DataServer, by its first block report. This cluster has allocated no block from
-/// `numbers_end` on.
+/// Determines [`DataServer::own_from`] for a new DataServer from its first block report. All block numbers that this
+/// cluster has allocated are below `numbers_end`.
 pub fn own_from(
     received: &HeartbeatReceived,
     heartbeat: &Heartbeat,
@@ -213,7 +219,8 @@ pub fn own_from(
     let Some(held) = heartbeat.held() else {
         return ALL_OWN;
     };
-    // A DataServer may have a new id after every start. Then the record of its address is about the same disk.
+    // A DataServer may get a new id at every start. An earlier record with the same address then describes the same
+    // disk.
     let before = servers.iter().rev().find(|known| known.addr == received.addr);
     let allocated = *held.start() > 0 && *held.end() < numbers_end;
     match before {
@@ -223,7 +230,8 @@ pub fn own_from(
     }
 }
 
-/// The command that admits `known`. New blocks get numbers above every block that a DataServer without admission has.
+/// Builds the command that admits the DataServer `known`. After the command, new blocks get higher numbers than the
+/// blocks on all DataServers that were waiting for admission.
 ///
 /// # Errors
 /// The DataServer needs no admission, or has not reported to this leader.
@@ -246,7 +254,8 @@ pub fn admission(known: &DataServer, servers: &[DataServer], view: &LeaderView) 
         let highest = lists.filter_map(|list| list.last_whole_below(SKIPPED_BELOW));
         highest.max().map_or(BlockId(0), |highest| BlockId(highest + 1))
     };
-    // All of them at once: then a block that is written from now on may go to any that is admitted later.
+    // Skip the block numbers of all DataServers that wait for admission, not only those of `known`. A block that is
+    // written afterwards can then be placed on any of them once it is admitted.
     let not_admitted = servers.iter().filter(|other| other.own_from.is_none());
     Ok(UpkeepOp::AdmitDataServer {
         server: known.server,
@@ -255,7 +264,8 @@ pub fn admission(known: &DataServer, servers: &[DataServer], view: &LeaderView) 
     })
 }
 
-/// The blocks and shards of a report that may belong to this cluster. An old DataServer serves no shards.
+/// Returns the blocks and shards in `report` that may belong to this cluster. Shards are left out if the DataServer is
+/// too old to serve them.
 pub fn own_part(report: &BlockSet, known: &DataServer) -> BlockSet {
     let Some(BlockId(from)) = known.own_from else {
         return BlockSet::default();
@@ -279,7 +289,7 @@ impl Handler<AdmitDataServer> for DataServersActor {
             return Box::pin(fut::err(HeartbeatError::NotLeader));
         };
         let named = |known: &&DataServer| known.id == request.name || known.addr == request.name;
-        // The newest record first: an older one may have the same address.
+        // Search the newest records first, because an older record may have the same address.
         let op = match servers.iter().rev().find(named) {
             Some(known) => admission(known, &servers, view),
             None => Err(Refusal::not_found(format!("no DataServer {}", request.name))),

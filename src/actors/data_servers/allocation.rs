@@ -1,20 +1,27 @@
-//! Where new blocks go.
+//! Chooses the DataServers for new blocks.
 //!
-//! The actor publishes [`Contacts`]: when the leader last heard each DataServer, how much space that has, and whether
-//! it has left. The Raft node plans allocations with an [`AllocationPlanner`], which watches the contacts and reads
-//! the records of the DataServers from the replicated state. No message is sent.
+//! The registry publishes [`Contacts`]: when the leader last heard from each DataServer, how much space the DataServer
+//! has, and whether it has left. The Raft node plans allocations with an [`AllocationPlanner`], which watches the
+//! contacts and reads the records of the DataServers from the replicated state. So planning needs no message between
+//! actors.
 //!
-//! A new leader plans at once. Contacts of another term do not count; until a DataServer sends its first heartbeat,
-//! its record decides.
+//! A new leader can plan at once. It ignores contacts from other terms, and relies on the record of a DataServer until
+//! the first heartbeat arrives.
 //!
-//! Old clients do not notice a failed write, so a block that is placed on a dead DataServer is lost. Therefore a
-//! DataServer that has left gets no new blocks, long before its heartbeats are overdue. Nor does one that a new leader
-//! has not heard while another one has sent two heartbeats: it may have died together with the old leader, on the same
-//! machine. Nor does one in maintenance. Exception: where fewer than `cluster.min_write_replicas` others are left, all of
-//! them count again. When etcd stalls, it withdraws every DataServer.
+//! Old clients do not notice a failed write, so a block that is placed on a dead DataServer is lost. Therefore these
+//! DataServers get no new blocks, even before their heartbeats are overdue:
 //!
-//! Two heartbeats can follow each other at once, so the DataServer that was not heard may well run. The client of a staged write
-//! notices a failure. So in a leader's first seconds it gets such DataServers rather than too few replicas.
+//! - a DataServer that has left (see `leaving`);
+//! - a DataServer that has sent a new leader no heartbeat while another has already sent two. It may have died together
+//!   with the old leader, on the same machine;
+//! - a DataServer in maintenance.
+//!
+//! There are two exceptions. First, these DataServers are used after all if fewer than `cluster.min_write_replicas`
+//! others remain. This matters when etcd stalls, because every DataServer then appears to have left.
+//!
+//! Second, two heartbeats can arrive in quick succession, so a DataServer that has not reported yet may well be
+//! running. In its first seconds, a leader therefore uses such DataServers for a staged write that would otherwise get
+//! too few replicas. This is safe because the client of a staged write notices a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,17 +44,19 @@ use tokio::sync::watch;
 use super::health::{LastHeartbeat, Space};
 use super::{DataServersSettings, records};
 
-/// What this node heard of the DataServers, beside what the replicated state says.
+/// The recent contacts of this node with the DataServers. They are kept in memory, and are not part of the replicated
+/// state.
 #[derive(Debug, Default)]
 pub struct Contacts {
     /// `None` while this node does not lead.
     leadership: Option<Leadership>,
-    /// The contacts of this leadership.
+    /// The last contact with each DataServer since this node became the leader.
     pub(super) heard: BTreeMap<ServerId, Contact>,
     /// DataServers whose key in etcd is gone, and that have sent no heartbeat since. Kept while other nodes lead, too:
     /// a new leader has received no heartbeats yet.
     pub(super) withdrawn: BTreeSet<ServerId>,
-    /// The planner counts here the allocations of this leadership that failed only because DataServers were full.
+    /// The number of allocations in this term that failed only because DataServers were full. The planner increments
+    /// it.
     pub(super) refused_for_space: AtomicU64,
 }
 
@@ -60,22 +69,22 @@ struct Leadership {
 /// The last contact of one DataServer with this leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Contact {
-    /// When it sent its last heartbeat, or was registered.
+    /// When the DataServer sent its last heartbeat, or was registered.
     pub at: Instant,
-    /// How many heartbeats it has sent.
+    /// How many heartbeats the DataServer has sent to this leader.
     pub heartbeats: u64,
     /// [`HeartbeatReceived::connection`](super::messages::HeartbeatReceived::connection) of the last heartbeat.
     pub connection: u64,
-    /// It said that it stops, or its connection ended, after its last heartbeat.
+    /// Whether the DataServer has announced its shutdown, or lost its connection, since its last heartbeat.
     pub left: bool,
-    /// The space that it reported.
+    /// The free and total disk space that the DataServer reported.
     pub space: Space,
-    /// Its disk has failed, or is not mounted.
+    /// Whether the DataServer's disk has failed or is not mounted.
     pub without_disk: bool,
 }
 
 impl Contact {
-    /// Of a DataServer that has sent no heartbeat yet.
+    /// Creates the contact of a DataServer that has not sent a heartbeat yet.
     pub fn new(at: Instant) -> Self {
         Contact {
             at,
@@ -89,14 +98,14 @@ impl Contact {
 }
 
 impl Contacts {
-    /// This node leads `term` since `since`.
+    /// Resets the contacts because this node became the leader of `term` at the time `since`.
     pub(super) fn begin(&mut self, term: u64, since: Instant) {
         self.leadership = Some(Leadership { term, since });
         self.refused_for_space = AtomicU64::new(0);
         self.heard.clear();
     }
 
-    /// This node does not lead any more.
+    /// Clears the contacts because this node has stopped leading.
     pub(super) fn end(&mut self) {
         self.leadership = None;
         self.heard.clear();
@@ -112,6 +121,7 @@ impl Contacts {
     ) -> Targets {
         let current = self.leadership.filter(|leadership| leadership.term == term);
         let timeouts = settings.timeouts();
+        // Once one DataServer has sent two heartbeats, every running DataServer has probably sent its first.
         let all_are_due = self.heard.values().any(|contact| contact.heartbeats > 1);
         let mut targets = Targets::default();
         let (mut present, mut unheard) = (Vec::new(), Vec::new());
@@ -153,23 +163,25 @@ impl Contacts {
     }
 }
 
-/// Whether a DataServer takes blocks when it runs and has space.
+/// Returns whether a DataServer is allowed to receive new blocks, regardless of whether it is running or has space at
+/// present.
 fn may_take_later(known: &DataServer) -> bool {
     known.own_from.is_some() && !matches!(known.mode, ServerMode::Draining | ServerMode::Forgotten)
 }
 
-/// See [`Contacts::targets`].
+/// The candidates for new blocks, as found by [`Contacts::targets`].
 #[derive(Debug, Default)]
 struct Targets {
-    /// In the order of their numbers.
+    /// The DataServers that can receive new blocks, sorted by number.
     servers: Vec<(ServerId, FailureDomains)>,
-    /// Where those are that have no space for a block, and are healthy.
+    /// The failure domains of the DataServers that are healthy but have no space for a block.
     full: Vec<FailureDomains>,
 }
 
 impl Targets {
-    /// Gives new blocks at most one replica on each device, if directories share devices. Otherwise two replicas on one device could
-    /// make a writer's quorum. The upkeep adds further replicas. The directories of a device take turns by `start`.
+    /// Keeps only one DataServer per device if there are several devices, but fewer than `wanted`. Otherwise two
+    /// replicas on one device could satisfy a writer's quorum. The upkeep adds the remaining replicas later. `start`
+    /// rotates the choice among the DataServers of a device.
     fn count_devices(&mut self, all: &[DataServer], wanted: usize, start: u64) {
         let devices = all
             .iter()
@@ -192,7 +204,7 @@ impl Targets {
         }
     }
 
-    /// Whether so many replicas would lie in more failure domains if no DataServer were full.
+    /// Returns whether `replicas` replicas could be spread over more failure domains if no DataServer were full.
     fn are_crowded(&self, replicas: usize) -> bool {
         let open = self.servers.iter().map(|(_, place)| *place);
         let (now, best) = (
@@ -203,21 +215,22 @@ impl Targets {
     }
 }
 
-/// Plans allocations for the Raft node while that leads.
+/// Chooses the DataServers for new blocks. The Raft node uses the planner while it is the leader.
 pub struct AllocationPlanner {
     settings: DataServersSettings,
     state: StateReader,
     contacts: watch::Receiver<Contacts>,
-    /// Where the last allocation began its walk over the DataServers.
+    /// The position in the list of DataServers at which the last allocation started.
     last_start: u64,
-    /// When it last looked whether full DataServers crowd the replicas.
+    /// When the planner last checked whether full DataServers force replicas into fewer failure domains.
     crowding_checked: Option<Instant>,
-    /// The snapshots that held space after this change. Refused clients try again and again.
+    /// A cache of the names of the snapshots that occupy space, valid for the state at this stamp. The names are cached
+    /// because clients that are refused for lack of space retry often.
     holding: Option<(Stamp, Vec<String>)>,
 }
 
 impl AllocationPlanner {
-    /// A planner with the contacts that a [`DataServersActor`](super::DataServersActor) publishes.
+    /// Creates a planner that reads the contacts which a [`DataServersActor`](super::DataServersActor) publishes.
     pub fn new(
         settings: DataServersSettings,
         state: StateReader,
@@ -233,10 +246,12 @@ impl AllocationPlanner {
         }
     }
 
-    /// Checks that the MetaServers can take a small file with its content: DataServers will take it soon.
+    /// Checks that the MetaServers may store the content of a small file inline. They accept it only if they can expect
+    /// to deliver it to DataServers soon.
     ///
     /// # Errors
-    /// The plan has too few DataServers, much content waits for DataServers already, or the state cannot be read.
+    /// Fails if the plan has too few DataServers, if too much inline content is already stored, or if the state cannot
+    /// be read.
     pub fn check_inline(&self, plan: &AllocationPlan) -> Result<(), Refusal> {
         let have = plan.servers.len();
         if have < QUORUM.min(plan.replication as usize) {
@@ -253,7 +268,8 @@ impl AllocationPlanner {
         bytes.is_ok_and(|bytes| bytes <= most)
     }
 
-    /// A plan with DataServers that take no blocks now.
+    /// Plans an allocation that may include DataServers which are unavailable at present, for content that is delivered
+    /// later.
     fn plan_for_later(&self, size: u64) -> Option<AllocationPlan> {
         let servers = records(&self.state).ok()?;
         let places = places(servers.iter().map(|known| (&*known.zone, &*known.addr)));
@@ -278,10 +294,11 @@ impl AllocationPlanner {
         self.plan_as((false, &Wishes::default()), size, term, now)
     }
 
-    /// The same for a write that may be staged, and whose writer has wishes.
+    /// Plans an allocation like [`Self::plan`], but also considers whether the write is staged, which DataServers the
+    /// writer wants to avoid, and whether the writer can send erasure-coded shards.
     ///
     /// # Errors
-    /// As for [`Self::plan`].
+    /// Fails if fewer than `cluster.min_write_replicas` DataServers accept blocks, or if the state cannot be read.
     pub fn plan_as(
         &mut self,
         (is_staged, wishes): (bool, &Wishes),
@@ -328,7 +345,7 @@ impl AllocationPlanner {
                     .filter(|(server, _)| fit.contains(server)),
             )
         };
-        // A DataServer that has failed once is better than too few.
+        // Avoid the DataServers that failed for this writer only if enough others remain.
         let needed = QUORUM
             .min(replicas.wanted as usize)
             .max(replicas.at_least as usize);
@@ -348,7 +365,8 @@ impl AllocationPlanner {
                 .iter()
                 .zip(places)
                 .filter(|(known, _)| may_take_later(known));
-            // Wide blocks and shards came with the same release.
+            // Wide blocks and shards were introduced in the same release, so `assembles_wide` also means that a
+            // DataServer supports shards.
             let eligible = (
                 &*among(&|known| known.assembles_wide),
                 spread(staying.map(|(_, place)| place)),
@@ -358,10 +376,12 @@ impl AllocationPlanner {
         Ok(coded.unwrap_or(plan))
     }
 
-    /// The plan of a Write with `inline` bytes of content. It has no DataServers if there is none, or if the MetaServers cannot take
-    /// it. Then apply refuses this Write, and not the other changes of its request.
+    /// Plans a `Write` command that carries `inline` bytes of content. The plan lists no DataServers if there is no
+    /// content, or if the MetaServers cannot accept it. In the second case, applying the command refuses only this
+    /// `Write`, and not the other changes of the request.
     ///
-    /// A Write that `has_returned` is of a closed file. The MetaServers keep its content until DataServers are back.
+    /// `has_returned` means that the program has already closed the file, so it cannot be told of a failure. The
+    /// MetaServers then accept the content even if no DataServer is available, and keep it until DataServers are back.
     pub fn plan_write(&mut self, inline: u64, has_returned: bool, term: u64, now: Instant) -> AllocationPlan {
         let plan = (inline > 0).then(|| self.plan(inline, term, now).ok()).flatten();
         let plan = match has_returned && inline > 0 && self.has_inline_room(inline::MAX_RETURNED_BYTES) {
@@ -376,8 +396,11 @@ impl AllocationPlanner {
         })
     }
 
-    /// Whether mounts may queue writes. Near the end of the space, each `close` must tell whether its bytes fit.
-    /// A DataServer that is away counts with the space that it had: what is queued waits in the MetaServers.
+    /// Returns whether enough space is free for mounts to queue their writes. When space is nearly used up, each
+    /// `close` must report whether its bytes fit, so writes cannot be queued.
+    ///
+    /// An unreachable DataServer counts with the space that it last reported, because queued content can wait in the
+    /// MetaServers.
     pub fn has_ample_space(&self) -> bool {
         const AMPLE: u64 = 2 << 30;
         let (contacts, servers) = (self.contacts.borrow(), records(&self.state).unwrap_or_default());
@@ -400,8 +423,8 @@ impl AllocationPlanner {
                 .is_ok_and(|size| size.bytes < size.limit / 4 * 3)
     }
 
-    /// The refusal when only `have` DataServers take blocks, and `full` others lack space. It is decided before the log, so it
-    /// can name snapshots.
+    /// Builds the refusal for the case that only `have` DataServers accept blocks, while `full` others lack space. The
+    /// refusal does not pass through the Raft log, so it can name the snapshots that occupy space.
     fn too_few(&mut self, have: usize, full: usize) -> Refusal {
         let replicas = self.settings.replicas;
         if have + full >= replicas.at_least as usize {

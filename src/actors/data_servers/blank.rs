@@ -1,10 +1,13 @@
-//! DataServers with a blank data directory: one without blocks that no cluster has accepted yet.
+//! Handles heartbeats from DataServers with a *blank* data directory: a directory that contains no blocks, and that no
+//! cluster has accepted yet.
 //!
-//! Such a heartbeat is only a question, and registers nothing. If it is answered, the DataServer writes the name of the cluster
-//! into its directory, and its next heartbeat registers it. So the directory of a registered DataServer is never blank.
+//! Such a heartbeat only asks for permission, and registers nothing. If the leader accepts it, the DataServer writes
+//! the name of the cluster into its directory, and its next heartbeat registers it. So the directory of a registered
+//! DataServer is never blank.
 //!
-//! A blank directory with the id or the address of a registered DataServer is a disk that is not mounted, or a new disk. Only
-//! an operator knows which. It is refused until they admit it, or forget the old DataServer.
+//! If a blank directory has the id or address of a registered DataServer, then either the disk is not mounted or it was
+//! replaced. Only an operator knows which. The leader refuses the directory until an operator admits it, or forgets the
+//! old DataServer.
 
 use std::time::Instant;
 
@@ -16,13 +19,13 @@ use super::messages::{HeartbeatError, HeartbeatReceived};
 use super::{DataServersActor, admission};
 
 impl DataServersActor {
-    /// Whether a DataServer may use its blank directory.
+    /// Checks whether a DataServer may start to use its blank data directory.
     pub(super) fn check_blank(&mut self, received: &HeartbeatReceived) -> Result<(), HeartbeatError> {
         let servers = self.servers();
         let servers = servers.map_err(|error| HeartbeatError::Unavailable(error.to_string()))?;
         let view = self.view.as_mut().ok_or(HeartbeatError::NotLeader)?;
         let HeartbeatReceived { id, addr, .. } = received;
-        // The newest record first: an older one may have the same address.
+        // Search the newest records first, because an older record may have the same address.
         let mut listed = servers
             .iter()
             .rev()
@@ -32,7 +35,8 @@ impl DataServersActor {
             return Ok(());
         };
         let now = Instant::now();
-        // A new leader counts a DataServer as present before it has heard it. This one answers at its address.
+        // A new leader assumes that a registered DataServer is running before it has heard from it. If the blank
+        // directory reports from that same address, the assumption is wrong, so skip the check for a conflict.
         if known.addr != *addr || view.report(known.server).is_some() {
             admission::check_unique(received, &servers, view, self.settings.timeouts(), now)
                 .map_err(HeartbeatError::Refused)?;
@@ -63,7 +67,8 @@ impl DataServersActor {
         Err(HeartbeatError::Refused(Refusal::about_servers(why)))
     }
 
-    /// Accepts the blank directory of the DataServer with this id or address. Returns whether there is one that waits.
+    /// Admits the blank directory of the DataServer whose id or address is `name`. Returns false if no such directory
+    /// is waiting.
     pub(super) fn admit_blank(&mut self, name: &str, servers: &[DataServer]) -> bool {
         let (now, lasts) = (Instant::now(), self.settings.heartbeat_timeout);
         let Some(view) = &mut self.view else { return false };

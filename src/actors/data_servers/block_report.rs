@@ -1,9 +1,42 @@
-//! The blocks of one DataServer, as its reports say.
+//! The leader's copy of the list of blocks that one DataServer stores.
 //!
-//! A DataServer sends changes with a digest of all its blocks ([`minfs_proto::reports`]), or all blocks each time. It is *in step*
-//! while the digest of its last report is that of the blocks here. Otherwise it is asked for its list, page by page.
+//! # The problem
 //!
-//! Invariants: no block is both good and damaged. The blocks of a DataServer that is not in step count for nothing.
+//! The leader must know every block of every DataServer, to repair lost replicas and to delete garbage. A DataServer
+//! can store millions of blocks, so a full list in every heartbeat is expensive. Sending only the changes is cheap, but
+//! a single lost report would leave the leader's list wrong forever, and a new leader has no list at all.
+//!
+//! # The idea
+//!
+//! Each report contains the blocks that changed, and a *digest* of all blocks on the DataServer
+//! ([`minfs_proto::reports`]). The digest is a wrapping sum of one hash per block, so adding or removing a block
+//! updates it in constant time. The leader applies the changes to its list, and compares the two digests. If they are
+//! equal, the DataServer is *in step*.
+//!
+//! If they differ, the leader asks for the full list, one page at a time. A page replaces everything that the leader
+//! knows about one range of block numbers. Reports with a page also carry changes, so earlier pages stay up to date.
+//! Paging stops as soon as the digests match. If they still differ after the last page, paging starts again at 0.
+//!
+//! ```text
+//! report  content             on the DataServer  leader's list  result
+//! 1       added 7             {5, 7}             {5, 7}         in step
+//! 2       removed 5           {7}                {5, 7}         the report is lost
+//! 3       added 9             {7, 9}             {5, 7, 9}      digests differ: ask for a page
+//! 4       page from 0: 7, 9   {7, 9}             {7, 9}         in step again
+//! ```
+//!
+//! Each report has a sequence number, so the leader ignores a report that arrives late or twice. Old DataServers send
+//! their full list in every heartbeat, and are always in step.
+//!
+//! # Invariants
+//!
+//! - No block is listed as both good and damaged.
+//! - While a DataServer is not in step, the leader does not use its list at all.
+//!
+//! # The trade-off
+//!
+//! The digest shows that the lists differ, but not where. So one lost change can cost a transfer of the whole list. In
+//! return, a lost report, a restart and a new leader are all handled by the same mechanism.
 
 use minfs_proto::heartbeat::BlockIds;
 use minfs_proto::reports::{BlockChanges, digest_of};
@@ -14,14 +47,16 @@ use minfs_state::domain::upkeep::block_set::BlockSet;
 pub struct BlockReport {
     good: BlockSet,
     corrupt: BlockSet,
-    /// Of both, see [`digest_of`].
+    /// The digest of the good and the damaged blocks together. See [`digest_of`].
     digest: u64,
     is_in_step: bool,
-    /// Where the next page must begin.
+    /// The block number at which the next page of the full list must begin.
     next_page: u64,
-    /// The process and the sequence number of the last changes.
+    /// The number of the DataServer process that sent the last report of changes, and the sequence number of that
+    /// report.
     last_changes: Option<(u64, u64)>,
-    /// The digest of the last full list, as it was sent. Most are the same as the one before, and are not decoded.
+    /// The digest of the last full list in its encoded form. Most lists equal the previous list, and this digest lets
+    /// the leader skip decoding them.
     last_list: Option<u128>,
 }
 
@@ -49,22 +84,25 @@ fn sorted(mut blocks: Vec<u64>) -> Vec<u64> {
 }
 
 impl BlockReport {
-    /// The good blocks, and the damaged ones. `None`: it is not in step.
+    /// Returns the good blocks and the damaged blocks, or `None` if the leader's list does not match the DataServer's
+    /// digest.
     pub fn blocks(&self) -> Option<[&BlockSet; 2]> {
         self.is_in_step.then_some([&self.good, &self.corrupt])
     }
 
-    /// The page that the DataServer must send, unless it is in step.
+    /// Returns the block number at which the DataServer must begin the next page of its list, or `None` if no page is
+    /// needed.
     pub fn list_from(&self) -> Option<u64> {
         (!self.is_in_step).then_some(self.next_page)
     }
 
-    /// The digest of the blocks here.
+    /// Returns the digest of the blocks in the leader's list.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// Takes a full list. It takes as long as the list is.
+    /// Replaces all blocks with a full list from the DataServer, and returns what changed. The running time grows with
+    /// the length of the list.
     pub fn replace(&mut self, blocks: &BlockIds, corrupt: Vec<u64>) -> ReportChange {
         let (list, corrupt) = (Some(blocks.digest()), sorted(corrupt));
         if list == self.last_list && self.corrupt.iter().eq(corrupt.iter().copied()) {
@@ -79,7 +117,8 @@ impl BlockReport {
         })
     }
 
-    /// Takes the changes of a DataServer's `process`. `None`: they are late or repeated, and say nothing of the present.
+    /// Applies a report of changes from the DataServer process with the number `process`. Returns `None`, and changes
+    /// nothing, if the report is late or a duplicate.
     pub fn change(&mut self, process: u64, changes: &BlockChanges) -> Option<ReportChange> {
         if (self.last_changes).is_some_and(|last| last.0 == process && last.1 >= changes.sequence) {
             return None;
@@ -89,13 +128,14 @@ impl BlockReport {
         self.is_in_step = self.digest == changes.digest;
         self.next_page = match &changes.page {
             _ if self.is_in_step => 0,
-            // After the last page the list begins again.
+            // The last page ends at `u64::MAX`, so the addition wraps and paging restarts at 0.
             Some(page) if *page.start() == self.next_page => page.end().wrapping_add(1),
             Some(_) | None => self.next_page,
         };
         Some(change)
     }
 
+    /// Applies `changes` to both sets of blocks, updates the digest, and returns what changed.
     fn edit(&mut self, changes: &BlockChanges) -> ReportChange {
         let BlockChanges {
             good, corrupt, page, ..

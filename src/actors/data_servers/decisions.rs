@@ -1,5 +1,5 @@
-//! Records what the leader learns of a DataServer beside its health: the zone that it names, whether it assembles
-//! patched blocks, and what an operator decides about it.
+//! Records facts about a DataServer, other than its health, in the replicated state: its zone, whether it can assemble
+//! patched blocks, and the mode that an operator sets for it.
 
 use actix::fut::{self, ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler, ResponseActFuture};
@@ -13,7 +13,7 @@ use super::DataServersActor;
 use super::messages::{HeartbeatError, SetServerMode};
 use super::registration::committed;
 
-/// What a heartbeat says that older formats have no place for.
+/// The features that a DataServer reports in its heartbeat. Older formats of the state cannot store them.
 #[derive(Clone)]
 pub(super) struct Abilities {
     pub assembles: bool,
@@ -22,7 +22,8 @@ pub(super) struct Abilities {
 }
 
 impl DataServersActor {
-    /// Records them as far as the format allows, and keeps them for a later one.
+    /// Records the abilities of a DataServer as far as the cluster's format can store them. If the format is too old,
+    /// they are also kept in memory, to be recorded after the format is raised.
     pub(super) fn record_abilities(
         &mut self,
         server: ServerId,
@@ -37,7 +38,7 @@ impl DataServersActor {
         self.record_encryption(server, abilities.encryption, ctx);
     }
 
-    /// Tries again to record what was kept.
+    /// Tries again to record the abilities that the cluster's format could not store when they were reported.
     pub(super) fn record_early(&mut self, ctx: &mut Context<Self>) {
         for (server, abilities) in std::mem::take(&mut self.early) {
             self.record_abilities(server, abilities, ctx);
@@ -50,7 +51,7 @@ impl DataServersActor {
             .map_or(0, |counters| counters.format)
     }
 
-    /// Records the zone that a heartbeat names, if the record has another one.
+    /// Records the zone from a heartbeat, if it differs from the zone in the DataServer's record.
     pub(super) fn record_zone(&mut self, server: ServerId, zone: String, ctx: &mut Context<Self>) {
         let known = self.state.read(|view| view.server(server));
         let is_recorded = !matches!(known, Ok(Some(known)) if known.zone != zone);
@@ -75,8 +76,8 @@ impl DataServersActor {
         }));
     }
 
-    /// Records whether a DataServer assembles patched blocks, if its record says otherwise. One that `sends_changes` is new enough
-    /// for wide blocks.
+    /// Updates the DataServer's record if its ability to assemble patched blocks has changed. A DataServer that reports
+    /// changes instead of full lists (`sends_changes`) is also new enough to assemble wide blocks.
     fn record_assembles(
         &mut self,
         server: ServerId,

@@ -1,7 +1,7 @@
-//! Records how each DataServer encrypts, and applies the rule that all must.
+//! Records how each DataServer encrypts its data, and enforces encryption if the cluster requires it.
 //!
-//! Invariant: under that rule, no heartbeat of a plain DataServer is accepted before its record says that it is plain. Then it
-//! counts as draining.
+//! Invariant: while encryption is required, the heartbeat of an unencrypted DataServer is accepted only after its
+//! record shows that it is unencrypted. From then on the DataServer counts as draining.
 
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context};
@@ -52,12 +52,13 @@ impl DataServersActor {
                     "the leader records that this DataServer is not encrypted any more".to_owned(),
                 ))
             }
-            // At another address it may be a plain copy of one that runs. That is refused as a copy.
+            // A sender at another address may be an unencrypted copy of a running DataServer. Leave the record alone:
+            // the check for duplicate ids refuses the copy later.
             Some(_) => Ok(()),
         }
     }
 
-    /// Whether it sends heartbeats, and has not left.
+    /// Returns whether the DataServer is sending heartbeats and has not left.
     fn is_heard(&self, server: ServerId) -> bool {
         let known = self.state.read(|view| view.server(server)).ok().flatten();
         self.view.as_ref().zip(known).is_some_and(|(view, known)| {
@@ -70,7 +71,7 @@ impl DataServersActor {
         })
     }
 
-    /// Records what a heartbeat says, if the record says otherwise.
+    /// Records the encryption that a heartbeat reports, if it differs from the DataServer's record.
     pub(super) fn record_encryption(
         &mut self,
         server: ServerId,

@@ -1,8 +1,10 @@
-//! The rules of a DataServer's health: whether it is alive, whether its status must change, whether it takes new blocks.
+//! The rules that decide whether a DataServer is alive, whether its status must change, and whether it accepts new
+//! blocks.
 //!
-//! Pure: the caller passes the time.
+//! The functions are pure: the caller passes the current time.
 //!
-//! Invariant: the time before its election does not count for a leader. Another leader received the heartbeats then.
+//! Invariant: a leader counts a DataServer's silence only from its own election, because another leader received the
+//! heartbeats before that.
 
 use std::time::{Duration, Instant};
 
@@ -11,27 +13,27 @@ use minfs_state::domain::state::{ServerMode, ServerStatus};
 /// How long a DataServer may send no heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub struct HealthTimeouts {
-    /// `cluster.heartbeat_timeout`.
+    /// After this long without a heartbeat, a DataServer is unhealthy (`cluster.heartbeat_timeout`).
     pub heartbeat_timeout: Duration,
-    /// `cluster.permanent_down_threshold`.
+    /// After this long without a heartbeat, a DataServer is down (`cluster.permanent_down_threshold`).
     pub permanent_down_threshold: Duration,
 }
 
 /// When a leader received the last heartbeat of a DataServer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LastHeartbeat {
-    /// It came, or the DataServer was first registered, at this time.
+    /// The last heartbeat arrived at this time, or the DataServer was first registered at this time.
     At(Instant),
-    /// None has come; this node became leader at this time.
+    /// No heartbeat has arrived since this node became the leader at this time.
     NoneSince(Instant),
 }
 
 /// The space on a DataServer's disk, as it reported it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes.
+    /// The free space, in bytes.
     pub free: u64,
-    /// Bytes. 0: the DataServer does not say how much space it has.
+    /// The capacity in bytes, or 0 if the DataServer does not report its space.
     pub total: u64,
 }
 
@@ -52,7 +54,7 @@ impl LastHeartbeat {
 }
 
 impl HealthTimeouts {
-    /// The timeouts of a DataServer in this mode: one in maintenance does not go down.
+    /// Returns the timeouts for a DataServer in `mode`. A DataServer in maintenance is never declared down.
     pub fn in_mode(self, mode: ServerMode) -> Self {
         let permanent_down_threshold = match mode {
             ServerMode::Maintenance { .. } => Duration::MAX,
@@ -79,8 +81,8 @@ impl HealthTimeouts {
         }
     }
 
-    /// The status that must replace the replicated `status`; `None` if it is right. The new status is always worse: a
-    /// DataServer becomes healthy again when a heartbeat registers it.
+    /// Returns the status that must replace the replicated `status`, or `None` if no change is due. The new status is
+    /// always worse, because only a heartbeat can make a DataServer healthy again.
     pub fn new_status(
         &self,
         status: ServerStatus,

@@ -1,7 +1,8 @@
-//! Takes heartbeats, and answers them with orders.
+//! Handles the heartbeats of DataServers, and answers them with orders.
 //!
-//! Nearly every heartbeat comes from a DataServer whose record is right. It is answered at once. Any other heartbeat
-//! first registers its DataServer; the mailbox is free meanwhile. So it is while another thread reads a long list.
+//! Nearly every heartbeat comes from a DataServer whose record is up to date, and is answered at once. Otherwise the
+//! DataServer is registered first. The actor continues to handle other messages while it waits for a registration, and
+//! also while another thread decodes a long list of blocks.
 
 use std::time::Instant;
 
@@ -21,19 +22,20 @@ use super::messages::{DataServerCommand, HeartbeatError, HeartbeatReceived};
 use super::{DataServersActor, admission, registration};
 use crate::unix_ms;
 
-/// A longer list of blocks is not read on this thread, which is Raft's, too. In bytes.
+/// The longest list of blocks, in bytes, that is decoded on the actor's thread. Longer lists go to another thread,
+/// because Raft shares the actor's thread.
 const SHORT_LIST: usize = 16 << 10;
 
 /// The answer to a heartbeat.
 pub(super) type HeartbeatAnswer = Result<Vec<DataServerCommand>, HeartbeatError>;
 
-/// What the replicated state says of a DataServer that sends a heartbeat.
+/// How the replicated record of a DataServer compares with its heartbeat.
 enum Record {
-    /// It is healthy, and has the address that it says.
+    /// The record shows the DataServer as healthy, and has the same address as the heartbeat.
     Current(ServerId),
-    /// It has another address, or is not healthy.
+    /// The record has a different address, or does not show the DataServer as healthy.
     Outdated(ServerId),
-    /// It has never registered.
+    /// The DataServer has never registered.
     Missing,
 }
 
@@ -61,7 +63,8 @@ impl DataServersActor {
         }
     }
 
-    /// Answers the heartbeat of a registered DataServer. `unkept`: the heartbeat, unless it is kept already.
+    /// Returns the orders for a registered DataServer. If the caller has not stored the heartbeat yet, it passes the
+    /// heartbeat as `unkept`, and this function stores it first.
     fn answer(
         &mut self,
         server: ServerId,
@@ -77,6 +80,8 @@ impl DataServersActor {
             let list_from = view.report(server).and_then(BlockReport::list_from);
             let page = view.list_turns.ask(server, list_from, Instant::now());
             orders.extend(page.map(DataServerCommand::List));
+            // Ask for an early heartbeat if the DataServer has to wait before it may send its list, or if more copies
+            // are queued for it.
             let is_wanted = page != list_from || view.orders.repairs_wait_for(server);
             orders.extend(is_wanted.then_some(DataServerCommand::ComeBack));
         }
@@ -106,7 +111,8 @@ impl DataServersActor {
         }))
     }
 
-    /// Whether a DataServer may register, or change its record. The answer is its `own_from`, in case it is new.
+    /// Checks whether a DataServer may register or change its record. If it may, returns the `own_from` to record in
+    /// case the DataServer is new.
     fn check_registration(
         &mut self,
         received: &HeartbeatReceived,
@@ -180,7 +186,8 @@ impl DataServersActor {
             };
             self.record_abilities(server, abilities, ctx);
             let mut answer = self.answer(server, Some(heartbeat), sends_changes);
-            // Old DataServers do not know their cluster, nor this order.
+            // Old DataServers do not understand the order to rewrite a file. They can be recognized because they do not
+            // name their cluster.
             if let Ok(orders) = &mut answer
                 && received.of_this_cluster
             {

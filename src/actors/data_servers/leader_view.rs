@@ -1,8 +1,8 @@
-//! What a leader knows of the DataServers beside the replicated state: their heartbeats, their block reports, and the
-//! orders for them.
+//! The data about DataServers that only the leader keeps, in memory: their heartbeats, block reports and pending
+//! orders.
 //!
-//! Invariant: everything here was received or planned by this node in one term. The actor makes a new [`LeaderView`]
-//! when this node becomes leader, and drops it when the leadership ends.
+//! Invariant: this node received or planned all of this data in one term. The actor creates a new [`LeaderView`] when
+//! this node becomes the leader, and drops it when the node stops leading.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -20,34 +20,36 @@ use super::health::{LastHeartbeat, Space};
 use super::messages::HeartbeatReceived;
 use super::orders::{Orders, Rewrites};
 
-/// See the module.
+/// The heartbeats, block reports and pending orders of all DataServers during one term of this leader.
 pub struct LeaderView {
     term: u64,
     since: Instant,
-    /// Published: the Raft node reads them, too.
+    /// The last contact with each DataServer. The contacts are in a watch channel because the Raft node also reads
+    /// them.
     contacts: watch::Sender<Contacts>,
     reports: BTreeMap<ServerId, LastReport>,
-    /// What the DataServers must do.
+    /// The copies and deletions that the DataServers must carry out.
     pub orders: Orders,
-    /// Who may send its list of blocks.
+    /// The DataServers that are currently allowed to send their full list of blocks.
     pub list_turns: super::list_turns::ListTurns,
-    /// Files that DataServers write anew.
+    /// The progress of the orders that tell DataServers to rewrite fragmented files.
     pub rewrites: Rewrites,
     /// DataServers that are refused because another one has the same id or address.
     pub conflicts: Conflicts,
-    /// Empty data directories, by the DataServer whose id or address they have.
+    /// The empty data directories that have reported, keyed by the registered DataServer whose id or address they
+    /// claim.
     pub blank: BTreeMap<ServerId, BlankDirectory>,
 }
 
-/// An empty data directory in the place of a registered DataServer.
+/// An empty data directory that claims the id or address of a registered DataServer.
 pub struct BlankDirectory {
-    /// The id in it, which may be a new one.
+    /// The DataServer id in the directory. It may differ from the registered id.
     pub id: String,
-    /// `host:port`.
+    /// The address of the DataServer that uses the directory, as `host:port`.
     pub addr: String,
     /// When its last heartbeat arrived.
     pub seen: Instant,
-    /// An operator has said that the disk is new.
+    /// Whether an operator has confirmed that the disk is new.
     pub admitted: bool,
 }
 
@@ -62,46 +64,46 @@ impl BlankDirectory {
 #[derive(Default)]
 struct LastReport {
     report: BlockReport,
-    /// When it arrived.
+    /// When the report arrived.
     at: Option<Instant>,
     at_ms: i64,
     disk_failure: Option<String>,
 }
 
-/// What a heartbeat says of blocks.
+/// The block report in a heartbeat: either the changes, or a full list.
 pub enum Report {
-    /// The number of the DataServer's process, and what has changed.
+    /// A report of changes: the number that identifies the DataServer's process, and the blocks that changed.
     Changes(u64, BlockChanges),
-    /// A full list, which was compared with the blocks that had the digest `before`.
+    /// A full list of blocks, already compared with the leader's previous list.
     List {
-        /// See [`BlockReport::digest`].
+        /// The [`BlockReport::digest`] of the previous list.
         before: u64,
-        /// The blocks of the list.
+        /// The blocks in the new list.
         after: BlockReport,
-        /// How they differ.
+        /// How the new list differs from the previous list.
         change: ReportChange,
     },
 }
 
 /// The part of a heartbeat that the leader keeps.
 pub struct Heartbeat {
-    /// When it arrived.
+    /// When the heartbeat arrived, on the monotonic clock.
     pub at: Instant,
-    /// The same in Unix milliseconds.
+    /// When the heartbeat arrived, in Unix milliseconds.
     pub at_ms: i64,
-    /// The blocks.
+    /// The blocks that the DataServer reported.
     pub report: Report,
     /// The space on the disk.
     pub space: Space,
-    /// See [`HeartbeatReceived::connection`].
+    /// The number of the connection on which the heartbeat arrived. See [`HeartbeatReceived::connection`].
     pub connection: u64,
-    /// See [`HeartbeatReceived::disk_failure`].
+    /// Why the DataServer's disk has failed, if it has. See [`HeartbeatReceived::disk_failure`].
     pub disk_failure: Option<String>,
 }
 
 impl Heartbeat {
-    /// Moves the reports out of `received`, which arrived `at` a time on both clocks. A full list is compared with the `last` one,
-    /// which takes as long as the list is.
+    /// Builds a `Heartbeat` by moving the block report out of `received`. `at` and `at_ms` are the time of arrival. A
+    /// full list is compared with the previous list `last`, which is slow if the list is long.
     pub fn take(
         received: &mut HeartbeatReceived,
         mut last: BlockReport,
@@ -131,7 +133,7 @@ impl Heartbeat {
         }
     }
 
-    /// From the lowest block of the DataServer to its highest, good or damaged.
+    /// Returns the range from the lowest to the highest block number on the DataServer, including damaged blocks.
     pub fn held(&self) -> Option<RangeInclusive<u64>> {
         match &self.report {
             Report::Changes(_, changes) => changes.held.clone(),
@@ -144,8 +146,8 @@ impl Heartbeat {
 }
 
 impl LeaderView {
-    /// The view of a leader that has received no heartbeat and gives no `orders` yet. The view publishes its contacts with
-    /// DataServers in `contacts`.
+    /// Creates the view of a new leader, which has received no heartbeats yet. `orders` is an empty queue of orders.
+    /// The view publishes its contacts with DataServers in `contacts`.
     pub fn new(term: u64, since: Instant, orders: Orders, contacts: watch::Sender<Contacts>) -> Self {
         contacts.send_modify(|contacts| contacts.begin(term, since));
         LeaderView {
@@ -171,15 +173,16 @@ impl LeaderView {
         self.since
     }
 
-    /// A DataServer was registered: the time until its next heartbeat starts now.
+    /// Notes that a DataServer was registered. If it has not sent a heartbeat yet, its heartbeat timeout starts at
+    /// `now`.
     pub fn registered(&mut self, server: ServerId, now: Instant) {
         self.contacts.send_modify(|contacts| {
             contacts.heard.entry(server).or_insert(Contact::new(now));
         });
     }
 
-    /// A DataServer stops, or its `connection` has ended. Returns whether that changes anything. It does not if the
-    /// last heartbeat came over another connection.
+    /// Notes that a DataServer is shutting down, or that its `connection` has closed. Returns whether this changed
+    /// anything. A closed connection is ignored if the last heartbeat arrived on a different connection.
     pub fn left(&mut self, server: ServerId, connection: Option<u64>) -> bool {
         let has_left = self.contacts.send_if_modified(|contacts| {
             let heard = &mut contacts.heard;
@@ -198,7 +201,8 @@ impl LeaderView {
         has_left
     }
 
-    /// A DataServer runs without its disk. It has left, and gets no new blocks even if too few others are there.
+    /// Notes that a DataServer is running without its disk. The DataServer counts as having left, and gets no new
+    /// blocks even if too few other DataServers remain.
     pub fn lost_disk(&mut self, server: ServerId) {
         self.contacts.send_modify(|contacts| {
             let contact = contacts.heard.entry(server).or_insert(Contact::new(self.since));
@@ -211,16 +215,19 @@ impl LeaderView {
         self.contact(server).is_some_and(|contact| contact.left)
     }
 
-    /// Keeps a heartbeat. Returns whether its report may call for upkeep:
-    /// - a replica is gone, and no order removed it;
-    /// - a replica is damaged;
-    /// - the disk has failed, or works again;
-    /// - a copy that was ordered has arrived;
-    /// - the list of a DataServer with blocks is whole, or is no longer.
+    /// Stores a heartbeat. Returns true if the scheduler may have new work because of it, which is the case if:
     ///
-    /// New blocks from clients do not count.
+    /// - a replica disappeared although its removal was not ordered;
+    /// - a replica is newly damaged;
+    /// - the disk has failed, or works again;
+    /// - an ordered copy has arrived;
+    /// - the leader's list of the DataServer's blocks has become complete, or has stopped matching the DataServer's
+    ///   digest.
+    ///
+    /// New blocks that clients have written do not count, and neither does an empty first report.
     pub fn keep(&mut self, server: ServerId, heartbeat: Heartbeat) -> bool {
-        // It may have restarted. Orders that went out while it was away have failed, too.
+        // A DataServer that returns, or uses a new connection, may have restarted and lost its orders. Copies that were
+        // ordered while it was away have failed, too.
         let is_back = |last: Contact| last.left || last.connection != heartbeat.connection;
         if self.contact(server).is_some_and(is_back) {
             self.orders.interrupted(server);
@@ -242,7 +249,7 @@ impl LeaderView {
         let last = self.reports.entry(server).or_default();
         let (was_in_step, is_first) = (last.report.blocks().is_some(), last.at.is_none());
         let (change, is_exact) = match heartbeat.report {
-            // A long list may be overtaken while it is compared.
+            // A newer heartbeat may have been stored while another thread was comparing this long list.
             Report::List { .. } if last.at > Some(heartbeat.at) => return false,
             Report::List {
                 before,
@@ -312,18 +319,21 @@ impl LeaderView {
         self.contacts.borrow().heard.get(&server).copied()
     }
 
-    /// What the reports of a DataServer have said so far; `None` before its first heartbeat.
+    /// Returns the leader's list of a DataServer's blocks, which may be incomplete. Returns `None` before the first
+    /// heartbeat.
     pub fn report(&self, server: ServerId) -> Option<&BlockReport> {
         self.reports.get(&server).map(|last| &last.report)
     }
 
-    /// The good and the damaged blocks of a DataServer, and when it reported them, in Unix milliseconds. `None`: it is not in step.
+    /// Returns the good and the damaged blocks of a DataServer, and the time of its last report in Unix milliseconds.
+    /// Returns `None` unless the leader has a complete list that matches the DataServer's digest.
     pub fn reported(&self, server: ServerId) -> Option<([&BlockSet; 2], i64)> {
         let last = self.reports.get(&server)?;
         Some((last.report.blocks()?, last.at_ms))
     }
 
-    /// See [`HeartbeatReceived::disk_failure`].
+    /// Returns why the DataServer's disk has failed, or `None` if it reported no failure. See
+    /// [`HeartbeatReceived::disk_failure`].
     pub fn disk_failure(&self, server: ServerId) -> Option<String> {
         self.reports.get(&server)?.disk_failure.clone()
     }

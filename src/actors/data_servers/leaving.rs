@@ -1,7 +1,9 @@
-//! DataServers that leave. They get no new blocks until their next heartbeat; see [`super::allocation`].
+//! Handles DataServers that leave. Such a DataServer gets no new blocks until its next heartbeat; see
+//! [`super::allocation`].
 //!
-//! Three signs say that a DataServer leaves: its key in etcd is gone, its connection has ended, or it says so itself.
-//! They change nothing else: health and replicas are decided by heartbeats.
+//! A DataServer has *left* if its key in etcd has disappeared, if its connection has closed, or if it has announced its
+//! shutdown. Leaving does not change its health or make its replicas count as lost. Only heartbeats, or their absence,
+//! decide that.
 
 use std::time::Instant;
 
@@ -13,8 +15,9 @@ use super::messages::{DataServerAnnounced, DataServerLeft, DataServerWithdrawn};
 impl Handler<DataServerAnnounced> for DataServersActor {
     type Result = ();
 
-    /// A DataServer that has registered takes blocks again. A new one is registered by its first heartbeat: only that
-    /// says whether it has blocks of another cluster, which blocks of this cluster could overwrite.
+    /// Lets a registered DataServer receive blocks again. An unknown DataServer is not registered until its first
+    /// heartbeat, because only the heartbeat shows whether it stores blocks of another cluster, which new blocks could
+    /// overwrite.
     fn handle(&mut self, announced: DataServerAnnounced, _: &mut Context<Self>) {
         if let Ok(Some(known)) = self.numbers.find(&announced.id, &self.state) {
             self.contacts

@@ -1,26 +1,28 @@
-//! Lets a few DataServers at a time send their lists of blocks. A page takes some milliseconds of Raft's thread, so a new leader
-//! that got one from hundreds at once would miss its heartbeats, and lose its place.
+//! Limits how many DataServers send their full lists of blocks at the same time. Each page of a list occupies Raft's
+//! thread for a few milliseconds. If hundreds of DataServers sent pages at once, a new leader would miss its Raft
+//! heartbeats and lose the leadership.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use minfs_proto::ids::ServerId;
 
-/// So many have a turn.
+/// How many DataServers may send their lists at the same time.
 const AT_ONCE: usize = 8;
 
-/// A turn ends if the next page does not come within this time.
+/// A DataServer loses its turn to send its list if the next page does not arrive within this time.
 const PAGE_WITHIN: Duration = Duration::from_secs(3);
 
-/// When each DataServer with a turn was asked last.
+/// The DataServers whose turn it is to send their lists, each with the time when it was last asked for a page.
 #[derive(Default)]
 pub struct ListTurns(BTreeMap<ServerId, Instant>);
 
 impl ListTurns {
-    /// Notes a report of `server`, after which the page `list_from` is missing. Returns that page, if it may send it now.
+    /// Decides whether to ask `server` for a page of its list. `list_from` is the first block number of the page that
+    /// the leader needs, if any. Returns that number if the DataServer may send the page at once.
     pub fn ask(&mut self, server: ServerId, list_from: Option<u64>, now: Instant) -> Option<u64> {
         self.0.retain(|_, asked| now < *asked + PAGE_WITHIN);
-        // A list that must begin again lets others go first.
+        // A DataServer that must restart its list from the beginning lets waiting DataServers go first.
         let yields = self.0.remove(&server).is_some() && list_from == Some(0);
         let page = list_from.filter(|_| self.0.len() + usize::from(yields) < AT_ONCE)?;
         self.0.insert(server, now);

@@ -18,9 +18,9 @@ use minfs_state::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct DataServerAnnounced {
-    /// The last part of its key.
+    /// The DataServer's id, which is the last component of its key in etcd.
     pub id: String,
-    /// `host:port`, as it advertises itself.
+    /// The address that the DataServer advertises, as `host:port`.
     pub addr: String,
 }
 
@@ -28,7 +28,7 @@ pub struct DataServerAnnounced {
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct DataServerWithdrawn {
-    /// The last part of its key.
+    /// The DataServer's id, which is the last component of its key in etcd.
     pub id: String,
 }
 
@@ -36,57 +36,61 @@ pub struct DataServerWithdrawn {
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "Result<Vec<DataServerCommand>, HeartbeatError>")]
 pub struct HeartbeatReceived {
-    /// The id that it gives itself.
+    /// The id that the DataServer has chosen for itself.
     pub id: String,
-    /// `host:port` at which it can be reached: never an unspecified address such as `0.0.0.0`.
+    /// The `host:port` at which the DataServer can be reached. It is never an unspecified address such as `0.0.0.0`.
     pub addr: String,
-    /// All blocks that it has, as they were sent.
+    /// The full list of the DataServer's blocks, still encoded as it was sent.
     pub blocks: BlockIds,
     /// The damaged blocks.
     pub corrupt: Vec<u64>,
-    /// In the place of both lists: the number of its process, and what has changed.
+    /// A report of changes, which replaces `blocks` and `corrupt`: the number that identifies the DataServer's process,
+    /// and the blocks that changed.
     pub changes: Option<(u64, BlockChanges)>,
-    /// Bytes.
+    /// The free disk space, in bytes.
     pub free_space: u64,
-    /// Bytes.
+    /// The capacity of the disk, in bytes.
     pub total_capacity: u64,
     /// When the DataServer stops waiting for the answer.
     pub deadline: Instant,
-    /// Whether it advertises no host. Then `addr` has the host that the heartbeat came from.
+    /// True if the DataServer advertises no host, so that the host in `addr` was taken from the heartbeat's connection.
     pub addr_is_derived: bool,
-    /// Whether its directory is older than one that has reported with this id.
+    /// Whether the sender's data directory is older than another directory that has reported with the same id.
     pub is_outdated: bool,
-    /// The addresses at which the cluster may know its directory. Empty: they are not known.
+    /// The addresses under which this data directory may be registered in the cluster. The list is empty if they are
+    /// unknown.
     pub known_at: Vec<String>,
-    /// Whether its directory is a copy from before the last blocks of this id were written.
+    /// Whether the data directory is an old copy, which lacks blocks that the DataServer with this id has acknowledged
+    /// since.
     pub lacks_acknowledged: bool,
-    /// The zone that it names; empty: none.
+    /// The zone of the DataServer, or an empty string if it has none.
     pub zone: String,
-    /// Whether it says that it assembles patched blocks.
+    /// Whether the DataServer reports that it can assemble patched blocks.
     pub assembles: bool,
-    /// Whether it says that its blocks belong to this cluster.
+    /// Whether the DataServer reports that its blocks belong to this cluster.
     pub of_this_cluster: bool,
-    /// The number of the connection that the heartbeat came over. 0: none.
+    /// The number of the connection on which the heartbeat arrived, or 0 if there is no such number.
     pub connection: u64,
-    /// Why its disk takes no blocks, as it says; `None`: it works.
+    /// The DataServer's explanation of why its disk cannot store blocks, or `None` if the disk works.
     pub disk_failure: Option<String>,
     /// Whether its data directory is empty, and no cluster has accepted it.
     pub blank: bool,
-    /// `None`: its data are not encrypted, or it does not say.
+    /// How the DataServer encrypts its data. `None` if it does not encrypt, or does not report it.
     pub encryption: Option<Encryption>,
 }
 
-/// A DataServer stops, or its connection has ended: it gets no new blocks until its next heartbeat. Gateways forward
-/// this to the leader, as they do with heartbeats.
+/// Reports that a DataServer is shutting down, or that its connection has closed. The DataServer gets no new blocks
+/// until its next heartbeat. Followers forward this message to the leader, like a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct DataServerLeft {
-    /// The id that it gives itself.
+    /// The id that the DataServer has chosen for itself.
     pub id: String,
-    /// Its address, if it names one with a host. A copy has the id of its original, and does not speak for it.
+    /// The sender's address, if it advertises a host. A DataServer on a copied directory has the same id as the
+    /// original, and the address keeps its shutdown from being attributed to the original.
     pub addr: Option<String>,
-    /// The connection that has ended. It counts only if the last heartbeat came over it. `None`: the DataServer says
-    /// itself that it stops.
+    /// The connection that has closed, or `None` if the DataServer itself announced its shutdown. A closed connection
+    /// is ignored unless the last heartbeat arrived on it.
     pub connection: Option<u64>,
 }
 
@@ -94,19 +98,20 @@ pub struct DataServerLeft {
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "Result<(), HeartbeatError>")]
 pub struct AdmitDataServer {
-    /// Its id, or its address.
+    /// The id or the address of the DataServer.
     pub name: String,
 }
 
-/// An operator has decided about a DataServer. The rules were checked.
+/// Sets the mode that an operator has chosen for a DataServer, such as draining. The sender has already checked that
+/// the change is allowed.
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "Result<(), HeartbeatError>")]
 pub struct SetServerMode {
-    /// Its id, for the log.
+    /// The DataServer's id, which is used only in the log message.
     pub id: String,
-    /// Its number.
+    /// The DataServer's number in the state.
     pub server: ServerId,
-    /// What it is from now on.
+    /// The new mode.
     pub mode: ServerMode,
 }
 
@@ -115,34 +120,36 @@ pub struct SetServerMode {
 pub enum DataServerCommand {
     /// Delete the block: it is garbage, or a surplus replica.
     Delete(BlockId),
-    /// Fetch the block.
+    /// Copy the block from another DataServer.
     Copy {
-        /// Which one.
+        /// The block to copy.
         block: BlockId,
-        /// `host:port` of a DataServer that has it.
+        /// The `host:port` of a DataServer that stores the block.
         from: String,
     },
-    /// Make a shard of its block, or a replica of a block's shards.
+    /// Compute and store this shard from the data of its block. If the id names a whole block, reconstruct a replica
+    /// from the block's shards instead.
     Rebuild(BlockId),
-    /// Make this shard together with one that a `Rebuild` of the same answer names, and send it to another DataServer.
+    /// Compute an additional shard and send it to another DataServer. The same answer contains a `Rebuild` for another
+    /// shard of the same block, so the block is read only once.
     Deliver {
-        /// Which one.
+        /// The shard to compute.
         shard: BlockId,
-        /// `host:port` of the DataServer that gets it.
+        /// The `host:port` of the DataServer that receives the shard.
         to: String,
     },
-    /// Write a file anew, in one piece.
+    /// Rewrite a fragmented file, so that it consists of consecutive blocks.
     Rewrite {
-        /// Its path.
+        /// The path of the file.
         path: String,
     },
-    /// Send the page of blocks that begins with this number.
+    /// Send the page of the block list that begins at this block number.
     List(u64),
-    /// Report again soon: copies wait.
+    /// Send the next heartbeat early, because more orders are waiting.
     ComeBack,
 }
 
-/// Why a heartbeat was not taken.
+/// The reason why a heartbeat was not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeartbeatError {
     /// This node does not lead: send the heartbeat to the leader.
@@ -151,7 +158,7 @@ pub enum HeartbeatError {
     /// The DataServer could not be registered now. Its next heartbeat tries again.
     #[error("{0}")]
     Unavailable(String),
-    /// The rules forbid it; the refusal says why.
+    /// The request is not allowed, for the reason in the `Refusal`.
     #[error("{0}")]
     Refused(Refusal),
 }
@@ -164,33 +171,35 @@ pub struct GetDataServerReports;
 /// The last reports of all DataServers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DataServerReports {
-    /// Whether upkeep may copy and delete by these reports: every DataServer that is not down has reported to this
-    /// leader, or this node has led for `cluster.heartbeat_timeout`.
+    /// Whether the reports are complete enough for the upkeep to copy and delete replicas. This is true once every
+    /// DataServer that is not down has reported to this leader, or once this node has led for
+    /// `cluster.heartbeat_timeout`.
     pub complete: bool,
-    /// What a DataServer has said about itself is on its way into the state.
+    /// Whether a change in a DataServer's abilities or encryption has been proposed, but is not in the state yet.
     pub is_recording: bool,
-    /// Changes with every event that may call for upkeep: a replica is lost or damaged, a copy that was ordered has
-    /// arrived, the status of a DataServer has changed. 0 exactly when there are no reports: this node does not lead,
-    /// or cannot read its state.
+    /// A counter that changes with every event that may require upkeep: a replica is lost or damaged, an ordered copy
+    /// arrives, or the status of a DataServer changes. It is 0 exactly when there are no reports, because this node
+    /// does not lead or cannot read its state.
     pub generation: u64,
     /// Every registered DataServer, in the order of their numbers.
     pub servers: Vec<DataServerReport>,
-    /// Which DataServers are refused because another one has the same id or address: sentences for operators.
+    /// Messages for operators about DataServers that are refused because another DataServer has the same id or address.
     pub conflicts: Vec<String>,
-    /// See [`ReplicaMap::written_replicas`].
+    /// The number of replicas with which new blocks are written. See [`ReplicaMap::written_replicas`].
     pub written_replicas: Option<usize>,
     /// How many allocations this leader has refused only because DataServers were full.
     pub refused_for_space: u64,
 }
 
 impl DataServerReports {
-    /// The DataServers that lists show: all that no operator has forgotten.
+    /// Returns the DataServers to show in listings: all except those that were removed with `minfs node forget`.
     pub fn listed(&self) -> impl DoubleEndedIterator<Item = &DataServerReport> + Clone {
         let servers = self.servers.iter();
         servers.filter(|report| report.mode != ServerMode::Forgotten)
     }
 
-    /// Whether operators can rely on them: they are complete, and no DataServer that runs is still sending its list.
+    /// Returns whether operators can rely on the reports: they are `complete`, no change of abilities is being
+    /// recorded, and no running DataServer is still sending its list of blocks.
     pub fn are_whole(&self) -> bool {
         let is_listing = |report: &DataServerReport| report.is_listing && report.runs();
         self.complete && !self.is_recording && !self.servers.iter().any(is_listing)
@@ -198,19 +207,19 @@ impl DataServerReports {
 
     /// The DataServer with this id or address.
     pub fn named(&self, name: &str) -> Option<&DataServerReport> {
-        // The newest record first: an older one may have the same address.
+        // Search the newest records first, because an older record may have the same address.
         let mut known = self.listed().rev();
         known.find(|known| known.id == name || known.addr == name)
     }
 }
 
 impl DataServerReport {
-    /// Whether it answers readers now.
+    /// Returns whether the DataServer can serve reads: it is alive and has not left.
     pub fn runs(&self) -> bool {
         self.alive && !self.has_left
     }
 
-    /// Whether only a lack of space keeps it from taking blocks.
+    /// Returns whether lack of space is the only reason why the DataServer accepts no new blocks.
     pub fn is_full(&self) -> bool {
         let works =
             self.runs() && self.status == ServerStatus::Healthy && self.disk_failure.is_none() && !self.blank;
@@ -234,7 +243,7 @@ impl From<&DataServerReports> for ReplicaMap {
             takes_blocks: report.takes_blocks,
             free_space: (report.total_capacity > 0).then_some(report.free_space),
             place,
-            // A disk that only reads may stop that, too.
+            // A failed disk may still be readable, but reads can start to fail, too. So move its replicas away.
             draining: report.mode == ServerMode::Draining || report.disk_failure.is_some(),
             blocks: report.blocks.clone(),
             corrupt: report.corrupt.clone(),
@@ -249,49 +258,53 @@ impl From<&DataServerReports> for ReplicaMap {
 /// The record and the last report of one DataServer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataServerReport {
-    /// Its number.
+    /// The DataServer's number in the state.
     pub server: ServerId,
-    /// The id that it gives itself.
+    /// The id that the DataServer has chosen for itself.
     pub id: String,
-    /// `host:port`.
+    /// The DataServer's address, as `host:port`.
     pub addr: String,
-    /// Its replicated status.
+    /// The DataServer's health as recorded in the replicated state.
     pub status: ServerStatus,
-    /// When its last report arrived, in Unix milliseconds by the clock of this leader; `None` until this leader
-    /// has all its blocks.
+    /// When the last report arrived, in Unix milliseconds on the leader's clock. `None` until the leader has the
+    /// DataServer's complete list of blocks.
     pub reported_ms: Option<i64>,
-    /// The blocks of this cluster that it has; empty without `reported_ms`.
+    /// The blocks of this cluster that the DataServer stores. The set is empty while `reported_ms` is `None`.
     pub blocks: BlockSet,
     /// The damaged blocks. None of them is in [`DataServerReport::blocks`].
     pub corrupt: BlockSet,
-    /// Whether it is sending its list, page by page.
+    /// Whether the DataServer is still sending its full list of blocks, page by page.
     pub is_listing: bool,
-    /// Whether new replicas may be placed there.
+    /// Whether new replicas may be placed on the DataServer.
     pub takes_blocks: bool,
-    /// Whether its release knows shards.
+    /// Whether the DataServer's version supports erasure-coded shards.
     pub takes_shards: bool,
-    /// Bytes.
+    /// The free disk space, in bytes.
     pub free_space: u64,
-    /// Bytes.
+    /// The capacity of the disk, in bytes.
     pub total_capacity: u64,
-    /// Whether a heartbeat came within `cluster.heartbeat_timeout`. Before the first heartbeat to a new leader, the
-    /// replicated status decides, for the same time.
+    /// Whether a heartbeat arrived within `cluster.heartbeat_timeout`. A new leader that has no heartbeat yet uses the
+    /// replicated status instead, until that timeout has passed.
     pub alive: bool,
-    /// Whether it has stopped or lost its connection since its last heartbeat. It counts as alive for some time then.
+    /// Whether the DataServer has shut down or lost its connection since its last heartbeat. `alive` still stays true
+    /// until the heartbeat timeout has passed.
     pub has_left: bool,
-    /// See [`DataServer::own_from`](minfs_state::domain::state::DataServer::own_from).
+    /// The block number from which the DataServer's blocks belong to this cluster. See
+    /// [`DataServer::own_from`](minfs_state::domain::state::DataServer::own_from).
     pub own_from: Option<BlockId>,
-    /// See [`DataServer::zone`](minfs_state::domain::state::DataServer::zone).
+    /// The zone, such as a rack, that the DataServer is in. See
+    /// [`DataServer::zone`](minfs_state::domain::state::DataServer::zone).
     pub zone: String,
-    /// What an operator has decided about it. A maintenance that is over does not count.
+    /// The mode that an operator has set, such as draining or maintenance. An expired maintenance is ignored.
     pub mode: ServerMode,
-    /// How many blocks of another cluster it has.
+    /// How many blocks of another cluster the DataServer stores.
     pub foreign_blocks: u64,
-    /// See [`HeartbeatReceived::disk_failure`].
+    /// Why the DataServer's disk has failed, if it has. See [`HeartbeatReceived::disk_failure`].
     pub disk_failure: Option<String>,
-    /// Whether it has started with an empty data directory, and is refused.
+    /// Whether the DataServer is refused because it started with an empty data directory.
     pub blank: bool,
-    /// See [`DataServer::encryption`](minfs_state::domain::state::DataServer::encryption).
+    /// How the DataServer encrypts its data. See
+    /// [`DataServer::encryption`](minfs_state::domain::state::DataServer::encryption).
     pub encryption: Option<Encryption>,
 }
 
@@ -299,35 +312,37 @@ pub struct DataServerReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct CheckHealth {
-    /// Now.
+    /// The current time, against which the heartbeat timeouts are checked.
     pub at: Instant,
 }
 
-/// A replica to make, because one is missing or moves.
+/// A replica that must be created, either to replace a missing replica or to move an existing one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
-    /// Which block.
+    /// The block or shard to copy.
     pub block: BlockId,
-    /// The DataServer that must copy it.
+    /// The DataServer that must create the new replica.
     pub to: ServerId,
-    /// The DataServers that have it, the best source first. None: it is rebuilt from the block's recorded form.
+    /// The DataServers to copy from, with the best source first. If the list is empty, the target instead computes the
+    /// data from the replicas or shards that the state records for the block.
     pub from: Vec<ServerId>,
-    /// Its size.
+    /// The size of the block, in bytes.
     pub bytes: u64,
-    /// Whether the block has all its replicas, and only gets a better place or another form. Such copies are slow.
+    /// True if no replica is missing, and the block is only being moved, or converted to or from erasure coding. Such
+    /// copies are throttled.
     pub is_relocation: bool,
 }
 
 /// A replica to remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Removal {
-    /// The DataServer that has it.
+    /// The DataServer that stores the replica.
     pub server: ServerId,
-    /// Which block.
+    /// The block or shard to delete there.
     pub block: BlockId,
 }
 
-/// The orders of a pass of FSCK. They replace those of the last pass that were not sent yet.
+/// The orders that one FSCK pass has planned. They replace the unsent orders of the previous pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct RepairReplicas {
@@ -336,15 +351,16 @@ pub struct RepairReplicas {
     /// The [`DataServerReports::generation`] of the reports that the plan was made from. If it has changed, `surplus` is
     /// dropped: a surplus replica may be the last one now.
     pub generation: u64,
-    /// The most urgent first.
+    /// The replicas to create, with the most urgent first.
     pub repairs: Vec<Repair>,
-    /// Surplus replicas.
+    /// The surplus replicas to delete.
     pub surplus: Vec<Removal>,
-    /// What stays of the blocks of `surplus`: the DataServers of each block or shard. A removal waits for their next reports.
+    /// For the blocks in `surplus`, the DataServers that keep each remaining replica or shard. A surplus replica is
+    /// deleted only after these DataServers have confirmed their copies in a new report.
     pub keepers: BTreeMap<BlockId, Vec<ServerId>>,
 }
 
-/// The orders of a pass of garbage collection. They replace those of the last pass that were not sent yet.
+/// The orders that one pass of garbage collection has planned. They replace the unsent orders of the previous pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct RemoveGarbage {
@@ -359,7 +375,7 @@ pub struct RemoveGarbage {
 #[rtype(result = "OrderCounts")]
 pub struct GetOrders;
 
-/// See [`GetOrders`].
+/// The numbers of running and waiting orders. This is the answer to [`GetOrders`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OrderCounts {
     /// Copies under way: sent, and neither reported nor expired.

@@ -1,28 +1,31 @@
-//! The registry of the DataServers: which ones are alive, which blocks each one has, and what each one must do.
+//! The registry of DataServers. It tracks which DataServers are alive, which blocks each of them stores, and which
+//! blocks each must copy or delete.
 //!
-//! Gateways pass heartbeats to the actor. It keeps them in memory, and proposes to the log only what all nodes must
-//! know: the address of a DataServer, and its health. It reads the replicated state in place. By subject:
+//! The gateway passes heartbeats to this actor, and the scheduler reads the block reports from it and sends it orders.
+//! The actor keeps heartbeats in memory. It proposes to the Raft log only what every node must know, such as the
+//! address and health of a DataServer. It reads the replicated state directly. Begin reading in `heartbeats`.
 //!
 //! | file | what it does |
 //! |---|---|
-//! | `heartbeats` | takes a heartbeat, and answers it with orders |
+//! | `heartbeats` | handles a heartbeat, and answers it with orders |
 //! | `registration`, `admission` | registers a DataServer, or refuses it |
-//! | `blank` | refuses an empty data directory in the place of a registered DataServer |
-//! | `decisions` | records zones, and what operators decide |
-//! | `encryption` | records how each encrypts, and keeps plain ones out where that is required |
-//! | [`health`], `health_check` | says which DataServers are alive, and records who is not |
-//! | [`allocation`], `leaving` | publishes which DataServers take new blocks |
-//! | `reports`, [`block_report`] | says which blocks each DataServer has |
-//! | [`orders`] | keeps what each DataServer must copy and delete |
+//! | `blank` | refuses an empty data directory that claims the id or address of a registered DataServer |
+//! | `decisions` | records the zones of DataServers, and the decisions of operators |
+//! | `encryption` | records how each DataServer encrypts, and refuses unencrypted ones if encryption is required |
+//! | [`health`], `health_check` | decides which DataServers are alive, and records those that are not |
+//! | [`allocation`], `leaving` | publishes which DataServers accept new blocks |
+//! | `reports`, [`block_report`] | tracks which blocks each DataServer stores |
+//! | [`orders`] | queues the copies and deletions that each DataServer must carry out |
 //!
 //! Invariants:
-//! - A heartbeat that changes nothing adds nothing to the log.
-//! - At most one registration and one change of status are under way for each DataServer.
-//! - Heartbeats, reports and orders are kept for one leadership only (`leader_view`). The next leader receives the
-//!   heartbeats, so what this node has is out of date when it leads again.
-//! - A new leader takes the health of a DataServer from the replicated state until the first heartbeat, for at most
-//!   one `heartbeat_timeout`.
-//! - Only a plan of the scheduler deletes a replica.
+//!
+//! - A heartbeat that changes nothing adds nothing to the Raft log.
+//! - At most one registration and one change of status are in progress for each DataServer.
+//! - Heartbeats, reports and orders are dropped when this node stops leading (`leader_view`). The next leader receives
+//!   the heartbeats, so this data would be out of date when this node leads again.
+//! - A new leader takes the health of a DataServer from the replicated state until the first heartbeat arrives, but for
+//!   at most one `heartbeat_timeout`.
+//! - A replica is deleted only if a plan of the scheduler orders it.
 
 mod admission;
 pub mod allocation;
@@ -66,7 +69,7 @@ use super::proposer::Proposer;
 use super::raft_node::messages::{LeadershipChanged, Propose};
 use super::unix_ms;
 
-/// Messages that may wait. The gateway bounds heartbeats, too.
+/// The capacity of the actor's mailbox, in messages. The gateway also limits the number of heartbeats in flight.
 const MAILBOX: usize = 1024;
 
 /// The settings for DataServers.
@@ -80,12 +83,13 @@ pub struct DataServersSettings {
     pub block_size: u64,
     /// The number of replicas of a block in new allocations.
     pub replicas: Replicas,
-    /// How many full blocks the whole cluster copies at once; of smaller blocks, as many as have the same size
-    /// together.
+    /// How many full-size blocks the whole cluster copies at once. The limit is applied in bytes, so more blocks are
+    /// copied at once if they are smaller.
     pub max_concurrent_repairs: usize,
-    /// How fast each DataServer sends and receives replicas that only get a better place, in bytes per second.
+    /// The rate at which each DataServer sends and receives replicas for rebalancing, in bytes per second.
     pub balance_rate: u64,
-    /// `scheduler.erasure_rate`, in bytes per second.
+    /// The rate at which each DataServer reads blocks to convert them to or from erasure coding, in bytes per second
+    /// (`scheduler.erasure_rate`).
     pub erasure_rate: u64,
 }
 
@@ -98,16 +102,16 @@ impl DataServersSettings {
     }
 }
 
-/// The actor.
+/// The actor that tracks the health, block reports and pending orders of all DataServers.
 pub struct DataServersActor {
     settings: DataServersSettings,
     state: StateReader,
     proposer: Proposer,
     leadership: LeadershipChanged,
-    /// `Some` exactly while this node leads.
+    /// The heartbeats, reports and orders of the current term. This is `Some` exactly while this node is the leader.
     view: Option<LeaderView>,
-    /// See [`DataServerReports::generation`](messages::DataServerReports::generation). It is kept when the leadership
-    /// ends, so that no two leaderships have the same number.
+    /// The current value of [`DataServerReports::generation`](messages::DataServerReports::generation). The counter is
+    /// not reset when this node stops leading, so a later term never reuses a value.
     generation: u64,
     /// The registrations under way, by the ids of the DataServers.
     registrations: BTreeMap<String, Registration>,
@@ -115,20 +119,21 @@ pub struct DataServersActor {
     status_changes: BTreeSet<ServerId>,
     /// The DataServers with a change of their zone under way.
     zone_changes: BTreeSet<ServerId>,
-    /// The same for whether they assemble patched blocks.
+    /// The DataServers whose ability to assemble patched blocks is being recorded in the state.
     assembler_changes: BTreeSet<ServerId>,
-    /// The same for how they encrypt.
+    /// The DataServers whose kind of encryption is being recorded in the state.
     encryption_changes: BTreeSet<ServerId>,
-    /// What DataServers have said before the format had a place for it. Their next heartbeat may come after the first request that
-    /// depends on it.
+    /// Abilities that DataServers reported while the cluster's format was too old to store them. They are kept to be
+    /// recorded soon after the format is raised, because a request may need them before the next heartbeat arrives.
     early: BTreeMap<ServerId, Abilities>,
     numbers: ServerNumbers,
-    /// The Raft node plans allocations with it.
+    /// Publishes the last contact with each DataServer. The Raft node uses the contacts to place new blocks.
     contacts: watch::Sender<Contacts>,
 }
 
 impl DataServersActor {
-    /// An actor that knows no leader yet. It publishes in `contacts` which DataServers take new blocks.
+    /// Creates the actor, which does not know a leader yet. The actor publishes in `contacts` which DataServers accept
+    /// new blocks.
     pub fn new(
         settings: DataServersSettings,
         state: StateReader,
@@ -158,7 +163,8 @@ impl DataServersActor {
         records(&self.state).inspect_err(|error| log::error!("cannot read the DataServers: {error}"))
     }
 
-    /// The record of a DataServer has changed: replicas that were surplus may be needed now.
+    /// Reacts to a change in the record of a DataServer. Pending removals of surplus replicas are cancelled, because
+    /// those replicas may be needed after the change.
     fn record_changed(&mut self) {
         self.generation += 1;
         if let Some(view) = &mut self.view {
@@ -167,8 +173,8 @@ impl DataServersActor {
     }
 }
 
-/// The records of the DataServers, in the order of their numbers. A maintenance that is over is not in them. One that breaks the
-/// rule of encryption is being drained.
+/// Reads the records of all DataServers, sorted by number, and sets each mode to the one that is in effect. An expired
+/// maintenance is ignored. An unencrypted DataServer counts as draining if the cluster requires encryption.
 fn records(state: &StateReader) -> Result<Vec<DataServer>, StorageError> {
     let (mut servers, counters) = state.read(|view| Ok((view.servers()?, view.counters()?)))?;
     let now = unix_ms();

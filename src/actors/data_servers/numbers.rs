@@ -13,7 +13,7 @@ use minfs_state::domain::state::DataServer;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::{StateReader, StorageError};
 
-/// The numbers of the registered DataServers, by their ids. See the module.
+/// A cache that maps the id of each registered DataServer to its number in the state.
 #[derive(Debug, Default)]
 pub struct ServerNumbers(HashMap<String, ServerId>);
 

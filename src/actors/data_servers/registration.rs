@@ -34,7 +34,8 @@ impl DataServersActor {
         let (sender, receiver) = oneshot::channel();
         match self.registrations.entry(id.clone()) {
             Entry::Occupied(mut same) if same.get().addr == addr => same.get_mut().waiting.push(sender),
-            // Dropping the sender refuses this heartbeat. The next one comes after the registration.
+            // Dropping `sender` makes this heartbeat fail. The DataServer tries again with its next heartbeat, after
+            // the running registration.
             Entry::Occupied(_) => log::debug!("DataServer {id} moves to {addr} while it is being registered"),
             Entry::Vacant(free) => {
                 free.insert(Registration {
@@ -53,7 +54,7 @@ impl DataServersActor {
         receiver
     }
 
-    /// A registration has ended.
+    /// Finishes a registration, and passes its result to the heartbeats that wait for it.
     fn registered(&mut self, id: &str, answer: Result<Applied, ProposeError>) {
         let Some(Registration { addr, waiting }) = self.registrations.remove(id) else {
             return;
@@ -75,7 +76,7 @@ impl DataServersActor {
             Err(error) => log::warn!("DataServer {id} at {addr} could not be registered: {error}"),
         }
         for sender in waiting {
-            // A heartbeat that does not wait any more has its answer: see `wait`.
+            // Sending fails only if the heartbeat has stopped waiting, for example after the timeout in `wait`.
             let _ = sender.send(registered.clone());
         }
     }

@@ -1,4 +1,4 @@
-//! Answers what the DataServers reported, for the upkeep and for operators.
+//! Provides the latest reports of the DataServers to the scheduler and to operators.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -14,11 +14,11 @@ use super::admission::own_part;
 use super::leader_view::LeaderView;
 use super::messages::{DataServerReport, DataServerReports, GetDataServerReports};
 
-/// What the DataServers that are alive have together.
+/// The blocks and the total free space of all live DataServers.
 pub(super) struct Stock {
-    /// The blocks of each.
+    /// One set of blocks for each live DataServer.
     pub reports: Vec<BlockSet>,
-    /// In bytes. A DataServer that does not say how much it has counts as without a limit.
+    /// The total free space, in bytes. A DataServer that does not report its space counts as unlimited.
     pub free_space: u64,
 }
 
@@ -31,7 +31,8 @@ impl Stock {
 }
 
 impl DataServersActor {
-    /// `None`: this node does not lead, or cannot read its state.
+    /// Collects the blocks and free space of the live DataServers. Returns `None` if this node does not lead, or cannot
+    /// read its state.
     pub(super) fn stock(&self, now: Instant) -> Option<Stock> {
         let (view, servers) = (self.view.as_ref()?, self.servers().ok()?);
         let reports = servers.into_iter().map(|known| self.report_of(known, view, now));
@@ -87,7 +88,8 @@ impl DataServersActor {
         }
     }
 
-    /// See [`DataServerReports::complete`].
+    /// Returns whether all expected DataServers have reported, or have had enough time to. See
+    /// [`DataServerReports::complete`].
     fn is_complete(&self, servers: &[DataServer], view: &LeaderView, now: Instant) -> bool {
         let mut expected = servers.iter().filter(|known| known.status != ServerStatus::Down);
         now.saturating_duration_since(view.since()) >= self.settings.heartbeat_timeout
@@ -95,7 +97,8 @@ impl DataServersActor {
     }
 }
 
-/// Directories on one device each report all its space. This divides it among them.
+/// Divides the space of a device equally among the DataServers whose directories are on it, because each of them
+/// reports the space of the whole device.
 fn share_devices(reports: &mut [DataServerReport]) {
     let shares = |report: &DataServerReport| report.alive && report.zone.starts_with(DISK_ZONE);
     let zones = Vec::from_iter(reports.iter().filter(|it| shares(it)).map(|it| it.zone.clone()));
@@ -112,7 +115,7 @@ impl Handler<GetDataServerReports> for DataServersActor {
     fn handle(&mut self, _: GetDataServerReports, ctx: &mut Context<Self>) -> Self::Result {
         self.record_early(ctx);
         let now = Instant::now();
-        // If the state cannot be read, nothing is complete.
+        // If this node does not lead or cannot read its state, answer with empty reports, in which `complete` is false.
         let (Some(view), Ok(servers)) = (&self.view, self.servers()) else {
             return MessageResult(DataServerReports::default());
         };

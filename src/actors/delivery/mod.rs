@@ -1,9 +1,11 @@
-//! Gives DataServers the contents of small files that only the MetaServers have, see [`minfs_state::domain::content::inline`].
+//! *Delivery* copies the content of small files from the MetaServers to DataServers. Such content is first stored
+//! inline in the state; see [`minfs_state::domain::content::inline`].
 //!
-//! The leader does this in the background, many blocks at a time: they share calls, flushes and a log entry.
+//! Every node runs `deliver` as a background task, but only the leader does any work. It delivers many blocks at a
+//! time, so that they share calls, flushes and one Raft log entry.
 //!
-//! Invariant: a delivery is recorded after enough DataServers have flushed the block. If the leader dies before, the next one
-//! delivers again, which changes nothing.
+//! Invariant: a delivery is recorded only after enough DataServers have flushed the block. If the leader dies before
+//! that, the next leader delivers the block again, which is harmless.
 
 use std::time::Duration;
 
@@ -34,30 +36,33 @@ use crate::raft_node::messages::{LeadershipChanged, Propose};
 #[cfg(test)]
 mod tests;
 
-/// The time between two deliveries. Files that are written meanwhile share the next one.
+/// The pause between two deliveries. All files that are written during the pause are delivered together.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// The same after a delivery of at least [`BUSY`] blocks. Each delivery delays the clients that write.
+/// The longer pause after a delivery of at least [`BUSY`] blocks. Each delivery delays writing clients, so deliveries
+/// are rarer under load.
 const BUSY_INTERVAL: Duration = Duration::from_millis(250);
 const BUSY: usize = 16;
 
 /// The pause after a delivery that failed for some blocks.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The most bytes and the most records of one delivery.
+/// The maximum number of bytes in one delivery. `MAX_RECORDS` limits the number of blocks.
 const MAX_BYTES: usize = 2 << 20;
 const MAX_RECORDS: usize = 1024;
 
-/// A DataServer that does not answer for this time has failed. Others wait for the same delivery.
+/// A DataServer that does not answer within this time counts as failed. The limit is short because the whole batch
+/// waits for it.
 const STALL: Duration = Duration::from_secs(3);
 
-/// What a delivery needs.
+/// The handles and settings of the delivery task.
 struct Deliveries {
     state: StateReader,
     tickets: TicketOffice,
     files: Files,
     proposer: Proposer,
-    /// Contents beyond so many bytes are dropped.
+    /// How many bytes of inline content the MetaServers keep. Above this limit, the oldest delivered content is
+    /// dropped.
     kept_bytes: u64,
     failures: LogThrottle,
 }
@@ -65,7 +70,7 @@ struct Deliveries {
 /// A block that only the MetaServers have.
 struct Undelivered {
     run: BlockRun,
-    /// With the DataServers that get it.
+    /// The block, with the addresses of the DataServers that must receive it.
     block: Block,
     content: Bytes,
 }
@@ -75,26 +80,27 @@ struct Undelivered {
 struct Position {
     /// The next block to look at.
     next: BlockId,
-    /// The first block that DataServers did not take. It is tried again when all later ones had their turn.
+    /// The first block whose delivery failed. It is retried after all later blocks have been attempted.
     failed: Option<BlockId>,
 }
 
-/// The next records of contents.
+/// The inline content that one delivery handles.
 #[derive(Default)]
 struct Batch {
     undelivered: Vec<Undelivered>,
-    /// DataServers have these, and there are newer ones.
+    /// The oldest blocks, whose inline content can be dropped because DataServers already store it.
     dropped: Vec<BlockId>,
     /// Where the next batch begins.
     next: BlockId,
-    /// Whether there is more.
+    /// Whether more content follows that did not fit into this batch.
     more: bool,
 }
 
-/// Delivers while this node leads. Ends when the node stops. `server`: where this node serves clients, `host:port`.
+/// Delivers inline content to DataServers whenever this node is the leader. Returns when the node stops. `server` is
+/// the `host:port` at which this node serves clients.
 ///
 /// # Errors
-/// `server` is no address.
+/// Fails if `server` is not a valid address.
 pub async fn deliver(
     state: StateReader,
     tickets: TicketOffice,
@@ -142,7 +148,7 @@ impl Deliveries {
         }
     }
 
-    /// Makes the next delivery. Returns the time until the next one.
+    /// Delivers the next batch. Returns how long to wait before the following batch.
     async fn next(&self, position: &mut Position) -> Result<Duration, StorageError> {
         let Batch {
             undelivered,
@@ -152,7 +158,8 @@ impl Deliveries {
         } = self.state.read(|view| self.batch(view, position.next))?;
         let stored = join_all(undelivered.iter().map(async |waiting| {
             let Undelivered { run, block, content } = waiting;
-            // The factor of the file may be above that of the plan. FSCK makes the other replicas.
+            // The file's replication factor may exceed the number of planned DataServers. FSCK creates the remaining
+            // replicas later.
             let replicas = run.replication.min(run.servers.len() as u32);
             let stored = self.files.store(block, replicas, content.clone()).await;
             stored.map(drop).map_err(|error| (run, error))
@@ -231,7 +238,8 @@ impl Deliveries {
             };
             bytes += content.len();
             let mut located = locator.block(&used, number)?;
-            // Nobody should wait for a server that is known to be away, if there are others.
+            // Do not wait for DataServers that are known to be unhealthy, provided that at least two healthy ones
+            // remain.
             let (present, away): (Vec<_>, Vec<_>) = located
                 .locations
                 .into_iter()
@@ -257,7 +265,7 @@ impl Deliveries {
         Ok(batch)
     }
 
-    /// Places a block on another DataServer, because too few of its own store it.
+    /// Replaces one of the DataServers that were planned for a block, because too few of them accepted it.
     async fn move_elsewhere(&self, run: &BlockRun) -> Result<(), StorageError> {
         let block = run.first;
         let found = self.state.read(|view| {
@@ -269,7 +277,8 @@ impl Deliveries {
             let (old, new): (Vec<_>, Vec<_>) =
                 servers.iter().partition(|server| placed.contains(&server.server));
             let new: Vec<_> = new.into_iter().filter(takes_blocks).collect();
-            // One that is away, or else any: the disk of one may be full.
+            // Prefer to replace a DataServer that is unavailable. Otherwise pick one at random, since any of them may
+            // have a full disk.
             let away = old.iter().find(|server| !takes_blocks(server));
             let from = away.or_else(|| old.choose(&mut rand::rng()));
             Ok(from
@@ -286,7 +295,8 @@ impl Deliveries {
     }
 }
 
-/// The oldest contents before `position`, as many as are beyond `kept` bytes.
+/// Returns the oldest blocks before `position` whose inline content must be dropped to bring the total down to `kept`
+/// bytes.
 fn too_many(view: &StateView<'_>, position: BlockId, kept: u64) -> Result<Vec<BlockId>, StorageError> {
     /// LMDB stores larger values in whole pages.
     const PAGE: u64 = 4096;

@@ -1,15 +1,16 @@
-//! What a request is about, for the record: a path, a server or a user. A new request must say it before it compiles.
+//! Names the subject of each request for the audit log: a path, a server or a user. The handler of a new request type
+//! does not compile until the type is listed here.
 
 use minfs_proto::admin::change_data_server_request::Change;
 use minfs_proto::{admin, dfs, v1};
 
-/// Says what a request is about. Never a secret.
+/// Names the subject of a request for the audit log. The text must never contain a secret.
 pub(super) trait About {
-    /// A path, the name of a server or a user; empty: the cluster.
+    /// Returns a path, or the name of a server or user. An empty string stands for the whole cluster.
     fn about(&self) -> String;
 }
 
-/// The path of a target, for people.
+/// Formats the path of a request's target in a human-readable form.
 pub(super) fn path_of(target: Option<&v1::Target>) -> String {
     match target {
         Some(v1::Target { directory: 0, path }) => path.clone(),
@@ -44,7 +45,7 @@ about! {
         let heartbeat: Result<dfs::HeartbeatRequest, _> = prost::Message::decode(&it.heartbeat[..]);
         heartbeat.unwrap_or_default().data_server_id
     };
-    // Its operations are recorded one by one.
+    // Each operation in this request gets its own entry in the audit log.
     v1::ChangeRequest: _it => String::new();
     v1::SessionRequest: _it => String::new();
     v1::RenewSessionRequest: it => format!("session {}", it.session);

@@ -1,9 +1,10 @@
-//! The admission policy for clients: how many calls are in flight, how large each request may be, and how long it may
-//! take.
+//! The admission policy for clients. It limits the number of calls in flight, and the size and duration of each
+//! request.
 //!
-//! [`Limited`](minfs_daemon::connections::Limited) applies this policy in front of every service. Each call belongs to a class with
-//! limits of its own, so that one class cannot block another one. A call that exceeds its class is refused at once, before
-//! its message is read. It counts until its response is sent. No tenant takes all of a class from the others.
+//! [`Limited`](minfs_daemon::connections::Limited) applies this policy in front of every service. Each call belongs to
+//! a class with its own limits, so that one class cannot block another. A call that exceeds the limit of its class is
+//! refused at once, before its message is read. An admitted call counts against the limit until its response is sent. A
+//! single tenant (a user, or else an address) cannot use up a class and lock the other tenants out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,25 +28,26 @@ const DIAGNOSTICS: [&str; 2] = [
     "/minfs.admin.AdminService/GetNodeStatus",
 ];
 
-/// Diagnostic calls in flight. The limit protects memory only.
+/// The maximum number of diagnostic calls in flight. The limit only protects the server's memory.
 const MAX_DIAGNOSTICS: usize = 8192;
 
 /// Heartbeats are a class of their own: otherwise DataServers look dead when clients are busy.
 const HEARTBEAT: &str = "/dfs_project.MetaServerService/Heartbeat";
 const REPORT_BLOCKS: &str = "/minfs.admin.Reports/ReportBlocks";
 
-/// Watches last as long as their clients. So they are a class of their own, too.
+/// A watch stays open as long as its client runs, so watches have their own class of limits.
 const WATCH: &str = "/minfs.v1.FileSystem/Watch";
 
-/// Watches at once.
+/// The maximum number of open watches.
 const MAX_WATCHES: usize = 4096;
 
-/// A renewal waits for the next recall, so each mount always has one in flight. And requests that wait for a lease must not keep
-/// its holder from answering. So the calls of sessions are two more classes.
+/// The two calls of mount sessions each have their own class of limits. A renewal is a long poll for the next lease
+/// recall, so every mount always has one in flight. A mount's changes need a separate class so that requests which wait
+/// for its lease cannot keep it from giving the lease back.
 const RENEW_SESSION: &str = "/minfs.v1.FileSystem/RenewSession";
 const CHANGE_IN_SESSION: &str = "/minfs.v1.FileSystem/ChangeInSession";
 
-/// Renewals at once.
+/// The maximum number of session renewals in flight.
 const MAX_RENEWALS: usize = 16_384;
 
 /// Load balancers ask this to decide whether this node gets requests.
@@ -55,21 +57,23 @@ const HEALTH: &str = "/grpc.health.v1.Health/Check";
 /// DataServer with 500,000 blocks.)
 pub(super) const MAX_REQUEST_BYTES: usize = 64 << 20;
 
-/// The largest request of other calls. They contain a path of up to 4 KiB and little else. The limit is higher, so that a
-/// path that is too long gets an answer which says so.
+/// The maximum size of a request other than a heartbeat, in bytes. Most requests contain a path of up to 4 KiB and
+/// little else. The limit is much higher, so that a path that is too long gets a specific error message.
 const MAX_CLIENT_REQUEST_BYTES: usize = 1 << 20;
 
 /// The largest request of a diagnostic call. These requests are empty.
 const MAX_DIAGNOSTIC_BYTES: usize = 4 << 10;
 
-/// Bytes of all heartbeats in flight, and of all other requests. Decoded block ids take up to eight times as much.
+/// The memory budget for all heartbeats in flight, in encoded bytes. Decoded block ids take up to eight times as much.
 const HEARTBEAT_MEMORY: usize = 2 * MAX_REQUEST_BYTES;
+/// The memory budget for all other requests in flight, in bytes.
 const CLIENT_MEMORY: usize = 64 << 20;
 
 /// The part of [`CLIENT_MEMORY`] that the requests of one tenant may take.
 const TENANT_MEMORY: usize = 16 << 20;
 
-/// The reserve for when [`CLIENT_MEMORY`] is taken. Each tenant gets room for one request of it, so it serves 64 tenants at once.
+/// Extra memory for use when [`CLIENT_MEMORY`] is exhausted. Each tenant may use enough of it for one request of the
+/// maximum size, so it serves 64 tenants at once.
 const RESERVED_MEMORY: usize = 64 * MAX_CLIENT_REQUEST_BYTES;
 
 /// The admission policy of one or more services, which share its limits.
@@ -110,8 +114,8 @@ impl ClientAdmission {
         }
     }
 
-    /// The timeout holds for the end of the response, and not only for its begin. For streams that clients need only
-    /// briefly.
+    /// Applies the timeout to the whole response, instead of only to its start. Use this for streams that clients need
+    /// only briefly.
     pub fn of_whole_responses(self) -> Self {
         ClientAdmission {
             whole_response: true,
@@ -119,7 +123,7 @@ impl ClientAdmission {
         }
     }
 
-    /// The permit of a call, and the limits of its message.
+    /// Takes a permit from the call's class, and returns it with the size and memory limits for the call's message.
     fn limits_of(&self, path: &str, tenant: Tenant) -> Result<(Share, MessageLimits), Failure> {
         let (class, max_bytes, memory) = match path {
             path if DIAGNOSTICS.contains(&path) => {
@@ -141,7 +145,7 @@ impl ClientAdmission {
         let limits = MessageLimits {
             max_bytes,
             memory: memory.clone(),
-            // DataServers may share one address.
+            // Heartbeats have no memory limit per tenant, because many DataServers may share one address.
             own_memory: (path != HEARTBEAT).then(own),
             reserve: (max_bytes == MAX_CLIENT_REQUEST_BYTES).then(|| {
                 let own = self
@@ -154,7 +158,7 @@ impl ClientAdmission {
     }
 }
 
-/// Whether a request is served even on an excess connection.
+/// Returns whether a request is served even on a connection that exceeds the limit on connections.
 fn is_urgent(request: &Request<Body>) -> bool {
     let path = request.uri().path();
     DIAGNOSTICS.contains(&path)

@@ -1,4 +1,5 @@
-//! What both services for clients do with an allocation of blocks: they check its size, and say where its blocks go.
+//! Helpers for allocating blocks, shared by the services for old and for current clients. They check the requested
+//! size, and look up the DataServers that must receive the new blocks.
 
 use std::fmt::Display;
 
@@ -18,7 +19,7 @@ use super::scanner::ScanError;
 use super::status::Failure;
 use crate::raft_node::messages::ProposeError;
 
-/// Checks that a file may have `size` bytes. `file` names it in the message.
+/// Refuses a file size above `max`. `file` is the name to use in the error message.
 pub(super) fn check_size(size: u64, max: u64, file: &impl Display) -> Result<(), Refusal> {
     match size <= max {
         true => Ok(()),
@@ -26,7 +27,8 @@ pub(super) fn check_size(size: u64, max: u64, file: &impl Display) -> Result<(),
     }
 }
 
-/// Where the new blocks of an allocation of `size` bytes go.
+/// Returns the DataServers to which the client must write each new block, or its shards, for an allocation of `size`
+/// bytes.
 pub(super) async fn locate_allocated(
     backend: &Backend,
     call: &Call,
@@ -47,8 +49,8 @@ pub(super) async fn locate_allocated(
     list_allocated(backend, call, run, size, list).await
 }
 
-/// Lets `list` locate the new blocks of an allocation. This node may be a follower whose state does not have the newest DataServers
-/// yet; then it waits until it has them.
+/// Calls `list` with a `Locator` to look up the new blocks of an allocation. A follower may not know the newest
+/// DataServers yet. In that case this function first waits until the follower's state has caught up.
 pub(super) async fn list_allocated<T: Send + 'static>(
     backend: &Backend,
     call: &Call,
@@ -56,7 +58,8 @@ pub(super) async fn list_allocated<T: Send + 'static>(
     size: u64,
     list: impl Fn(&StateView<'_>, Locator<'_, '_>, &BlockRun) -> Result<T, ScanError> + Send + Sync + 'static,
 ) -> Result<T, Failure> {
-    // The allocation is applied: a failure from here on must not say that nothing has changed.
+    // The allocation is already applied. So report any later failure as an unknown outcome, and not as a request that
+    // changed nothing.
     let unknown = |failure: Failure| {
         let why = format!("the blocks are allocated, but their DataServers cannot be read: {failure}");
         Failure::Propose(ProposeError::Unknown(why))
@@ -72,7 +75,8 @@ pub(super) async fn list_allocated<T: Send + 'static>(
     }
     let (office, writer) = (backend.settings.tickets.clone(), call.asker.subject.clone());
     let located = backend.scanner.scan(call, move |view| {
-        // A repeated request gets its first answer, also when the write has ended. Then nothing may be written any more.
+        // A retried request gets its original allocation, even if that write has ended since. In that case the tickets
+        // must not allow writing.
         let open = match view.run(run.first)?.map(|used| used.write) {
             Some(WriteState::Open(open)) => Some(open.size),
             Some(WriteState::Written { .. }) => None,

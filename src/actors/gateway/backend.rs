@@ -1,4 +1,4 @@
-//! What all services share: the other actors, the leader and the state of this node.
+//! The context that all gRPC services share: access to the other actors, to the leader, and to this node's state.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -32,8 +32,8 @@ use super::slow::SlowRequests;
 use super::status::{Failure, status_of};
 use crate::data_servers::messages::DataServerReports;
 
-/// Bytes of all large answers that are built or sent, and of large requests that are decoded. The blocks of a file of 16 TiB
-/// take some 250 MiB.
+/// The memory budget, in bytes, for all large answers that are being built or sent, and for large decoded requests. For
+/// scale, the block list of a 16 TiB file takes about 250 MiB.
 const MEMORY: usize = 512 << 20;
 
 /// What a service needs to answer a request.
@@ -46,14 +46,15 @@ pub(super) struct Backend {
     memory: FairBudget,
     /// When this node started to serve.
     pub started: Instant,
-    /// Never changes once it is known. So a heartbeat does not have to ask for it.
+    /// The cached id of the cluster. The id never changes once it is known, so a heartbeat need not ask the Raft node
+    /// for it.
     cluster_id: OnceLock<String>,
     pub outage: LeaderOutage,
     pub guesses: Guesses,
     pub copies: Copies,
     pub conditions: Conditions,
     pub wrong_replicas: WrongReplicas,
-    /// `None`: slow requests are not logged.
+    /// The logger for slow requests, or `None` if they are not logged.
     slow: Option<Arc<SlowRequests>>,
     /// Becomes true when the server stops.
     stopping: watch::Receiver<bool>,
@@ -94,17 +95,17 @@ impl Backend {
         })
     }
 
-    /// Completes when the server stops. Streams without an end must end then.
+    /// Returns a future that completes when the server stops. Endless streams use it to know when to end.
     pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut stopping = self.stopping.clone();
         async move {
-            // Without a sender the server has stopped, too.
+            // An error means that the sender was dropped, which also means that the server has stopped.
             let _ = stopping.wait_for(|stopping| *stopping).await;
         }
     }
 
-    /// Name and gRPC address of every MetaServer of the cluster. A node that is in no cluster names those of its
-    /// configuration.
+    /// Returns the name and gRPC address of every MetaServer in the cluster. If this node has not joined a cluster,
+    /// returns the peers from its configuration.
     pub fn members(&self) -> Vec<(String, String)> {
         let members = self.neighbours.members.borrow();
         let named = |node: &Node| (node.name.clone(), node.grpc_addr.clone());
@@ -114,7 +115,7 @@ impl Backend {
         }
     }
 
-    /// Splits a request into the call and its message.
+    /// Splits a gRPC request into its context (the `Call`) and its message.
     pub fn accept<T: About>(&self, request: Request<T>) -> (Call, T) {
         let (mut call, message) = Call::split(request, self.settings.request_timeout, self.slow.clone());
         if self.settings.security.record.is_on() {
@@ -133,7 +134,7 @@ impl Backend {
         self.respond(&call, handler(self, &call, message).await)
     }
 
-    /// Makes the response or the status of what a service returned.
+    /// Converts the result of a handler into a gRPC response or error status, and writes to the audit log if needed.
     pub fn respond<T>(&self, call: &Call, result: Result<T, Failure>) -> Result<Response<T>, Status> {
         self.record(call, result.as_ref().err());
         result
@@ -141,7 +142,8 @@ impl Backend {
             .map_err(|failure| self.status(failure))
     }
 
-    /// Tells the client the real times of the stamps that were made after a clock was ahead. Most clusters have none.
+    /// Adds the cluster's clock corrections to the response's metadata. After a leader's clock was ahead, the client
+    /// needs them to convert stamps to real times. Most clusters have no corrections.
     fn with_corrections<T>(&self, mut response: Response<T>) -> Response<T> {
         let corrections = self.scanner.state.read(|view| Ok(view.counters()?.corrections));
         for correction in corrections.unwrap_or_default().all() {
@@ -153,7 +155,7 @@ impl Backend {
         response
     }
 
-    /// The same for an answer that is encoded already. It must be a `T`.
+    /// Works like `respond`, for an answer that is already encoded. The bytes must be the encoding of a `T`.
     pub fn respond_encoded<T: prost::Message + Default>(
         &self,
         call: &Call,
@@ -165,12 +167,12 @@ impl Backend {
             .map_err(|failure| self.status(failure))
     }
 
-    /// An empty share of the memory for large requests and answers.
+    /// Returns a reservation in the memory budget for large requests and answers. It starts at 0 bytes, and can grow.
     pub fn memory(&self, call: &Call) -> Share {
         self.memory.share(call.tenant)
     }
 
-    /// A share of `bytes`. Few bytes need none.
+    /// Reserves `bytes` in the memory budget. Returns `None` for amounts that are too small to be counted.
     pub fn reserve(&self, call: &Call, bytes: usize) -> Result<Option<Share>, Failure> {
         if bytes <= UNCOUNTED {
             return Ok(None);
@@ -180,12 +182,12 @@ impl Backend {
         Ok(Some(share))
     }
 
-    /// An empty answer that may become large.
+    /// Returns an empty buffer for an encoded answer. The buffer is charged to the memory budget as it grows.
     pub fn answer(&self, call: &Call) -> Encoded {
         Encoded::new(self.memory(call))
     }
 
-    /// The status for a failure.
+    /// Converts a failure into a gRPC status, and logs it if it is a storage error.
     pub fn status(&self, failure: Failure) -> Status {
         if let Failure::Storage(error) = &failure {
             log::error!("a read failed: {error}");
@@ -197,7 +199,7 @@ impl Backend {
         )
     }
 
-    /// Proposes a command, waits until it is applied, and records what it changed.
+    /// Proposes a command, waits until it is applied, and writes its changes to the audit log.
     pub async fn propose(&self, call: &Call, op: impl Into<Op>) -> Result<Outcome, Failure> {
         let op = op.into();
         let recorder = &self.settings.security.record;
@@ -206,7 +208,8 @@ impl Backend {
         }
         let mut deeds = record::deeds_of(&op, &self.scanner.state);
         let result = self.recaller.propose(call, &op).await;
-        // Queued steps name directories that the same request makes. These have a path only now.
+        // A mount's queued steps can refer to directories that the same request creates. Their paths can only be
+        // resolved after the command is applied, so build the audit events again.
         if matches!(&op, Op::Session(group) if !group.returned.is_empty())
             && self.neighbours.raft_node.await_read(call).await.is_ok()
         {
@@ -222,7 +225,7 @@ impl Backend {
         result
     }
 
-    /// Records operators' commands and refused reads. Changes are recorded where they are proposed.
+    /// Writes operators' commands and denied reads to the audit log. Changes are logged by `propose` instead.
     pub fn record(&self, call: &Call, failure: Option<&Failure>) {
         let is_denied = failure.is_some_and(Failure::is_denial) && !call.is_recorded.load(Ordering::Relaxed);
         if is_denied || call.asker.rule == Rule::Command {
@@ -232,7 +235,8 @@ impl Backend {
         }
     }
 
-    /// Records a refusal that comes after the answer has begun, or that is only a part of it.
+    /// Writes a denial of access to the audit log when it occurs in the middle of a stream, or affects only one part of
+    /// a request.
     pub fn record_denial(&self, trace: &Trace, failure: &Failure) {
         if failure.is_denial() {
             self.settings
@@ -242,10 +246,10 @@ impl Backend {
         }
     }
 
-    /// What encrypts the keys of users.
+    /// Returns the `Secrets` that encrypt the users' access keys.
     ///
     /// # Errors
-    /// This node does not have it.
+    /// Fails if the file with the encryption key is missing on this node.
     pub fn secrets(&self) -> Result<&Secrets, Refusal> {
         let missing = || {
             let why = "is missing in `security.dir` of this MetaServer, so it knows no keys: copy it from another one";
@@ -254,7 +258,8 @@ impl Backend {
         self.settings.security.secrets.as_deref().ok_or_else(missing)
     }
 
-    /// Confirms that this node leads. Requests that need this are not forwarded.
+    /// Confirms with a majority that this node is the leader. Requests that call this fail on a follower, instead of
+    /// being forwarded.
     ///
     /// # Errors
     /// Another node leads, or no majority confirms that this one does.
@@ -283,7 +288,8 @@ impl Backend {
     }
 }
 
-/// To a new leader every replica without a report would look missing.
+/// Fails while the leader is still waiting for block reports, because every unreported replica would appear to be
+/// missing.
 pub(super) fn check_complete(reports: &DataServerReports) -> Result<(), Failure> {
     let waits = Failure::NotReady("the leader is new and waits for the reports of the DataServers");
     reports.are_whole().then_some(()).ok_or(waits)

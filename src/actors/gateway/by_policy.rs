@@ -1,7 +1,8 @@
-//! The rights that a gateway has found for one request in the policy or the ACLs of a bucket. [`guard`](super::guard) adds them to
-//! whoever asks.
+//! Parses the extra rights that an S3 gateway attaches to a request, based on a bucket's policy or ACLs.
+//! [`guard`](super::guard) adds these rights to the caller's own.
 //!
-//! Invariant: only a gateway adds rights, which can act for any user anyway. From everybody else they can only take rights away.
+//! Invariant: the headers add rights only if they come from a gateway, which can act for any user anyway. From any
+//! other sender they can only restrict rights.
 
 use minfs_proto::admin::{Grant, User};
 use minfs_proto::limits::MAX_GRANTS;
@@ -14,19 +15,19 @@ use prost::Message;
 use tonic::codegen::http::{HeaderMap, HeaderName};
 use tonic::metadata::MetadataMap;
 
-/// What a request says about itself.
+/// The extra rights and restrictions in the headers of one request.
 pub(super) struct ByPolicy {
     grants: Vec<(CleanPath, Right)>,
-    /// See [`BY_KEY`].
+    /// The directory that contains the buckets, from the header [`BY_KEY`].
     buckets: Option<CleanPath>,
-    /// See [`WITHIN`].
+    /// The grants to which the request is restricted, from the header [`WITHIN`].
     within: Option<Vec<(CleanPath, Right)>>,
     is_anonymous: bool,
     is_from_gateway: bool,
 }
 
 impl ByPolicy {
-    /// A grant that cannot be read gives nothing.
+    /// Parses the headers of a request. A malformed grant is ignored, so it gives no rights.
     pub fn of(headers: &HeaderMap, is_from_gateway: bool) -> Self {
         let mut sent = HeaderMap::new();
         for value in headers.get_all(BY_POLICY).iter().take(MAX_BY_POLICY) {
@@ -62,11 +63,12 @@ impl ByPolicy {
         }
     }
 
-    /// Changes the rights that count.
+    /// Adds the extra rights and restrictions to the caller's `subject`.
     pub fn apply_to(self, subject: &mut Subject) {
         match subject {
             Subject::User(credential) if self.is_from_gateway => credential.by_policy = self.grants,
-            // In an open cluster, only S3 keeps strangers out.
+            // An open cluster allows everything, so only the S3 gateway's checks keep anonymous users out. Limit the
+            // request to the rights that the gateway found.
             Subject::Anyone if self.is_anonymous => {
                 *subject = Subject::User(Credential {
                     user: ANONYMOUS.to_owned(),
@@ -74,7 +76,8 @@ impl ByPolicy {
                     ..Credential::default()
                 });
             }
-            // A gateway with the token of a user.
+            // The gateway authenticates with a user's token. Restrict that user's rights to the paths that the policy
+            // opens to anonymous requests.
             Subject::User(credential) if self.is_anonymous => {
                 let confined = self.grants.into_iter().map(|(path, _)| Limit::Below(path));
                 credential.limits.extend(confined);

@@ -1,4 +1,5 @@
-//! One request, as every service sees it: its deadline, its metadata and its connection.
+//! The context of one request, which every service uses: the caller, the deadline, the gRPC metadata and the
+//! connection.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,19 +23,20 @@ use super::record::Trace;
 use super::rights::{Reader, Rule};
 use super::slow::{CoarseTime, SlowRequests, Wait, Waits};
 
-/// The longest name of a user. A longer one is ignored.
+/// The maximum length of a user name that a client supplies, in bytes. A longer name is ignored.
 const MAX_USER_BYTES: usize = 64;
 
-/// When a request must have been answered.
+/// The time by which a request must be answered.
 ///
-/// Each part on the way stops waiting a little before the part that called it. So the part that knows most reports the
-/// error: first the actors, then the service, then the admission layer, and last the client.
+/// Each layer gives up slightly earlier than the layer that called it: first the actors, then the service, then the
+/// admission layer, and finally the client. So the timeout is reported by the innermost layer, which knows most about
+/// the cause.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadline {
     end: Instant,
     margin: Duration,
     arrived: CoarseTime,
-    /// The whole time of the request.
+    /// The total time that the request may take.
     pub timeout: Duration,
 }
 
@@ -49,34 +51,37 @@ impl Deadline {
         }
     }
 
-    /// Until when the actors may take, and the leader that the request is forwarded to.
+    /// Returns the deadline for the actors, and for the leader if the request is forwarded.
     pub fn for_actors(&self) -> Instant {
         self.end - self.margin
     }
 
-    /// Until when the service waits for them.
+    /// Returns the time at which the service stops waiting for the actors or the leader.
     pub fn for_service(&self) -> Instant {
         self.end - self.margin / 2
     }
 
-    /// When half of the time that is left now is over. A page ends then, so that its answer comes in time.
+    /// Returns the instant at which half of the remaining time is used up. Handlers stop filling a page then, so that
+    /// the answer arrives in time.
     pub fn halfway(&self) -> Instant {
         let now = Instant::now();
         now + self.for_service().saturating_duration_since(now) / 2
     }
 
-    /// Until when it waits for a lease. The rest of the time is for its own work.
+    /// Returns how long the request may wait for a mount to give back a lease. The last fifth of the timeout is left
+    /// for the request's own work.
     pub fn for_leases(&self) -> Instant {
         self.end - self.timeout / 5
     }
 
-    /// When the admission layer answers in place of a service that did not.
+    /// Returns the time at which the admission layer sends a timeout error if the service has not answered.
     pub fn for_admission(&self) -> Instant {
         self.end - self.margin / 4
     }
 }
 
-/// Who asks, and for what kind of thing. The guard puts it into the extensions of each request.
+/// The identity of the caller, and the access rule of the RPC that it calls. The guard stores this in the extensions of
+/// each request.
 #[derive(Clone, Debug)]
 pub(super) struct Asker {
     pub rule: Rule,
@@ -86,7 +91,7 @@ pub(super) struct Asker {
 }
 
 impl Asker {
-    /// Somebody who may do everything.
+    /// Creates a caller with unrestricted rights.
     pub fn new(rule: Rule) -> Self {
         Asker {
             rule,
@@ -96,37 +101,40 @@ impl Asker {
     }
 }
 
-/// A request without its message. It is logged when it ends and was slow.
+/// The context of a request: everything except its message. When a `Call` is dropped, it logs the request if it was
+/// slow.
 pub(super) struct Call {
     pub deadline: Deadline,
     pub asker: Asker,
-    /// Whose share of this node it uses.
+    /// The user or address whose share of this node's resources the request uses.
     pub tenant: Tenant,
-    /// What it is about, for the record. Empty: it is not recorded, or has no name.
+    /// The subject of the request, such as a path, for the audit log. It is empty if the audit log is off, or if the
+    /// request has no subject.
     pub about: String,
-    /// Its changes are in the record already.
+    /// Whether the request's changes have already been written to the audit log.
     pub is_recorded: AtomicBool,
-    /// The session that reads, or 0. `None`: its reads do not wait for write leases.
+    /// The mount session on whose behalf the request reads, or session 0 for other clients. `None` if the request's
+    /// reads do not wait for write leases to be recalled.
     pub session: Option<SessionId>,
     /// How many commands of this request have been applied.
     round: AtomicU32,
     metadata: MetadataMap,
     connected_from: Option<IpAddr>,
-    /// Whether it came over the port for old clients of a secured cluster.
+    /// Whether the request arrived on the port that a secured cluster opens for old clients.
     pub is_from_old_client: bool,
     /// The connection that the request came over.
     pub connection: Option<Arc<Connection>>,
-    /// The name of its message.
+    /// The Rust type name of the request's message.
     request: &'static str,
-    /// What it has waited for so far.
+    /// How long the request has waited so far, by cause.
     pub waits: Waits,
-    /// `None`: it is not logged.
+    /// The logger for slow requests, or `None` if this request is not logged when it is slow.
     slow: Option<Arc<SlowRequests>>,
 }
 
 impl Call {
-    /// Splits a request into the call and its message. The admission layer has set a deadline; a request without one
-    /// gets `timeout`. With `slow` it is logged when it takes long.
+    /// Splits a gRPC request into its context and its message. `timeout` is used only if the admission layer has not
+    /// set a deadline. If `slow` is given, the request is logged there when it takes too long.
     pub fn split<T>(request: Request<T>, timeout: Duration, slow: Option<Arc<SlowRequests>>) -> (Call, T) {
         let connected_from = request.remote_addr().map(|address| address.ip().to_canonical());
         let (metadata, mut extensions, message) = request.into_parts();
@@ -135,7 +143,7 @@ impl Call {
             subject: Subject::User(Default::default()),
             ..Asker::new(Rule::User)
         };
-        // Without the guard nothing is allowed.
+        // A request that has not passed through the guard gets no rights.
         let asker: Asker = extensions.remove().unwrap_or_else(nobody);
         let session = || metadata.get(metadata::SESSION)?.to_str().ok()?.parse().ok();
         let call = Call {
@@ -165,14 +173,14 @@ impl Call {
         Call::within(Deadline::within(timeout))
     }
 
-    /// The same for one page of a tenant's stream.
+    /// Creates an internal call that is charged to `tenant`. Streams use one such call for each page.
     pub fn of_tenant(tenant: Tenant, timeout: Duration) -> Call {
         let mut call = Call::internal(timeout);
         call.tenant = tenant;
         call
     }
 
-    /// The same, with the deadline of the request that it is for.
+    /// Creates an internal call that shares the deadline of the request which it serves.
     pub fn within(deadline: Deadline) -> Call {
         Call {
             deadline,
@@ -192,17 +200,19 @@ impl Call {
         }
     }
 
-    /// The client's name for the request and its repeats, if it gave one.
+    /// Returns the idempotency key that the client sends with a request and its retries, if there is one. If the
+    /// request needs several commands, each gets a distinct key derived from it.
     ///
     /// # Errors
-    /// The name is too long.
+    /// Fails if the client's key is too long.
     pub fn request_id(&self) -> Result<Option<RequestId>, Refusal> {
         let id = self.metadata.get(metadata::REQUEST_ID);
         let id = id.map(|id| RequestId::new(id.as_bytes())).transpose()?;
         Ok(id.map(|id| id.of_round(self.round.load(Ordering::Relaxed))))
     }
 
-    /// The position of the state that the calling DataServer has served. Empty: none.
+    /// Returns the last position of the MetaServers' state that the calling DataServer has seen (see `copies`), or an
+    /// empty string if it sent none.
     pub fn served(&self) -> &str {
         let served = self.metadata.get(metadata::SERVED);
         served.and_then(|served| served.to_str().ok()).unwrap_or_default()
@@ -221,12 +231,14 @@ impl Call {
         named().map_or(InodeId::ROOT, InodeId)
     }
 
-    /// Begins the next command of a request that needs several. It has an id of its own, which a repeat gets, too.
+    /// Advances to the next command of a request that needs several. Each command gets its own request id, and a retry
+    /// of the request produces the same ids.
     pub fn begin_round(&self) {
         self.round.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Who asks: the user and the client's address, and whose rights count.
+    /// Returns the caller as commands store it: a name of the form `user@address`, and the subject whose rights are
+    /// checked.
     pub fn caller(&self) -> Caller {
         let address = self.client_ip().map(|ip| ip.to_string());
         let user = self.user().map(str::to_owned);
@@ -239,7 +251,7 @@ impl Call {
         Caller { name, subject }
     }
 
-    /// The proven user, or else the one that the client named.
+    /// Returns the authenticated user, or else the unverified user name that the client sent.
     fn user(&self) -> Option<&str> {
         if let Subject::User(credential) = &self.asker.subject {
             return Some(&credential.user);
@@ -248,7 +260,7 @@ impl Call {
         Some(named).filter(|named| !named.is_empty() && named.len() <= MAX_USER_BYTES)
     }
 
-    /// The same for the record.
+    /// Returns the caller's name and address for the audit log.
     pub fn author(&self) -> Author {
         Author {
             name: self.user().unwrap_or_default().to_owned(),
@@ -257,7 +269,7 @@ impl Call {
         }
     }
 
-    /// Who asks for what, for the record.
+    /// Returns the caller, the operation and its subject, for the audit log.
     pub fn trace(&self) -> Trace {
         Trace {
             author: self.author(),
@@ -269,7 +281,7 @@ impl Call {
         }
     }
 
-    /// Checks what a read asks for.
+    /// Returns a `Reader`, which checks the caller's rights during a read.
     pub fn reader(&self) -> Reader {
         Reader {
             subject: self.asker.subject.clone(),
@@ -277,7 +289,7 @@ impl Call {
         }
     }
 
-    /// The token that the client showed.
+    /// Returns the authentication token that the client sent.
     pub fn token(&self) -> Option<&str> {
         self.metadata.get(metadata::TOKEN)?.to_str().ok()
     }
@@ -287,12 +299,12 @@ impl Call {
         self.metadata.get_bin(metadata::WITHIN).cloned()
     }
 
-    /// What the client said of its process.
+    /// Returns the header with which the client identifies its process.
     pub fn process(&self) -> Option<tonic::metadata::AsciiMetadataValue> {
         self.metadata.get(metadata::PROCESS).cloned()
     }
 
-    /// Where a request comes from that no service has seen yet.
+    /// Returns the client's IP address from a raw HTTP request, for layers that run before a `Call` exists.
     pub fn address_of(request: &http::Request<Body>) -> Option<IpAddr> {
         let connected_from = request.extensions().get::<TcpConnectInfo>()?.remote_addr()?;
         let headers = request.headers();
@@ -301,7 +313,7 @@ impl Call {
         Some(named.unwrap_or(connected_from.ip().to_canonical()))
     }
 
-    /// The name of its message, without `Request`.
+    /// Returns the name of the operation: the type name of the message without the suffix `Request`.
     pub fn operation(&self) -> &'static str {
         let name = self.request.rsplit("::").next().unwrap_or_default();
         name.trim_end_matches("Request")
@@ -317,18 +329,18 @@ impl Call {
         self.metadata.contains_key(metadata::LINEARIZABLE)
     }
 
-    /// The same call with another [`Call::session`].
+    /// Returns this call with [`Call::session`] set to `session`.
     pub fn reading_as(mut self, session: Option<SessionId>) -> Call {
         self.session = session;
         self
     }
 
-    /// It waits on purpose, and is not logged for that.
+    /// Excludes this call from the log of slow requests, because it waits on purpose.
     pub fn expect_slow(&mut self) {
         self.slow = None;
     }
 
-    /// Whether another MetaServer forwarded it.
+    /// Returns whether another MetaServer forwarded this request.
     pub fn is_forwarded(&self) -> bool {
         self.metadata.contains_key(metadata::FORWARDED)
     }

@@ -1,4 +1,5 @@
-//! What other servers have told this MetaServer about their problems and directories. It is kept only in memory, and briefly.
+//! Stores the *conditions* that other servers report to this MetaServer: their current problems and their data
+//! directories. The reports are kept only in memory, and expire quickly.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,12 +8,14 @@ use minfs_proto::admin::Condition;
 use prost::Message;
 use tokio::sync::watch;
 
-/// How long a report counts.
+/// How long a report stays valid.
 const LASTS: Duration = Duration::from_secs(10);
 
-/// The most reporters, the most problems and directories of one, and the most characters of each.
+/// The maximum number of servers whose reports are kept.
 const MAX_REPORTERS: usize = 1024;
+/// The maximum number of problems, and of directories, in one report.
 const MAX_ENTRIES: usize = 128;
+/// The maximum length of each text in a report, in characters.
 const MAX_CHARS: usize = 1000;
 
 /// The last report of each reporter.
@@ -47,7 +50,7 @@ impl Conditions {
         });
     }
 
-    /// All current reports in one. It has no more entries than one report may have.
+    /// Merges all unexpired reports into one, with at most `MAX_ENTRIES` problems and as many directories.
     pub fn all(&self, now: Instant) -> Condition {
         let reports = self.0.borrow();
         let current = || {

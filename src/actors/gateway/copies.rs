@@ -1,6 +1,13 @@
-//! Finds copied data directories in the calls of DataServers: a copy of the caller, or of this MetaServer.
+//! Detects copied or outdated data directories during the calls of DataServers. Either the DataServer or this
+//! MetaServer may be running on such a copy.
 //!
-//! Invariant: a DataServer gets no orders and no facts about blocks from a state that lacks one which it has served.
+//! The checks use *positions*. A position identifies one version of the MetaServers' state by its log index and hash.
+//! The leader sends its position in the answer to a heartbeat. The DataServer stores it, and sends it back in later
+//! calls as the position that it has *served*. If this MetaServer never had that position, the MetaServer's state is
+//! outdated. If a DataServer sends an older position than before, its own directory is outdated.
+//!
+//! Invariant: a MetaServer gives a DataServer no orders and no information about blocks unless its state has passed
+//! through the position that the DataServer has served.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -23,7 +30,7 @@ use super::call::Call;
 use super::status::Failure;
 use crate::data_servers::messages::DataServerLeft;
 
-/// A [`position`].
+/// One version of the MetaServers' state, parsed from the text that [`position`] produces.
 struct Position<'p> {
     cluster: &'p str,
     membership: u64,
@@ -42,10 +49,11 @@ impl Position<'_> {
         })
     }
 
-    /// Whether the state has had this position.
+    /// Returns whether this node's state is at this position, or has passed through it.
     fn is_in(&self, view: &StateView<'_>) -> Result<bool, StorageError> {
         let (membership, applied) = indexes(&view.progress()?);
-        // A move changes the membership. That shows also when the hash is not kept any more.
+        // Moving a MetaServer changes the membership. So the index of the membership exposes a copy from before the
+        // move, even when the hash to compare is no longer stored.
         let is_same = self.hash == "-" || hash_at(view, self.applied)?.is_none_or(|own| own == self.hash);
         Ok(membership >= self.membership && applied >= self.applied && is_same)
     }
@@ -59,36 +67,37 @@ pub fn lacks_position(view: &StateView<'_>, cluster: &str, served: &str) -> Resu
 
 /// The sender of the last accepted heartbeat of a DataServer.
 struct Sender {
-    /// 0: unknown.
+    /// The number that identifies the DataServer's process, or 0 if it is unknown.
     process: u64,
     addr: String,
-    /// The log index of the first position that it got at this address.
+    /// The log index of the first position that the DataServer received at this address.
     since: u64,
-    /// The log index of a position that it has sent, and when.
+    /// The log index of a position that the DataServer recently sent back, and the time when it did.
     sent: (u64, Instant),
-    /// The log index of an earlier such position, which is on its disk by now.
+    /// The log index of a position that the DataServer sent long enough ago to have written it to its disk.
     stored: u64,
 }
 
-/// A DataServer stores its position once a second. After so long, one that it has sent is on its disk.
+/// How long after a DataServer has sent a position the leader assumes that the position is on its disk. A DataServer
+/// stores its position once a second.
 const STORED_AFTER: Duration = Duration::from_secs(3);
 
-/// What the checks remember.
+/// The memory of earlier heartbeats that is needed to recognize copied data directories.
 #[derive(Default)]
 pub(super) struct Copies {
-    /// By the id of the DataServer.
+    /// The sender of the last accepted heartbeat for each DataServer id.
     senders: Mutex<HashMap<String, Sender>>,
     log: LogThrottle,
 }
 
 impl Copies {
     fn senders(&self) -> MutexGuard<'_, HashMap<String, Sender>> {
-        // Nothing panics while it is held.
+        // No code panics while it holds this lock, so poisoning can be ignored.
         self.senders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a heartbeat that had the position `served`, and is answered with `position`. The next ones of this process need no
-    /// question to its address.
+    /// Records an accepted heartbeat, which carried the position `served` and is answered with `position`.
+    /// `check_original` then skips its probe for later heartbeats of the same process.
     pub fn accepted(&self, id: String, process: u64, addr: String, [served, position]: [&str; 2]) {
         let cluster = Position::parse(position).map(|position| position.cluster);
         let index = |text| {
@@ -110,7 +119,8 @@ impl Copies {
         {
             (sender.since, sender.stored) = (before.since, before.stored);
             match before.sent.1.elapsed() >= STORED_AFTER {
-                // A disk that has failed meanwhile has stored nothing, and its heartbeats come without a position.
+                // If the disk has failed meanwhile, the earlier position may not have been stored. The heartbeat then
+                // carries no position, so the minimum is 0.
                 true => sender.stored = before.sent.0.min(sender.sent.0),
                 false => sender.sent = before.sent,
             }
@@ -118,21 +128,24 @@ impl Copies {
         senders.insert(id, sender);
     }
 
-    /// Whether a directory that has `served` was copied before the DataServer `id` stopped. It lacks the blocks since the copy.
+    /// Returns whether a data directory with the position `served` was copied while the DataServer `id` was still
+    /// running. Such a directory lacks the blocks that were written after the copy.
     pub fn lacks_acknowledged(&self, id: &str, cluster: &str, served: &str) -> bool {
         let stored = self.senders().get(id).map_or(0, |sender| sender.stored);
         Position::parse(served).is_some_and(|served| served.cluster == cluster && served.applied < stored)
     }
 
-    /// Whether a directory that has `served` is older than the one that has last reported as `id`.
+    /// Returns whether a data directory with the position `served` is older than the directory that last reported as
+    /// `id`.
     pub fn is_outdated(&self, id: &str, cluster: &str, served: &str) -> bool {
         let since = self.senders().get(id).map_or(0, |sender| sender.since);
         Position::parse(served).is_some_and(|served| served.cluster == cluster && served.applied < since)
     }
 }
 
-/// Refuses a heartbeat if another process with its id answers at its address `addr`. Only a server on another machine can see
-/// that: on a clone, the host name of the original may lead to the clone itself.
+/// Refuses a heartbeat if a different process with the same id answers at the advertised address `addr`, which means
+/// that the sender is a clone. The sender cannot check this itself, because on a cloned machine the original's host
+/// name may resolve to the clone.
 pub(super) async fn check_original(
     backend: &Backend,
     call: &Call,
@@ -154,7 +167,8 @@ pub(super) async fn check_original(
         return Ok(());
     }
     let conflict = id_conflict(id, addr, &sender);
-    // With another address, this only shows the conflict.
+    // Because `addr` differs from the registered address, this message only records the conflict for operators. The
+    // original does not count as having left.
     let left = DataServerLeft {
         id: id.clone(),
         addr: Some(sender),
@@ -182,7 +196,8 @@ fn hash_at(view: &StateView<'_>, index: u64) -> Result<Option<String>, StorageEr
     Ok(view.hashes(index, 1)?.get(&index).map(ToString::to_string))
 }
 
-/// How far the state of `cluster` is, for [`check_position`].
+/// Returns the current position of the state as text: the cluster id, the log index of the membership, the last applied
+/// index, and the state hash. [`check_position`] checks it when a DataServer sends it back.
 pub(super) fn position(backend: &Backend, cluster: &str) -> Result<String, StorageError> {
     backend.scanner.state.read(|view| {
         let progress = view.progress()?;
@@ -195,8 +210,8 @@ pub(super) fn position(backend: &Backend, cluster: &str) -> Result<String, Stora
     })
 }
 
-/// Refuses a DataServer that has served a [`position`] of this epoch which this node's state never had. The status lets it try
-/// other MetaServers.
+/// Refuses a DataServer that has seen a [`position`] of this cluster and epoch which this node's state never had. The
+/// error status tells the DataServer to try other MetaServers.
 pub(super) async fn check_position(backend: &Backend, call: &Call) -> Result<(), Failure> {
     let Some(served) = Position::parse(call.served()) else {
         return Ok(());
@@ -205,7 +220,7 @@ pub(super) async fn check_position(backend: &Backend, call: &Call) -> Result<(),
     if served.cluster != backend.cluster_id(call).await || backend.scanner.state.read(has_it)? {
         return Ok(());
     }
-    // This node may only be behind its leader.
+    // This node may just be lagging behind the leader, so catch up and check again.
     backend.neighbours.raft_node.await_confirmed(call, true).await?;
     if backend.scanner.state.read(has_it)? {
         return Ok(());

@@ -1,11 +1,13 @@
-//! The guard in front of every service: who asks, and whether it may ask this at all.
+//! The guard is a layer in front of every service. It identifies the caller, and checks whether the caller may use the
+//! RPC at all.
 //!
-//! What needs a right at a path goes on to the state: see [`rights`](super::rights).
+//! Rights on particular paths are checked later, against the state; see [`rights`](super::rights).
 //!
-//! Without an identity everything is allowed as long as the cluster does not require one. Then the guard looks at nothing but
-//! the headers. `minfs server` requires one of all accounts but its owner and root.
+//! A caller without an identity may do everything, unless the cluster requires identities. For such a caller the guard
+//! only inspects the headers. `minfs server` requires an identity from every OS account except its owner and root.
 //!
-//! Invariant: only a server's certificate lets a request name the user for whom it acts.
+//! Invariant: a request from another process may act for a user that it names only if it presents a server's
+//! certificate.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -109,7 +111,7 @@ where
     }
 }
 
-/// Whether the root must be administered.
+/// Returns whether `rule` requires the right to administer `/`.
 fn needs_root(rule: Rule) -> bool {
     match rule {
         Rule::Status | Rule::Inspect | Rule::Command => true,
@@ -123,29 +125,29 @@ fn needs_root(rule: Rule) -> bool {
     }
 }
 
-/// What a request shows of its sender.
+/// The evidence that a request presents about its sender.
 enum Claim {
-    /// Nothing.
+    /// The request has no credentials.
     Nothing,
-    /// Nothing, and it comes from an account that does not own this server.
+    /// The request has no credentials, and comes from an OS account that does not own this server.
     OtherAccount,
-    /// Nothing, and it comes from another machine through the relay.
+    /// The request has no credentials, and comes from another machine through the relay.
     OtherMachine,
-    /// The certificate of a user, or of a server that acts for this user.
+    /// The request has this user's certificate, or a MetaServer has forwarded it for this user.
     User(String),
-    /// The same, of a gateway.
+    /// The request comes from a gateway that acts for this user.
     UserOfGateway(String),
-    /// The certificate of this gateway, which names no user.
+    /// The request has the certificate of the gateway with this name, and names no user.
     Gateway(String),
-    /// It comes over the port for old clients, which count as this user. Old DataServers use that port, too.
+    /// The request arrived on the port for old clients, who all count as this user. Old DataServers also use that port.
     Old(String),
-    /// The certificate of a MetaServer that asks for itself, or for a client that showed nothing.
+    /// The request has the certificate of a MetaServer, which calls for itself or for a client without credentials.
     MetaServer,
-    /// The certificate of this DataServer.
+    /// The request has the certificate of the DataServer with this name.
     DataServer(String),
-    /// A token, and whether a server shows it for a client.
+    /// The request has a token. The flag is true if a server passes the token on for a client.
     Token(String, bool),
-    /// It comes from this process.
+    /// The request comes from a client inside this same process.
     ThisProcess,
 }
 
@@ -164,7 +166,8 @@ impl Claim {
     }
 }
 
-/// Reads who asks. Removes what only a MetaServer may say. Unless identities are `required`, a MetaServer may have none.
+/// Extracts the sender's credentials from a request. Also removes the forwarding headers, unless the sender may be a
+/// MetaServer. If identities are not `required`, a sender without one may be a MetaServer.
 fn claim_of(request: &mut Request<Body>, required: bool) -> Claim {
     let is_old = request.extensions().get::<FromOldClient>().is_some();
     let is_other = request.extensions().get() == Some(&Account::Other);
@@ -206,7 +209,8 @@ fn claim_of(request: &mut Request<Body>, required: bool) -> Claim {
     }
 }
 
-/// Whose share of this node a request uses. A token is not verified yet: so its user counts only together with the address.
+/// Returns the tenant whose share of this node's resources a request uses. A token is not verified at this point, so
+/// its user name is combined with the sender's address.
 pub(super) fn tenant_of(request: &Request<Body>) -> Tenant {
     let headers = request.headers();
     let address = request
@@ -268,7 +272,8 @@ fn by_certificate(user: String) -> Subject {
 }
 
 impl Backend {
-    /// Admits a call if the claim alone decides that, and says whose rights count.
+    /// Checks a claim against the RPC's rule without reading the state. Returns the caller whose rights apply to the
+    /// request.
     fn admit(&self, rule: Rule, claim: Claim) -> Result<Asker, Failure> {
         let mut asker = Asker::new(rule);
         match claim {
@@ -279,7 +284,8 @@ impl Backend {
                 let why = "this cluster needs to know who asks: show a certificate or a token";
                 return Err(Failure::Unauthenticated(why));
             }
-            // An open cluster may be about to be secured. Then its keys must not be known already.
+            // Refuse even in an open cluster. It may be secured later, and its access keys must not have leaked before
+            // then.
             Claim::Nothing | Claim::MetaServer if rule == Rule::Gateway => {
                 return Err(denied("only a gateway gets keys"));
             }
@@ -287,18 +293,19 @@ impl Backend {
             Claim::DataServer(name) => match rule {
                 Rule::Anybody | Rule::Status => {}
                 Rule::DataServer => asker.data_server = Some(name),
-                // It may write files anew.
+                // A DataServer reads and changes files when it rewrites fragmented ones.
                 Rule::Read | Rule::Change => asker.subject = Subject::DataServer,
                 Rule::User | Rule::See | Rule::Gateway | Rule::Inspect | Rule::Command => {
                     return Err(denied("this call is not for DataServers"));
                 }
             },
-            // This gives a gateway no more rights: for an administrator, it could also make a key, and a token with that.
+            // Allowing this adds nothing to a gateway's power: acting for an administrator, it could create an access
+            // key and use a token made with that key.
             Claim::UserOfGateway(user) if needs_root(rule) => asker.subject = by_certificate(user),
-            // A gateway without a user is a user itself, if there is one of its name.
+            // A gateway that names no user acts as the user with the gateway's own name, if that user exists.
             Claim::UserOfGateway(user) | Claim::Gateway(user) => match rule {
                 Rule::Gateway | Rule::Status => {}
-                // This gives a gateway no more rights: it can act for any user.
+                // Unrestricted file access adds nothing to a gateway's power, because it can act for any user.
                 Rule::User | Rule::See | Rule::Read | Rule::Change if user == metadata::GATEWAY_ITSELF => {}
                 Rule::Anybody | Rule::User | Rule::See | Rule::Read | Rule::Change => {
                     asker.subject = by_certificate(user);
@@ -307,7 +314,7 @@ impl Backend {
                     return Err(denied("this call is not for gateways"));
                 }
             },
-            // The message has the id, so the handler checks whether this one is allowed.
+            // The DataServer's id is in the message body, so the handler checks whether this old DataServer is allowed.
             Claim::Old(_) if rule == Rule::DataServer => {}
             Claim::Old(user) | Claim::User(user) => match rule {
                 Rule::DataServer => return Err(denied("only DataServers send heartbeats")),
@@ -319,7 +326,8 @@ impl Backend {
         Ok(asker)
     }
 
-    /// The same for a claim that the state decides about.
+    /// Admits a call that can only be checked by reading the state: a call with a token, or one that requires an
+    /// administrator.
     async fn verify(
         &self,
         rule: Rule,
@@ -343,7 +351,7 @@ impl Backend {
             claim => self.admit(rule, claim)?,
         };
         if needs_root(rule) {
-            // Nodes answer for themselves also while there is no leader.
+            // Status calls skip the read permit, so that a node can report its status while there is no leader.
             if !matches!(rule, Rule::Status) {
                 self.neighbours.raft_node.await_read(&call).await?;
             }
@@ -356,7 +364,7 @@ impl Backend {
         Ok(asker)
     }
 
-    /// Finds out whose token it is.
+    /// Verifies a token, and returns its user with the token's restrictions.
     async fn verify_token(
         &self,
         call: &Call,
@@ -368,8 +376,9 @@ impl Backend {
             return Err(wrong);
         };
         let mut secret = self.secret_of(token.user(), token.key())?;
-        // Wrong tokens count for their key. All unknown keys share one count. A mount whose key was deleted repeats
-        // its token. That must not lock out the other mounts of its machine: they would lose their sessions.
+        // Failed attempts are counted per address and key, and all unknown keys share one counter. A mount whose key
+        // was deleted keeps sending its token. That must not lock out the other mounts on the same machine, or they
+        // would lose their sessions.
         let key = if secret.is_some() { token.key() } else { "" };
         if address.is_some_and(|address| self.guesses.are_too_many_at(address, key)) {
             return Err(Failure::TooManyGuesses);
@@ -405,7 +414,9 @@ impl Backend {
         let keys = found.map(|user| user.keys).unwrap_or_default();
         match keys.into_iter().find(|known| known.id == key) {
             Some(found) => match self.secrets()?.unseal(&owner_of(name, key), &found.sealed) {
-                // A follower may have a wrong file, and the client goes on to the leader. After that, waiting mends nothing.
+                // The secret was encrypted with a different `secrets.key`. A follower returns the error, because its
+                // own file may be wrong and the client can try the leader. On the leader a retry cannot help, so treat
+                // the key as unknown.
                 Err(SecretsError::OtherKey) if self.neighbours.leadership.borrow().is_leader() => {
                     static LOST: LogThrottle = LogThrottle::new();
                     if LOST.is_due() {
@@ -421,7 +432,7 @@ impl Backend {
         }
     }
 
-    /// Records that a call was refused, and makes its status.
+    /// Writes a refused call to the audit log, and returns its gRPC status.
     fn turn_away(&self, request: &Request<Body>, failure: Failure) -> Status {
         let name = identity_of(request).map(|identity| identity.name);
         let author = Author::of(name.as_deref(), Call::address_of(request));
@@ -434,7 +445,7 @@ impl Backend {
     }
 }
 
-/// For whom a secret is encrypted.
+/// Returns the label `user/key` to which the encrypted secret of an access key is bound.
 pub fn owner_of(user: &str, key: &str) -> String {
     format!("{user}/{key}")
 }

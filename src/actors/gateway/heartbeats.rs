@@ -1,4 +1,5 @@
-//! The heartbeats of DataServers. The leader's DataServer registry takes them; a follower forwards them.
+//! Receives the heartbeats of DataServers. The leader passes them to its DataServer registry, and a follower forwards
+//! them to the leader.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -26,10 +27,11 @@ use super::status::Failure;
 use crate::data_servers::messages::{DataServerCommand, DataServerLeft, HeartbeatReceived};
 use crate::raft_node::messages::Leader;
 
-/// The longest id of a DataServer, and the longest name of a zone, in bytes. The state keeps them for ever.
+/// The maximum length of a DataServer's id or zone name, in bytes. They are limited because the state stores them
+/// permanently.
 const MAX_SERVER_ID_BYTES: usize = 255;
 
-/// How much is kept of what a DataServer says about its disk, in characters.
+/// A DataServer's description of a disk failure is truncated to this many characters.
 const MAX_DISK_FAILURE_CHARS: usize = 500;
 
 /// Takes a heartbeat and returns the orders for its DataServer.
@@ -49,13 +51,13 @@ pub(super) async fn receive(
     }
 }
 
-/// The same for a heartbeat that names only the changed blocks.
+/// Handles a heartbeat that lists only the changed blocks, and returns the orders for its DataServer.
 pub(super) async fn receive_changes(
     backend: &Arc<Backend>,
     call: &Call,
     mut report: ReportBlocksRequest,
 ) -> Result<ReportBlocksResponse, Failure> {
-    // The state keeps it.
+    // Truncate these texts, because they are stored in the replicated state.
     let shortened = |text: String, most: usize| String::from_iter(text.chars().take(most));
     let encryption = report.encryption.take().map(|it| Encryption {
         kind: shortened(it.kind, 32),
@@ -87,7 +89,7 @@ pub(super) async fn receive_changes(
     Ok(response)
 }
 
-/// Checks that the caller speaks for this DataServer, and notes its connection.
+/// Checks that the caller may send heartbeats for this DataServer id, and starts to watch its connection.
 async fn admit(backend: &Arc<Backend>, call: &Call, request: &mut HeartbeatRequest) -> Result<(), Failure> {
     if let Some(name) = &call.asker.data_server
         && *name != request.data_server_id
@@ -113,7 +115,8 @@ async fn admit(backend: &Arc<Backend>, call: &Call, request: &mut HeartbeatReque
     }
     copies::check_position(backend, call).await?;
     if !call.is_forwarded() {
-        // A DataServer that says that it leaves is heard over any connection.
+        // Leave the connection number at 0 for a shutdown notice, so that it counts regardless of which connection
+        // carried it.
         let connection = call.connection.as_ref().filter(|_| !request.leaving);
         request.connection = connection.map_or(0, |connection| connection.id());
         if let Some(connection) = connection {
@@ -123,7 +126,7 @@ async fn admit(backend: &Arc<Backend>, call: &Call, request: &mut HeartbeatReque
     Ok(())
 }
 
-/// What a report of changes has beside its heartbeat.
+/// The parts of a `ReportBlocks` request that a plain heartbeat does not have.
 struct Report {
     changes: BlockChanges,
     encryption: Option<Encryption>,
@@ -147,8 +150,9 @@ async fn take(
         Some(report) => (Some(report.changes), report.encryption, report.known_at),
         None => (None, None, Vec::new()),
     };
-    // A restored state may have any earlier address. And the record of a DataServer that advertises no host has the one that a
-    // leader saw.
+    // Ignore `known_at` where it cannot be compared with the DataServer's record. After a restore, the record may
+    // contain any earlier address. And if the DataServer advertises no host, the record contains the host that a leader
+    // saw.
     if request.cluster_id != cluster_id || known_at.iter().any(|addr| reachable_address(addr, None).is_err())
     {
         known_at.clear();
@@ -226,7 +230,8 @@ fn report_disconnect(backend: &Arc<Backend>, connection: &Connection, id: &str) 
                     connection,
                     ..HeartbeatRequest::default()
                 };
-                // Without a leader nothing is allocated, and the next leader notices which DataServers it does not hear.
+                // Losing this notice is harmless. Without a leader no blocks are allocated, and the next leader notices
+                // which DataServers are silent.
                 if let Err(failure) = leave(&backend, &call, left).await {
                     log::debug!("the leader does not know that a DataServer's connection ended: {failure:?}");
                 }
@@ -253,10 +258,11 @@ async fn leave(
     Ok(HeartbeatResponse::default())
 }
 
-/// Whether the DataServer's blocks are known to be of this cluster. A DataServer may not know its cluster.
+/// Returns whether the DataServer's blocks are known to belong to this cluster. Returns false if the DataServer or this
+/// node does not know its cluster id.
 ///
 /// # Errors
-/// They are of another cluster.
+/// Fails if the blocks belong to a different cluster.
 fn is_of_cluster(request: &HeartbeatRequest, cluster_id: &str) -> Result<bool, Refusal> {
     let theirs = &request.cluster_id;
     match theirs.is_empty() || cluster_id.is_empty() {
@@ -270,7 +276,8 @@ fn is_of_cluster(request: &HeartbeatRequest, cluster_id: &str) -> Result<bool, R
     }
 }
 
-/// Adds the keys with which the DataServer verifies tickets, and tickets for its orders. An open cluster has none.
+/// Adds to the response the keys with which the DataServer verifies tickets, and a ticket for each order. Does nothing
+/// in an open cluster, which uses no tickets.
 fn add_tickets(backend: &Backend, id: &str, response: &mut HeartbeatResponse) -> Result<(), Failure> {
     let office = &backend.settings.tickets;
     let Some(period) = office.period() else {
@@ -301,7 +308,8 @@ fn add_tickets(backend: &Backend, id: &str, response: &mut HeartbeatResponse) ->
             Action::DeleteBlock => &[Operation::Delete],
             Action::CopyBlock => &[Operation::Read, Operation::Write],
         };
-        // A DataServer that rebuilds a block asks a MetaServer where it is.
+        // To rebuild a block, the DataServer asks a MetaServer where the data is. So the ticket must also be valid at
+        // MetaServers (`NO_DATA_SERVER`).
         let is_rebuild = order.action() == Action::CopyBlock && order.targets.is_empty();
         let source = source
             .map(String::as_str)
@@ -346,7 +354,7 @@ fn response(cluster_id: String, orders: Vec<DataServerCommand>) -> (HeartbeatRes
     (response, for_changes)
 }
 
-/// Checks who sends a heartbeat, and returns the address where other servers reach the sender.
+/// Validates the id, address and zone in a heartbeat. Returns the address at which other servers can reach the sender.
 fn checked_address(request: &HeartbeatRequest, sender: Option<IpAddr>) -> Result<String, Refusal> {
     let (id, addr) = (&request.data_server_id, &request.data_server_addr);
     if id.is_empty() || addr.is_empty() {
@@ -374,8 +382,8 @@ fn is_host_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || ".-_:[]%".contains(c)
 }
 
-/// A DataServer's address as other servers can use it. Old DataServers send the address that they listen on. When its
-/// host is unspecified, the host is the one that the heartbeat came from.
+/// Returns an address at which other servers can reach a DataServer. Old DataServers send their listen address. If its
+/// host is unspecified, such as `0.0.0.0`, it is replaced with the IP address that the heartbeat came from.
 fn reachable_address(addr: &str, sender: Option<IpAddr>) -> Result<String, Refusal> {
     let invalid =
         |why: &str| Refusal::invalid_argument(format!("DataServer address {why}: {}", addr.escape_debug()));

@@ -1,4 +1,4 @@
-//! Who leads, and how a request gets there: a follower forwards it to the leader once, within the request's time.
+//! Finds the leader, and forwards requests to it. A request is forwarded at most once, and keeps its deadline.
 
 use std::time::{Duration, Instant};
 
@@ -17,10 +17,11 @@ use super::slow::Wait;
 use super::status::Failure;
 use crate::raft_node::messages::{Leader, LeadershipChanged};
 
-/// The largest answer of the leader that is passed on, in bytes: it is decoded on the shared thread. Old clients accept 4 MiB.
+/// The maximum size of an answer that a follower relays from the leader, in bytes. It is limited because decoding
+/// blocks a thread that other requests share. Old clients accept only 4 MiB anyway.
 const MAX_FORWARDED_BYTES: usize = 8 << 20;
 
-/// Who leads, as this node sees it, and the connections to the other MetaServers.
+/// This node's view of who the leader is, and its connections to the other MetaServers.
 pub(super) struct Leadership {
     node_name: String,
     published: watch::Receiver<LeadershipChanged>,
@@ -28,12 +29,13 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
-    /// `published` is the value of the Raft node.
+    /// Creates the view from `published`, the watch channel in which the Raft node publishes the current leader.
     pub fn new(node_name: String, tls: Tls, published: watch::Receiver<LeadershipChanged>) -> Self {
         let channels = Channels::new(tls, Role::MetaServer, |endpoint| {
             endpoint
                 .connect_timeout(Duration::from_secs(1))
-                // Finds a leader that vanished without closing its connections before many requests wait for it.
+                // Keep-alive pings detect a leader that vanished without closing its connections, before many requests
+                // pile up waiting for it.
                 .http2_keep_alive_interval(Duration::from_secs(5))
                 .keep_alive_timeout(Duration::from_secs(2))
         });
@@ -44,12 +46,12 @@ impl Leadership {
         }
     }
 
-    /// Who leads now.
+    /// Returns the current leader and term, as far as this node knows.
     pub fn current(&self) -> LeadershipChanged {
         self.published.borrow().clone()
     }
 
-    /// `None` when this node leads; else the leader that the call must be forwarded to.
+    /// Returns the leader to which the call must be forwarded, or `None` if this node is the leader.
     ///
     /// # Errors
     /// There is no leader, or the call was forwarded already.
@@ -65,7 +67,8 @@ impl Leadership {
         }
     }
 
-    /// Sends a request to the leader with the time and the origin of its call, and returns the leader's answer.
+    /// Forwards a request of `MetaServerService` to the leader, together with the call's deadline and caller. Returns
+    /// the leader's answer.
     pub async fn forward<T, R, F>(
         &self,
         call: &Call,
@@ -84,7 +87,7 @@ impl Leadership {
         .await
     }
 
-    /// The same for any service.
+    /// Forwards a request of any gRPC service to the leader. `rpc` sends it over the given channel.
     pub async fn forward_on<T, R, F>(
         &self,
         call: &Call,
@@ -116,7 +119,8 @@ impl Leadership {
         }
     }
 
-    /// `None`: the leader cannot be told whose rights count.
+    /// Builds the request to forward, with headers that identify the original caller. Returns `None` if the caller's
+    /// identity cannot be passed on.
     fn request<T>(&self, call: &Call, message: T) -> Option<Request<T>> {
         let mut request = Request::new(message);
         let time_left = call
@@ -151,7 +155,8 @@ impl Leadership {
                 if let Some(grants) = call.limiting_grants() {
                     headers.insert_bin(metadata::WITHIN, grants);
                 }
-                // Without certificates, only this makes the leader of the same `minfs server` heed the user.
+                // Inside one `minfs server` without certificates, the leader trusts the user header only if this
+                // process header accompanies it.
                 if let Some(process) = call.process() {
                     headers.insert(metadata::PROCESS, process);
                 }
@@ -161,8 +166,8 @@ impl Leadership {
     }
 }
 
-/// Whether this side made the status, or the connection broke: then the leader did not answer. Every request that is
-/// forwarded can be repeated.
+/// Returns whether the status was produced locally or by a broken connection, and is therefore not the leader's answer.
+/// A retry is then safe, because only repeatable requests are forwarded.
 fn is_transport_error(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
         || matches!(

@@ -1,6 +1,38 @@
-//! Lets a request wait for the leases that are in its way. Any node does that, by its own state.
+//! Makes a request wait until mounts have given back the leases that conflict with it.
 //!
-//! Invariant: a request that waits in vain is answered "try again" within its time, and has changed nothing.
+//! # The problem
+//!
+//! A mount with a read lease on a directory answers from its cache. A mount with a write lease also queues changes that
+//! its programs already regard as done. So another client must not change the directory while a mount has either lease,
+//! and must not even read it while a mount has a write lease.
+//!
+//! # The idea
+//!
+//! Leases and their *recalls* (requests to give a lease back) are records in the replicated state. So any node can wait
+//! for a lease by polling its own state, and a change of leader loses nothing. For example, a client deletes `/d/f`
+//! while mount M has a read lease on `/d`:
+//!
+//! 1. The gateway proposes the delete. Applying it finds M's lease, so the file stays. The lease is marked as recalled,
+//!    and the outcome is `Outcome::Leased`.
+//! 2. M always has a `RenewSession` call waiting at the leader (`files::sessions`). That call returns with the recall.
+//! 3. M drops its cache of `/d`, and gives the lease back in a command of its own.
+//! 4. The gateway sees that the lease is gone, and proposes the delete again. This time it succeeds.
+//!
+//! A read is not a command, so it cannot mark a lease as recalled. Instead, the `Scanner` notes the write leases that
+//! the read ran into, and `Recaller::recall` proposes `RecallLeases` for them. The read is then repeated.
+//!
+//! If M does not respond, the leader's scheduler revokes the lease once M can no longer be relying on it.
+//! `docs/design/leases.md` describes the whole protocol.
+//!
+//! # Invariant
+//!
+//! If the lease is not given back in time, the request fails with "try again" before its deadline, and the blocked
+//! command has changed no file.
+//!
+//! # The trade-off
+//!
+//! A conflict costs extra log entries and a round trip to the mount. In return, mounts can cache and queue without ever
+//! showing outdated data.
 
 use std::time::{Duration, Instant};
 
@@ -20,17 +52,18 @@ use super::rights::Look;
 use super::slow::Wait;
 use super::status::Failure;
 
-/// A recall is repeated after this time, so that its back-off goes on.
+/// A request that is still waiting repeats its recall after this time. That extends the back-off during which the
+/// directory gets no new lease.
 const REPEAT: Duration = Duration::from_millis(500);
 
-/// The pauses between two looks at the state grow from the first to the second.
+/// The shortest and the longest pause between two polls of the state. The pause grows while a request waits.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(25));
 
-/// The answer when the time is over.
+/// The error for a request that runs out of time while it waits for a lease.
 pub(super) const TRY_AGAIN: Failure =
     Failure::NotReady("a mount has not given back its lease yet: try again");
 
-/// See the module.
+/// Recalls the leases that conflict with a request, and waits until mounts have given them back.
 #[derive(Clone)]
 pub(super) struct Recaller {
     pub state: StateReader,
@@ -38,7 +71,8 @@ pub(super) struct Recaller {
 }
 
 impl Recaller {
-    /// Proposes a command until no lease is in its way. The steps of a session never wait here: its mount sends them again.
+    /// Proposes a command, and proposes it again for as long as a lease blocks it. A mount's own steps never wait here,
+    /// because the mount resends blocked steps itself.
     pub async fn propose(&self, call: &Call, op: &Op) -> Result<Outcome, Failure> {
         let is_special = op.snapshots_the_present() || op.restricted_user().is_some();
         if is_special && self.state.read(|view| view.counters())?.sessions > 0 {
@@ -58,16 +92,20 @@ impl Recaller {
         }
     }
 
-    /// Mounts queue changes that their programs regard as done. So a snapshot recalls their write leases first, or it would miss those
-    /// changes. A snapshot of an earlier moment cannot have them in any case. A command that takes a right away is answered when the
-    /// user's mounts have dropped their caches.
+    /// Proposes one of the two kinds of commands that need extra care while mounts exist.
+    ///
+    /// - A snapshot of the present. Mounts queue changes that their programs already regard as done. So their write
+    ///   leases are recalled first, or the snapshot would miss those changes. A snapshot of an earlier moment cannot
+    ///   contain them anyway.
+    /// - A command that takes a right away from a user. It is answered only after that user's mounts have dropped their
+    ///   caches.
     async fn propose_among_mounts(&self, call: &Call, op: &Op) -> Result<Outcome, Failure> {
         if op.snapshots_the_present() && self.may_administer(call)? {
             self.raft_node.await_read(call).await?;
             self.recall(call, vec![call.snapshot_of()], Need::Flush).await?;
         }
         let outcome = self.until_applied(call, op).await?;
-        // It has happened, so its outcome must get out.
+        // The command is already applied, so return its outcome even if the following wait fails.
         if let Some(user) = op.restricted_user()
             && self.raft_node.await_read(call).await.is_ok()
         {
@@ -97,7 +135,7 @@ impl Recaller {
                 directories: directories.clone(),
                 need,
             };
-            // The client's request id belongs to its own command.
+            // Use a separate call without the client's request id, which is reserved for the client's own command.
             let own = Call::within(call.deadline);
             self.raft_node
                 .propose(&own, recall)
@@ -108,7 +146,8 @@ impl Recaller {
         Ok(())
     }
 
-    /// Returns whether `fact` came true within [`REPEAT`].
+    /// Polls the state until `fact` is true. Returns false if that takes longer than [`REPEAT`], and fails if the
+    /// request runs out of time.
     async fn wait(
         &self,
         call: &Call,

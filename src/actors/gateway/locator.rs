@@ -1,4 +1,5 @@
-//! The resolver: gives a reader or a writer the DataServers of a block, with their addresses and tickets.
+//! Resolves a block to the DataServers that a client must read it from or write it to, with their addresses and a
+//! ticket.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -28,18 +29,19 @@ use super::scanner::ScanError;
 /// The work of locating a block and making its ticket, in the units of a read's budget.
 const BLOCK_WORK: u64 = 6;
 
-/// The fewest bytes that a block takes in an answer.
+/// The minimum size of one block in an answer, in bytes.
 const BLOCK_BYTES: u64 = 20;
 
-/// The DataServers that a client is told for a patched or a coded block.
+/// How many DataServers are offered to a client for assembling a patched or erasure-coded block.
 const ASSEMBLERS: usize = 3;
 
-/// The ticket for a patched or a coded block is also signed for this id, which no DataServer has. So only a MetaServer can make one
-/// that shows the extents or the shards.
+/// A reserved id that no DataServer has, so that only MetaServers know its ticket key. The ticket for a patched or
+/// erasure-coded block is also signed with that key. `LocatePatched` reveals a block's extents or shards only for such
+/// a ticket, which a DataServer cannot forge.
 pub(super) const NO_DATA_SERVER: &str = "";
 
-/// Refuses at once to locate these blocks, or the `most` first of them, if they do not fit into the memory or the work is
-/// beyond the budget of the view.
+/// Fails early if locating `blocks` would exceed the memory for answers or the view's work budget. Only the first
+/// `most` blocks are counted.
 pub(super) fn expect_blocks(
     view: &StateView<'_>,
     answer: &Encoded,
@@ -57,11 +59,12 @@ pub(super) fn expect_blocks(
 pub(crate) struct Locator<'v, 'e> {
     view: &'v StateView<'e>,
     servers: HashMap<ServerId, Option<DataServer>>,
-    /// The DataServers that assemble patched blocks, once they are read.
+    /// The cached list of DataServers that can assemble patched blocks. `None` until it is first needed.
     assemblers: Option<Vec<ServerId>>,
     replica_map: Option<&'v ReplicaMap>,
     tickets: Option<Tickets<'v>>,
-    /// For the port for old clients: the ids of the old DataServers, which have no such port.
+    /// Set if the call arrived on the port for old clients. It lists the ids of old DataServers, whose addresses are
+    /// not translated because they have only one port.
     old_port: Option<&'v [String]>,
 }
 
@@ -69,7 +72,7 @@ pub(crate) struct Locator<'v, 'e> {
 struct Tickets<'v> {
     office: &'v TicketOffice,
     operations: &'v [Operation],
-    /// Of an open write: the bytes that were allocated, and the fingerprint of the writer.
+    /// Set if the tickets allow writing: the size of the allocation in bytes, and a fingerprint of the writer's name.
     write: Option<(u64, u64)>,
     period: u32,
     keys: HashMap<ServerId, TicketKey>,
@@ -99,7 +102,8 @@ impl<'v, 'e> Locator<'v, 'e> {
         self
     }
 
-    /// Gives each located block a ticket with which `writer` stores its part of an allocation of `size` bytes, and reads it back.
+    /// Gives each located block a ticket that lets `writer` store the block and read it back. The ticket limits the
+    /// write to that block's part of an allocation of `size` bytes.
     pub(super) fn with_tickets_to_write(self, office: &'v TicketOffice, size: u64, writer: &Subject) -> Self {
         let mut locator = self.with_tickets(office, &[]);
         if let Some(tickets) = &mut locator.tickets {
@@ -112,20 +116,20 @@ impl<'v, 'e> Locator<'v, 'e> {
         locator
     }
 
-    /// The allocation of the next located blocks has `size` bytes.
+    /// Sets the size of the allocation, in bytes, that limits the write tickets of the blocks located next.
     pub(super) fn set_allocated(&mut self, size: u64) {
         if let Some((allocated, _)) = self.tickets.as_mut().and_then(|tickets| tickets.write.as_mut()) {
             *allocated = size;
         }
     }
 
-    /// For a call that came over the port for old clients: gives the addresses of these ports, and no tickets. `old_port` is
-    /// what `contract::old_clients::old_port` returns.
+    /// If `old_port` is set, makes the locator return the DataServers' addresses for old clients, and no tickets. Pass
+    /// the result of `contract::old_clients::old_port`.
     pub(super) fn for_old_port(self, old_port: Option<&'v [String]>) -> Self {
         Locator { old_port, ..self }
     }
 
-    /// A locator that puts the reported replicas first.
+    /// Creates a locator that lists a replica first if its DataServer has reported it.
     pub fn with_reports(view: &'v StateView<'e>, replica_map: &'v ReplicaMap) -> Self {
         Locator {
             replica_map: Some(replica_map),
@@ -157,7 +161,7 @@ impl<'v, 'e> Locator<'v, 'e> {
         Ok(replication)
     }
 
-    /// The DataServers that a reader asks for a block, the best first.
+    /// Returns the DataServers from which a client can read a block, with the best first.
     fn sources(&mut self, used: &UsedRun, block: BlockId) -> Result<Vec<ServerId>, StorageError> {
         match used.storage() {
             Storage::Patched => self.assemblers(block),
@@ -167,14 +171,15 @@ impl<'v, 'e> Locator<'v, 'e> {
         }
     }
 
-    /// One block of a run, for readers that know shards.
+    /// Locates one block for a client that can read shards. For an erasure-coded block, the result includes the
+    /// locations of the shards.
     pub(super) fn with_shards(&mut self, used: &UsedRun, block: BlockId) -> Result<v1::Block, StorageError> {
         let mut located = super::files::block(self.block(used, block)?, used.bytes_of(block));
         located.shards = self.shards(&used.run, block)?;
         Ok(located)
     }
 
-    /// Where the shards of a block are, if it is coded.
+    /// Returns the locations of a block's shards, or `None` if the block is not erasure-coded.
     pub(super) fn shards(
         &mut self,
         run: &BlockRun,
@@ -196,7 +201,8 @@ impl<'v, 'e> Locator<'v, 'e> {
         }))
     }
 
-    /// The same for a block that is about to be written.
+    /// Returns where the shards of a new block must be written, and how many of these writes must succeed. Returns
+    /// `None` if the block is not erasure-coded.
     pub(super) fn shards_to_write(
         &mut self,
         run: &BlockRun,
@@ -217,13 +223,14 @@ impl<'v, 'e> Locator<'v, 'e> {
         }))
     }
 
-    /// One block of a run, with its replicas. A patched or a coded block has DataServers that assemble it, or none.
+    /// Locates one block for reading. For a patched or erasure-coded block, the locations are DataServers that can
+    /// assemble it, and the list may be empty.
     pub fn block(&mut self, used: &UsedRun, block: BlockId) -> Result<BlockLocations, StorageError> {
         let sources = self.sources(used, block)?;
         self.located(&used.run, block, sources)
     }
 
-    /// One block of an allocation, with the DataServers that take it.
+    /// Returns the DataServers to which a newly allocated block must be written.
     pub(super) fn allocated(
         &mut self,
         run: &BlockRun,
@@ -246,7 +253,7 @@ impl<'v, 'e> Locator<'v, 'e> {
             .map_or(&[][..], |tickets| tickets.office.old_data_servers());
         let (mut locations, mut old_locations) = (Vec::with_capacity(replicas.len()), Vec::new());
         for replica in &replicas {
-            // A DataServer that was lost with its site has no address.
+            // After the loss of a whole site, the records of its DataServers have no address. Skip them.
             if let Some(server) = self.server(*replica)?.filter(|server| !server.addr.is_empty()) {
                 locations.push(server.addr.clone());
                 if old.contains(&server.id) {
@@ -265,7 +272,8 @@ impl<'v, 'e> Locator<'v, 'e> {
         })
     }
 
-    /// A ticket for a block on these DataServers. Empty if there are no tickets.
+    /// Creates a ticket for `block` that is valid on the DataServers `replicas`. The ticket is empty if this locator
+    /// issues none.
     fn ticket(
         &mut self,
         run: &BlockRun,
@@ -296,7 +304,8 @@ impl<'v, 'e> Locator<'v, 'e> {
                 let bytes = u32::try_from(allocated_bytes(run, size, block)).unwrap_or(u32::MAX);
                 ticket_to_write(WriteLimit { bytes, writer }, block.0, tickets.period, keys)
             }
-            // Each DataServer takes only its own shard. The MetaServers recognize the ticket by the block.
+            // The ticket lets each DataServer store only its own shard. The extra signature for the whole block lets
+            // MetaServers recognize the ticket later.
             (Some((size, writer)), Some(scheme)) => {
                 let bytes =
                     u32::try_from(scheme.shard_bytes(allocated_bytes(run, size, block))).unwrap_or(u32::MAX);
@@ -313,8 +322,9 @@ impl<'v, 'e> Locator<'v, 'e> {
         Ok(made)
     }
 
-    /// The DataServers with a block's replicas. Old clients read from the first one only. So replicas that a live DataServer
-    /// has reported come first, then those on healthy DataServers. Equal ones stay in the order of their placement.
+    /// Returns the DataServers that store a block, with the best first, because old clients read only from the first.
+    /// Replicas that a live DataServer has reported come first, followed by replicas on healthy DataServers. Ties keep
+    /// their recorded order.
     fn replicas(&mut self, run: &BlockRun, block: BlockId) -> Result<Vec<ServerId>, StorageError> {
         let mut found = Vec::new();
         for (index, replica) in replicas_of(self.view, run, block)?.into_iter().enumerate() {
@@ -333,12 +343,14 @@ impl<'v, 'e> Locator<'v, 'e> {
         Ok(found.into_iter().map(|(_, replica)| replica).collect())
     }
 
-    /// Healthy DataServers that assemble a patched block. They take turns, so that they share the work.
+    /// Returns healthy DataServers that can assemble a patched block. The choice rotates with the block number, to
+    /// spread the work.
     pub(super) fn assemblers(&mut self, block: BlockId) -> Result<Vec<ServerId>, StorageError> {
         if self.assemblers.is_none() {
             let mut able = self.view.servers()?;
             able.retain(|server| server.assembles && server.status == ServerStatus::Healthy);
-            // One in maintenance may be away without counting as down.
+            // Prefer DataServers in normal mode. A DataServer in maintenance may be switched off without being marked
+            // as down.
             let is_present = |server: &DataServer| {
                 let reported = self.replica_map.and_then(|map| map.server(server.server));
                 server.mode == ServerMode::Normal && reported.is_none_or(|reported| reported.alive)
@@ -346,7 +358,7 @@ impl<'v, 'e> Locator<'v, 'e> {
             if able.iter().any(is_present) {
                 able.retain(is_present);
             }
-            // Only these take every patched block.
+            // Prefer DataServers that support wide blocks, because only they can assemble every patched block.
             if able.iter().any(|server| server.assembles_wide) {
                 able.retain(|server| server.assembles_wide);
             }
@@ -381,7 +393,8 @@ impl<'v, 'e> Locator<'v, 'e> {
     }
 }
 
-/// Refuses a reader that depends on the DataServers at `locations`, if these cannot serve a block of `used`.
+/// Fails if the DataServers at `locations` cannot serve a block of the run `used`. That happens if its inline content
+/// has not been delivered yet, or if no DataServer can assemble a patched block.
 pub(super) fn check_served(
     used: &UsedRun,
     locations: &[String],
@@ -394,7 +407,7 @@ pub(super) fn check_served(
     }
 }
 
-/// The bytes that `block` has of an allocation of `size` bytes.
+/// Returns how many bytes of an allocation of `size` bytes fall into `block`.
 pub(super) fn allocated_bytes(run: &BlockRun, size: u64, block: BlockId) -> u64 {
     let before = (block.0 - run.first.0).saturating_mul(run.block_size);
     size.saturating_sub(before).min(run.block_size)

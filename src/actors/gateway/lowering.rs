@@ -1,10 +1,12 @@
-//! Prepares a lower replication factor. `files` and `operators` call it before they propose one.
+//! Prepares blocks for a lower replication factor. `files` and `operators` call this module before they propose the new
+//! factor.
 //!
-//! Apply keeps the first replicas of a record, and only the leader knows which ones can be read. So it puts these first.
-//! It knows them by reports. `minfs replicas --set` reads them before it asks.
+//! Applying a lower factor keeps the first replicas in each block's record, and drops the rest. Only the leader knows
+//! from the block reports which replicas are readable, so it first moves those to the front of the record.
+//! `minfs replicas --set` also reads the replicas before it sends its request.
 //!
-//! Invariants: a lower factor leaves a readable block readable. A version under object lock loses no replica, also not through a
-//! copy that shares its blocks.
+//! Invariants: a readable block stays readable. A version under object lock never loses a replica, not even when the
+//! factor is lowered for a copy that shares its blocks.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +27,7 @@ use super::call::Call;
 use super::scanner::ScanError;
 use super::status::Failure;
 
-/// The records that one command writes.
+/// The maximum number of records that one command writes.
 const RECORDS: usize = 1024;
 
 /// Prepares the files of each `SetReplicas` among `ops`.
@@ -43,7 +45,7 @@ pub(super) async fn prepare_files(backend: &Backend, call: &Call, ops: &[ClientO
         let (look, mut runs) = (reader.look(view)?, Vec::new());
         for (target, replicas) in files {
             let demand = look.access.to(Right::Administer);
-            // Apply refuses the others.
+            // Skip targets that are missing or forbidden. They are refused when the command is applied.
             if let Ok(place) = place_of(view, demand, &target, Stamp::PRESENT, LastLink::Follow)?
                 && let Some(file) = place.entry
             {
@@ -56,7 +58,8 @@ pub(super) async fn prepare_files(backend: &Backend, call: &Call, ops: &[ClientO
     prepare(backend, call, find).await
 }
 
-/// Prepares the runs that `find` returns with their new factors. Only the leader lowers one.
+/// Moves the readable replicas to the front in each block run whose factor is about to be lowered. `find` returns the
+/// runs with their new factors. Only the leader can do this.
 pub(super) async fn prepare(
     backend: &Backend,
     call: &Call,
@@ -100,13 +103,14 @@ pub(super) async fn prepare(
     Ok(())
 }
 
-/// Refuses to lower the factor of the runs that begin with these blocks if a locked version has one of them. A run does not know
-/// its files, so this reads all locked versions.
+/// Fails if a version under object lock uses one of the runs in `lowered`, which are given by their first blocks. A run
+/// does not record which files use it, so this reads all locked versions.
 fn check_unlocked(view: &StateView<'_>, lowered: &BTreeSet<BlockId>) -> Result<(), ScanError> {
     let mut shared = None;
     if !lowered.is_empty() {
         any_locked(view, now(view, crate::unix_ms())?, InodeId::ROOT, |version| {
-            // No run has the factor 0, so these are all its runs.
+            // `runs_to_set` returns the runs whose factor differs from the given one. With the factor 0, that is every
+            // run of the version.
             let mut firsts = runs_to_set(view, version, 0, true)?
                 .into_iter()
                 .map(|run| run.first);

@@ -1,11 +1,12 @@
-//! The messages of the gateway, besides `LeadershipChanged` of the Raft node.
+//! The messages of the gateway actor. The actor also handles the Raft node's `LeadershipChanged`.
 
 use actix::Message;
 
-/// Stops serving: health reports it, the gateway takes no new connection or request and answers those that it has.
+/// Stops the gateway gracefully. Its health status becomes NOT_SERVING, it accepts no new connections or requests, and
+/// it finishes the requests in flight.
 ///
-/// The answer comes when all requests are answered, or after the longest time that a request may take; then the actor is
-/// stopped. A second one is answered at once.
+/// The reply is sent when all requests are answered, or at the latest after the request timeout. The actor then stops.
+/// A second `Stop` is answered at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct Stop;

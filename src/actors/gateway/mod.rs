@@ -1,22 +1,23 @@
-//! The gateway: the gRPC server for clients, DataServers and operators.
+//! The gateway is the MetaServer's gRPC server. Clients, DataServers and operators call it.
 //!
-//! [`GatewayActor`] owns the server's life: it starts and stops the server, and sets its health. The services run as
-//! tasks beside the actors, so requests do not queue behind each other. They own nothing.
+//! [`GatewayActor`] starts and stops the server, and sets its health status. The services run as tasks outside the
+//! actor, so requests do not queue behind each other. To follow a client's request, begin in `files`.
 //!
-//! Imports point down this list:
+//! Each module imports only from modules further down this list:
 //!
-//! 1. `server`: which services there are, and the limits of connections;
-//! 2. `admission`: the layer in front of every service; it limits calls, bytes and time;
-//! 3. `guard`: the layer behind it: who asks, and whether it may ask this at all. `rights` is its table;
-//! 4. `contract`, `files` and `operators`: the gRPC services: the contract with old clients, the one for clients of today,
-//!    and the one for operators; each RPC goes to the module of its subject;
-//! 5. `allocations`, `leases`, `lowering`, and `heartbeats` with `copies`: the subjects that several services share;
-//! 6. `backend`: what all subjects share: `neighbours` (the other actors), `leadership` (who leads, and forwarding to
-//!    the leader), `scanner` (reads of this node's state) and its `locator` (addresses of replicas);
-//! 7. `call`, `slow`, `status`, `record`, `about` and `settings`: what each request brings, what it waits for, how it
-//!    fails, what the record says of it, and what the operator configures.
+//! 1. `server` lists the services, and limits the connections.
+//! 2. `admission` is the first layer in front of every service. It limits the number, size and duration of calls.
+//! 3. `guard` is the second layer. It identifies the caller, and checks in the table `rights` whether the caller may
+//!    use the RPC.
+//! 4. The gRPC services are `contract` for old clients, `files` for current clients, and `operators`. They pass each
+//!    RPC to the module for its topic.
+//! 5. `allocations`, `leases`, `lowering`, `heartbeats` and `copies` cover the topics that several services share.
+//! 6. `backend` bundles what all handlers need: `neighbours` (the other actors), `leadership` (finding the leader and
+//!    forwarding to it), `scanner` (reads of this node's state) and `locator` (addresses of replicas).
+//! 7. The basics are `call` (the context of a request), `slow` (what a slow request waits for), `status` (errors),
+//!    `record` and `about` (the audit log), and `settings`.
 //!
-//! Invariant: health is SERVING exactly while a leader is known and the gateway is not stopping.
+//! Invariant: the health status is SERVING exactly while a leader is known and the gateway is not stopping.
 
 use std::time::Duration;
 
@@ -78,18 +79,18 @@ pub use settings::{GatewaySettings, Security};
 pub use self::copies::lacks_position;
 pub use self::guard::owner_of;
 
-/// The gateway. See the module's documentation.
+/// The actor that starts and stops the gRPC server, and keeps its health status up to date.
 pub struct GatewayActor {
     settings: GatewaySettings,
     neighbours: GatewayNeighbours,
     state: StateReader,
     health: HealthReporter,
-    /// `None` after the start.
+    /// The socket and threads for the server. The server takes them when it starts, which leaves `None`.
     listener: Option<(TcpListener, Threads)>,
     /// The port for old clients of a secured cluster, if there is one.
     for_old_clients: Option<(TcpListener, OldClients)>,
     calls: Calls,
-    /// `None` before the start and from the stop on.
+    /// The running server. `None` before it has started, and once it has begun to stop.
     server: Option<RunningServer>,
 }
 
@@ -97,7 +98,7 @@ pub struct GatewayActor {
 struct RunningServer {
     /// Makes the server take no more requests.
     stop: watch::Sender<bool>,
-    /// Ends when every request is answered.
+    /// The server's task, which finishes after the stop once every request is answered.
     done: JoinHandle<()>,
 }
 
@@ -159,7 +160,8 @@ impl GatewayActor {
     }
 }
 
-/// The names that clients ask the health of: the whole server, and the contract's service.
+/// The service names that gRPC health checks can ask for: the empty name for the whole server, and the service for old
+/// clients.
 const HEALTH_NAMES: [&str; 2] = ["", server::ContractService::NAME];
 
 async fn set_health(health: HealthReporter, status: ServingStatus) {
@@ -171,7 +173,7 @@ async fn set_health(health: HealthReporter, status: ServingStatus) {
 impl Actor for GatewayActor {
     type Context = Context<Self>;
 
-    /// Sets the health before the first request: its default is SERVING.
+    /// Sets the health status to NOT_SERVING before the server accepts requests, because the default status is SERVING.
     fn started(&mut self, ctx: &mut Self::Context) {
         let set = set_health(self.health.clone(), ServingStatus::NotServing);
         ctx.wait(set.into_actor(self).map(|(), gateway, _| gateway.serve()));
@@ -182,7 +184,8 @@ impl Handler<LeadershipChanged> for GatewayActor {
     /// The health is set before the next message is handled.
     type Result = AtomicResponse<Self, ()>;
 
-    /// The published value counts: it is never older than the message.
+    /// Updates the health status. The leader is read from the watch channel, whose value is at least as recent as the
+    /// message.
     fn handle(&mut self, _: LeadershipChanged, _: &mut Self::Context) -> Self::Result {
         let set = set_health(self.health.clone(), self.serving_status());
         AtomicResponse::new(Box::pin(set.into_actor(self)))
@@ -206,7 +209,7 @@ impl Handler<Stop> for GatewayActor {
 async fn drain(server: RunningServer, mut health: HealthReporter, timeout: Duration) {
     set_health(health.clone(), ServingStatus::NotServing).await;
     server.stop.send_replace(true);
-    // Ends the streams of those who watch the health. Otherwise these streams keep the server open.
+    // End the streams of clients that watch the health status. Otherwise these streams would keep the server open.
     for name in HEALTH_NAMES {
         health.clear_service_status(name).await;
     }

@@ -1,6 +1,6 @@
-//! The actors that the gateway asks.
+//! Typed clients for the other actors that the gateway sends messages to. Each client has one method per message.
 //!
-//! Each has a client with one method a question. Invariant: no question waits longer than its call may take.
+//! Invariant: no method waits for an actor beyond the deadline of the request.
 
 use std::time::Instant;
 
@@ -30,32 +30,32 @@ use crate::scheduler::messages::{
 use crate::store::CopyAtSnapshot;
 use crate::surveyor::GetTolerance;
 
-/// What the gateway needs of the other actors.
+/// The gateway's handles to the other actors.
 #[derive(Clone)]
 pub struct GatewayNeighbours {
-    /// Who leads, as the Raft node publishes it.
+    /// The current leader, as published by the Raft node.
     pub leadership: watch::Receiver<LeadershipChanged>,
     /// The members that serve clients. Empty until this node belongs to a cluster.
     pub members: watch::Receiver<Vec<Node>>,
     /// Adds and removes members.
     pub membership: MembershipClient,
-    /// Changes the state and permits reads.
+    /// The Raft node, which proposes commands and grants read permits.
     pub raft_node: RaftNodeClient,
-    /// Has the state.
+    /// The store, which applies commands to the state.
     pub store: StoreClient,
-    /// Knows the DataServers.
+    /// The registry, which tracks the DataServers.
     pub registry: RegistryClient,
-    /// Does the upkeep.
+    /// The scheduler, which runs repair, garbage collection and expiry.
     pub scheduler: SchedulerClient,
-    /// Verifies the state.
+    /// The auditor, which verifies the state against its hash.
     pub auditor: AuditorClient,
-    /// Says which losses the cluster survives.
+    /// The surveyor, which computes how many failures the cluster can survive.
     pub surveyor: Recipient<GetTolerance>,
     /// Gathers the metrics.
     pub monitor: std::sync::Arc<dyn minfs_daemon::monitoring::Monitored>,
 }
 
-/// Asks the Raft node.
+/// A client for the Raft node actor.
 #[derive(Clone)]
 pub struct RaftNodeClient {
     propose: Recipient<Propose>,
@@ -67,7 +67,7 @@ pub struct RaftNodeClient {
 impl RaftNodeClient {
     const NAME: &str = "the Raft node";
 
-    /// A client of this actor.
+    /// Creates a client that sends its messages to `actor`.
     pub fn new<A>(actor: &Addr<A>) -> Self
     where
         A: Actor<Context = Context<A>>
@@ -84,10 +84,12 @@ impl RaftNodeClient {
         }
     }
 
-    /// Proposes a command and waits until it is applied. When there is no answer, it may have been applied.
+    /// Proposes a command and waits until it is applied. If the Raft node does not answer in time, the command may
+    /// still have been applied.
     pub(super) async fn propose(&self, call: &Call, op: impl Into<Op>) -> Result<Outcome, Failure> {
         let op = op.into();
-        // It only prepares the command that the id stands for, and a repeat plans it anew.
+        // These two commands do not get the client's request id. They only prepare the command that the id stands for,
+        // and a retry plans them again.
         let has_id = !matches!(
             op,
             Op::Upkeep(UpkeepOp::PlaceBlocks { .. } | UpkeepOp::SetStorage { .. })
@@ -113,7 +115,8 @@ impl RaftNodeClient {
         self.await_confirmed(call, call.is_linearizable()).await
     }
 
-    /// The same. `is_linearizable`: also if the setting `reads` allows stale ones.
+    /// Waits for a read permit, like `await_read`. If `is_linearizable` is set, the read is linearizable even if the
+    /// setting `reads` allows stale reads.
     pub(super) async fn await_confirmed(&self, call: &Call, is_linearizable: bool) -> Result<(), Failure> {
         let question = AwaitRead {
             is_linearizable,
@@ -136,19 +139,20 @@ impl RaftNodeClient {
     }
 }
 
-/// Asks the store.
+/// A client for the store actor.
 #[derive(Clone)]
 pub struct StoreClient(Recipient<CopyAtSnapshot>);
 
 impl StoreClient {
     const NAME: &str = "the store";
 
-    /// A client of this actor.
+    /// Creates a client that sends its messages to `store`.
     pub fn new(store: Recipient<CopyAtSnapshot>) -> Self {
         StoreClient(store)
     }
 
-    /// The state as it is when the snapshot `name` is created. The command that creates it must follow.
+    /// Asks the store to capture the state at the moment when the snapshot `name` is created. The caller must then
+    /// propose the command that creates the snapshot, and await the returned future.
     pub(super) async fn copy_at_snapshot(
         &self,
         call: &Call,
@@ -170,14 +174,14 @@ impl StoreClient {
     }
 }
 
-/// Asks the task that keeps the membership.
+/// A client for the task that manages the cluster's membership.
 #[derive(Clone)]
 pub struct MembershipClient(mpsc::Sender<MembershipRequest>);
 
 impl MembershipClient {
     const NAME: &str = "the membership task";
 
-    /// A client of the task that receives the requests.
+    /// Creates a client that sends to the membership task through `requests`.
     pub fn new(requests: mpsc::Sender<MembershipRequest>) -> Self {
         MembershipClient(requests)
     }
@@ -202,7 +206,7 @@ impl MembershipClient {
     }
 }
 
-/// Asks the DataServer registry.
+/// A client for the DataServer registry actor.
 #[derive(Clone)]
 pub struct RegistryClient {
     heartbeat: Recipient<HeartbeatReceived>,
@@ -216,7 +220,7 @@ pub struct RegistryClient {
 impl RegistryClient {
     const NAME: &str = "the DataServer registry";
 
-    /// A client of this actor.
+    /// Creates a client that sends its messages to `actor`.
     pub fn new<A>(actor: &Addr<A>) -> Self
     where
         A: Actor<Context = Context<A>>
@@ -237,8 +241,8 @@ impl RegistryClient {
         }
     }
 
-    /// Records a heartbeat and returns the orders for its DataServer. Without an answer the DataServer sends the next
-    /// heartbeat; a repeated one changes nothing.
+    /// Records a heartbeat, and returns the orders for its DataServer. A timeout is harmless: the DataServer sends
+    /// another heartbeat, and a repeated heartbeat changes nothing.
     pub(super) async fn heartbeat(
         &self,
         call: &Call,
@@ -275,20 +279,21 @@ impl RegistryClient {
             &call.deadline,
         )
         .await?;
-        // Another node leads by now. Without this check all DataServers would look dead.
+        // Generation 0 means that the registry has no reports, usually because another node leads. Without this check
+        // all DataServers would appear dead.
         match reports.generation {
             0 => Err(Failure::NotLeader(None)),
             _ => Ok(reports),
         }
     }
 
-    /// How many orders there are.
+    /// Returns how many copies and removals are running or queued.
     pub(super) async fn orders(&self, call: &Call) -> Result<OrderCounts, Failure> {
         Ok(ask(Self::NAME, &self.get_orders, GetOrders, &call.deadline).await?)
     }
 }
 
-/// Asks the scheduler.
+/// A client for the scheduler actor.
 #[derive(Clone)]
 pub struct SchedulerClient {
     get_status: Recipient<GetUpkeepStatus>,
@@ -300,7 +305,7 @@ pub struct SchedulerClient {
 impl SchedulerClient {
     const NAME: &str = "the scheduler";
 
-    /// A client of this actor.
+    /// Creates a client that sends its messages to `actor`.
     pub fn new<A>(actor: &Addr<A>) -> Self
     where
         A: Actor<Context = Context<A>>
@@ -317,12 +322,13 @@ impl SchedulerClient {
         }
     }
 
-    /// Says that a session is alive.
+    /// Tells the scheduler that a mount has renewed its session.
     pub(super) async fn renew(&self, call: &Call, renewed: SessionRenewed) -> Result<(), Failure> {
         Ok(ask(Self::NAME, &self.renewed, renewed, &call.deadline).await?)
     }
 
-    /// Says that a lock of `holder` is in the way. Returns whether that session has been ended.
+    /// Tells the scheduler that another session wants a file lock that `holder` holds. Returns whether the holder's
+    /// session has been ended.
     pub(super) async fn want_lock(&self, call: &Call, holder: SessionId) -> Result<bool, Failure> {
         Ok(ask(
             Self::NAME,
@@ -333,12 +339,13 @@ impl SchedulerClient {
         .await?)
     }
 
-    /// What the last passes found.
+    /// Returns the results of the latest FSCK and garbage collection passes.
     pub(super) async fn status(&self, call: &Call) -> Result<UpkeepStatus, Failure> {
         Ok(ask(Self::NAME, &self.get_status, GetUpkeepStatus, &call.deadline).await?)
     }
 
-    /// Allows the deletes that are held back; returns how many blocks they are. Repeating it allows no more.
+    /// Allows the deletions that garbage collection has held back as suspiciously many, and returns the number of
+    /// blocks. A repeated call allows no additional blocks.
     pub(super) async fn allow_mass_delete(&self, call: &Call) -> Result<u64, Failure> {
         Ok(ask(
             Self::NAME,
@@ -350,7 +357,7 @@ impl SchedulerClient {
     }
 }
 
-/// Asks the auditor.
+/// A client for the auditor actor.
 #[derive(Clone)]
 pub struct AuditorClient {
     verify: Recipient<VerifyState>,
@@ -359,7 +366,7 @@ pub struct AuditorClient {
 impl AuditorClient {
     const NAME: &str = "the auditor";
 
-    /// A client of this actor.
+    /// Creates a client that sends its messages to `actor`.
     pub fn new<A>(actor: &Addr<A>) -> Self
     where
         A: Actor<Context = Context<A>> + Handler<VerifyState>,
@@ -369,15 +376,16 @@ impl AuditorClient {
         }
     }
 
-    /// How far the verification of the state is; with `begin` another one begins.
+    /// Returns the progress of the state verification. If `begin` is set, first starts a verification unless one is
+    /// running.
     pub(super) async fn verify(&self, call: &Call, begin: bool) -> Result<VerifyStatus, Failure> {
         Ok(ask(Self::NAME, &self.verify, VerifyState { begin }, &call.deadline).await?)
     }
 }
 
-/// Sends a question and waits for the answer, but no longer than the service may wait.
+/// Sends a message to an actor, and waits for the reply until the service's deadline.
 ///
-/// actix's own `send(..).timeout(..)` is not used: it ignores the clock while the mailbox is full.
+/// This does not use actix's `send(..).timeout(..)`, because that timeout does not run while the mailbox is full.
 pub(super) async fn ask<M>(
     actor: &'static str,
     recipient: &Recipient<M>,
@@ -391,7 +399,8 @@ where
     if !recipient.connected() {
         return Err(NoAnswer::NotAsked(actor));
     }
-    // One clone for each question: actix wakes a sender only once when it has met a full mailbox.
+    // Clone the recipient for each message. After a full mailbox, actix wakes each sender handle only once, so requests
+    // must not share a handle.
     match timeout_at(deadline.for_service().into(), recipient.clone().send(question)).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(MailboxError::Closed | MailboxError::Timeout)) => Err(NoAnswer::Stopped(actor)),

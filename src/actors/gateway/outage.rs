@@ -1,4 +1,5 @@
-//! How long `GetLeader` waits for a leader: as long as an election takes, unless a majority is lost.
+//! Decides how long `GetLeader` waits for a leader. It normally waits long enough for an election, but answers quickly
+//! once the cluster seems to have lost its majority.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -6,21 +7,22 @@ use std::time::{Duration, Instant};
 /// How long `GetLeader` waits for a leader. Elections are shorter as a rule.
 const ELECTION: Duration = Duration::from_secs(1);
 
-/// After so long without a leader there is no majority, and `GetLeader` does not wait for an election any more.
+/// After this long without a leader, the majority is assumed to be lost, and `GetLeader` stops waiting for an election.
 const NO_MAJORITY: Duration = Duration::from_secs(5);
 
-/// How long it waits then. An existing leader confirms itself in this time.
+/// How long `GetLeader` waits once the majority seems lost. This is enough for a leader to confirm its leadership, if
+/// one exists after all.
 const CONFIRMATION: Duration = Duration::from_millis(50);
 
 /// Two requests that found no leader and are further apart than this belong to different outages.
 const SAME_OUTAGE: Duration = Duration::from_secs(10);
 
-/// A time without a leader, as `GetLeader` requests find it.
+/// A period without a leader, as observed by `GetLeader` requests.
 #[derive(Clone, Copy, Debug)]
 struct Outage {
     /// When the first request arrived that found no leader.
     since: Instant,
-    /// When the last one was answered.
+    /// When the last request that found no leader was answered.
     last: Instant,
 }
 
@@ -29,7 +31,7 @@ struct Outage {
 pub(super) struct LeaderOutage(Mutex<Option<Outage>>);
 
 impl LeaderOutage {
-    /// How long a request may wait for a leader that arrives at `now`.
+    /// Returns how long a request that arrives at `now` may wait for a leader.
     pub fn wait(&self, now: Instant) -> Duration {
         match self.at(now) {
             Some(outage) if now.saturating_duration_since(outage.since) >= NO_MAJORITY => CONFIRMATION,
@@ -46,7 +48,7 @@ impl LeaderOutage {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = outage;
     }
 
-    /// The outage that lasts at `now`.
+    /// Returns the outage that is still ongoing at `now`, if any.
     fn at(&self, now: Instant) -> Option<Outage> {
         let outage = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         outage.filter(|outage| now.saturating_duration_since(outage.last) < SAME_OUTAGE)

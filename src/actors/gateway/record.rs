@@ -1,4 +1,4 @@
-//! The lines of the record: who did what, from where, and with which outcome.
+//! Builds the lines of the audit log: who did what, from which address, and with which outcome.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -14,20 +14,21 @@ use minfs_state::storage::tables::meter::ReadBudget;
 
 use super::scanner::MEDIUM;
 
-/// Who did what.
+/// An audit event together with the caller who caused it.
 #[derive(Clone, Debug)]
 pub(super) struct Trace {
     pub author: Author,
     pub deed: Deed,
 }
 
-/// The outcome of what succeeded.
+/// The outcome that is logged for a successful operation.
 pub(super) const DONE: &str = "done";
 
-/// Not recorded: a mount asks for leases by itself, and goes on without them.
+/// The name of lease operations, which are left out of the audit log. A mount requests leases automatically, and
+/// continues to work if they are refused.
 const LEASE: &str = "lease";
 
-/// The outcome of what was refused.
+/// Returns the outcome to log for a refused operation.
 pub(super) fn outcome_of(refusal: &Refusal) -> String {
     match refusal.kind {
         RefusalKind::PermissionDenied => format!("permission denied: {}", refusal.message),
@@ -38,7 +39,8 @@ pub(super) fn outcome_of(refusal: &Refusal) -> String {
     }
 }
 
-/// Writes a line for each change of a request. `answer`: what applying it gave, or why it is not known.
+/// Writes one line to the audit log for each change in a command. `answer` is the result of applying the command, or
+/// the reason why that result is unknown.
 pub(super) fn write_changes(
     recorder: &Recorder,
     author: &Author,
@@ -67,7 +69,8 @@ pub(super) fn write_changes(
             Ok(applied) => outcome(applied),
             Err(why) => why.clone(),
         };
-        // A copy deletes the name of each new file first, in case that a link has appeared there.
+        // Before a copy writes a file, it deletes the destination name in case a link has appeared there. Do not log
+        // such a delete if it found nothing.
         let is_guard = |next: &Deed| {
             next.path == deed.path && ["put", "finalize", "compose"].contains(&&*next.operation)
         };
@@ -75,7 +78,7 @@ pub(super) fn write_changes(
         {
             continue;
         }
-        // These change no file.
+        // These operations change no file, so they are logged only if they fail.
         if !["allocate", "stage", "abandon", "require", "pin", "unpin", "lock"]
             .contains(&deed.operation.as_str())
             || outcome != DONE
@@ -85,7 +88,7 @@ pub(super) fn write_changes(
     }
 }
 
-/// The changes of a command.
+/// Returns one audit event for each change in a command.
 pub(super) fn deeds_of(op: &Op, state: &StateReader) -> Vec<Deed> {
     match op {
         Op::User(UserOp { user, change }) => vec![Deed {
@@ -101,7 +104,7 @@ pub(super) fn deeds_of(op: &Op, state: &StateReader) -> Vec<Deed> {
     }
 }
 
-/// Finds the paths of the targets of one command, with a limit of work and bytes for all of them.
+/// Resolves the targets of one command to full paths. All targets share one budget of work and bytes.
 struct Paths<'s> {
     state: &'s StateReader,
     directories: RefCell<HashMap<InodeId, Option<String>>>,
@@ -110,7 +113,7 @@ struct Paths<'s> {
 }
 
 impl<'s> Paths<'s> {
-    /// The most bytes of the paths that begin at an inode.
+    /// The limit on the total size of the paths that are resolved from directory inodes, in bytes.
     const MAX_BYTES: usize = 4 << 20;
 
     fn of(state: &'s StateReader) -> Self {
@@ -122,7 +125,8 @@ impl<'s> Paths<'s> {
         }
     }
 
-    /// The path of a target, also if it begins at the inode of a directory. Beyond the limit it names this inode.
+    /// Returns the full path of a target, which may be given relative to a directory's inode. Once the budget is used
+    /// up, the result shows that inode instead of the directory's path.
     fn path_of(&self, target: &Target) -> String {
         if target.directory == InodeId::ROOT || self.bytes.get() > Self::MAX_BYTES {
             return target.to_string();

@@ -1,8 +1,9 @@
-//! Which right each call needs: [`rule_of`] is the table, and `docs/reference/access-control.md` has it for people.
+//! Defines the right that each RPC requires. [`rule_of`] is the table, and `docs/reference/access-control.md` presents
+//! it for users.
 //!
-//! A new call must be added here before it compiles. [`guard`](super::guard) checks what needs only an identity, or a right at
-//! the root. What needs a right at a path is checked with the state that answers: changes where they are applied, and reads
-//! with a [`Reader`].
+//! A new RPC does not compile until it is added here. [`guard`](super::guard) enforces the rules that need only an
+//! identity or a right on `/`. A right on a particular path is checked against the same state that serves the request:
+//! for a change when it is applied, and for a read by a [`Reader`].
 
 use minfs_proto::Rpc;
 use minfs_proto::ids::InodeId;
@@ -14,41 +15,43 @@ use minfs_state::storage::tables::StateView;
 use super::scanner::ScanError;
 use crate::unix_ms;
 
-/// What a call needs.
+/// The requirement that a caller must meet to use an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
-    /// Nothing: clients find the cluster with it.
+    /// No identity is required. Clients use these RPCs to discover the cluster.
     Anybody,
-    /// To be a user.
+    /// The caller must be a user, but needs no particular right.
     User,
-    /// To read at the path, or below it: then only the way there is shown.
+    /// The caller needs the right to read at the path, or somewhere below it. In the second case, only the directories
+    /// that lead to the readable part are shown.
     See,
-    /// To read at the path.
+    /// The caller needs the right to read at the path.
     Read,
-    /// What the operation needs, where it is applied.
+    /// The required rights depend on the operation, and are checked when its command is applied.
     Change,
-    /// To be the DataServer itself.
+    /// The caller must be a DataServer, and may speak only for itself.
     DataServer,
-    /// To be a gateway.
+    /// The caller must be a gateway.
     Gateway,
-    /// To be a server of the cluster, or to administer the root. Every node answers by its own state.
+    /// The caller must be a server of the cluster, or have the right to administer `/`. Each node answers from its own
+    /// state, without needing a leader.
     Status,
-    /// To administer the root.
+    /// The caller needs the right to administer `/`.
     Inspect,
-    /// The same. It goes into the record.
+    /// The caller needs the right to administer `/`, and the call is written to the audit log.
     Command,
 }
 
-/// The table.
+/// Returns the requirement for calling `rpc`.
 pub(super) fn rule_of(rpc: Rpc) -> Rule {
     match rpc {
         Rpc::GetLeader | Rpc::GetClusterInfo => Rule::Anybody,
-        // They do nothing any more.
+        // These RPCs are deprecated, and always fail.
         Rpc::SyncWAL | Rpc::RequestWALSync => Rule::Anybody,
         Rpc::Heartbeat | Rpc::ReportBlocks => Rule::DataServer,
         Rpc::CreateNode | Rpc::DeleteNode | Rpc::FinalizeWrite | Rpc::Change => Rule::Change,
         Rpc::GetNodeInfo | Rpc::ListDirectory | Rpc::Stat | Rpc::List => Rule::See,
-        // New blocks need the right to write, where they are allocated.
+        // If the call allocates blocks, the right to write is checked when the allocation is applied.
         Rpc::GetBlockLocations => Rule::Read,
         Rpc::GetReplicationInfo
         | Rpc::Locate
@@ -59,10 +62,10 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         | Rpc::ListObjects
         | Rpc::ListVersions
         | Rpc::StatVersion => Rule::Read,
-        // The old ticket shows what is allowed.
+        // The caller's old ticket determines whether the new one also allows writing.
         Rpc::RenewTicket => Rule::Read,
         Rpc::ChangeInSession => Rule::Change,
-        // The session must be the user's own.
+        // The handler checks that the session belongs to this user.
         Rpc::RenewSession => Rule::User,
         Rpc::LocatePatched => Rule::DataServer,
         Rpc::ListSnapshots | Rpc::ListUsers => Rule::User,
@@ -91,7 +94,7 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
     }
 }
 
-/// Whose rights count for a read, and what it needs.
+/// The caller of a read, and the rule that the read must satisfy.
 #[derive(Clone, Debug)]
 pub(super) struct Reader {
     pub subject: Subject,
@@ -99,14 +102,15 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// What may be read, by the state that answers.
+    /// Looks up the caller's rights in `view`, the same transaction that serves the read.
     pub fn look(&self, view: &StateView<'_>) -> Result<Look, ScanError> {
         let access = Access::of(view, &self.subject, unix_ms())??;
         let rule = self.rule;
         Ok(Look { access, rule })
     }
 
-    /// Checks again what was allowed before: rights may be taken away while an answer is under way.
+    /// Checks the caller's right on `name` in `directory`. Streams repeat this for each page, because rights can be
+    /// revoked while a stream is open.
     pub fn check(
         &self,
         view: &StateView<'_>,
@@ -122,14 +126,14 @@ impl Reader {
     }
 }
 
-/// What may be read in one transaction.
+/// The rights of a caller, as of one read transaction.
 pub(super) struct Look {
     pub access: Access,
     rule: Rule,
 }
 
 impl Look {
-    /// What the call needs at its path.
+    /// Returns the right that the call requires on its path.
     pub fn demand(&self) -> Demand<'_> {
         match self.rule {
             Rule::See => self.access.to_see(),

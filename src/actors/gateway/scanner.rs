@@ -1,11 +1,12 @@
-//! Reads this node's state without delaying other requests.
+//! Runs reads (*scans*) of this node's state so that they do not delay other requests.
 //!
-//! A scan runs in one LMDB read transaction, which is closed before anything is awaited. The view counts its work. A scan that
-//! turns out to be large is repeated: first when it gets one of a few slots, then on a thread of its own. So it does not delay
-//! the requests and heartbeats that share its thread.
+//! A scan runs in one LMDB read transaction, which is closed before anything is awaited. Its size is not known in
+//! advance, so it first runs at once with a small work budget. If it exceeds that budget, it waits for one of a few
+//! slots and restarts with a medium budget. If it exceeds that too, it restarts on a background thread. So a large scan
+//! does not hold up the requests and heartbeats that share its thread.
 //!
-//! Invariants: the scans of one tenant hold a shared thread for a few milliseconds at a time, and never take all slots. No scan
-//! outlasts its request.
+//! Invariants: the scans of one tenant occupy a shared thread for only a few milliseconds at a time, and never take all
+//! slots. No scan runs beyond its request's deadline.
 
 use std::sync::Arc;
 use std::thread::{self, ThreadId};
@@ -31,23 +32,26 @@ use super::leases::{Recaller, TRY_AGAIN};
 use super::slow::Wait;
 use super::status::{Failure, NoAnswer};
 
-/// The work that a scan does at once: it takes a third of a millisecond at most.
+/// The work budget for the first attempt at a scan, which needs no slot. It takes at most a third of a millisecond.
 const SMALL: ReadBudget = ReadBudget::of_work(1024);
 
-/// The work that a scan does when it has a slot: it takes a few milliseconds, and reads 2 MiB at most.
+/// The work budget for the second attempt at a scan, which needs a slot. It takes a few milliseconds, and reads at most
+/// 2 MiB.
 pub(super) const MEDIUM: ReadBudget = ReadBudget::of_work(16_384);
 
-/// When the small scans of a tenant have taken so long, everything else on their thread gets its turn.
+/// After the small scans of a tenant have run for this long in total, the next one first yields to the other tasks on
+/// the thread.
 const TURN: Duration = Duration::from_millis(2);
 
-/// Medium scans between two turns of everything else on their thread.
+/// How many medium scans may run in a row before the other tasks on the thread get to run.
 const MEDIUM_SLOTS: usize = 4;
 
-/// Scans on threads of their own at once, and those of one tenant.
+/// How many large scans may run on background threads at once.
 const LARGE_SLOTS: usize = 4;
+/// How many large scans a single tenant may run at once.
 const LARGE_SLOTS_OF_TENANT: usize = 2;
 
-/// How often a client that reads from DataServers waits for them to get the content.
+/// The pause between retries while a read waits for inline content to be delivered to DataServers.
 const UNTIL_DELIVERED: Duration = Duration::from_millis(20);
 
 /// The name of the scanner in messages.
@@ -55,13 +59,14 @@ const SCANNER: &str = "the reader of the state";
 
 /// Why a scan has no result.
 pub(super) enum ScanError {
-    /// The question is wrong.
+    /// The request is refused, for example because the path does not exist or the caller lacks a right.
     Refused(Refusal),
     /// The scan needs more than its [`ReadBudget`].
     OverBudget,
     /// The answer does not fit into the memory that is free for answers.
     NoMemory,
-    /// DataServers do not have the content yet. They get it in a moment.
+    /// The content is still only inline in the MetaServers, and the client needs it on DataServers. It will be
+    /// delivered shortly.
     Undelivered,
     /// Mounts have write leases on these directories, and may have queued changes there.
     Leased(Vec<InodeId>),
@@ -98,7 +103,7 @@ impl From<Exhausted> for ScanError {
 
 /// Scans the state for every service.
 pub(super) struct Scanner {
-    /// For reads of single records.
+    /// Direct access to the state, for reads of single records that need no budget.
     pub state: StateReader,
     recaller: Option<Recaller>,
     medium: Semaphore,
@@ -107,10 +112,11 @@ pub(super) struct Scanner {
     large_of_tenant: Keyed<Tenant, Semaphore>,
 }
 
-/// The scans of one tenant on one thread. They wait for each other here, and not in front of those of others.
+/// The queue for the scans of one tenant on one thread. A tenant's scans wait for each other here, so they do not queue
+/// up ahead of other tenants' scans.
 #[derive(Default)]
 struct Lane {
-    /// How long its small scans have taken since their last pause.
+    /// How long the tenant's small scans have run since they last yielded.
     small: Mutex<Duration>,
     medium: Mutex<()>,
 }
@@ -127,7 +133,8 @@ impl Scanner {
         }
     }
 
-    /// Runs `scan` where its size allows. Waits while it fails with [`ScanError::Undelivered`].
+    /// Runs `scan` as a small, medium or large scan, depending on how much work it needs. Waits and retries while it
+    /// fails with [`ScanError::Undelivered`].
     pub async fn scan<T: Send + 'static>(
         &self,
         call: &Call,
@@ -144,7 +151,7 @@ impl Scanner {
                 result => return answer(call, result),
             }
         }
-        // Boxed, because it is rare and its future is large.
+        // This path is rare and its future is large, so box it to keep the usual future small.
         Box::pin(async move {
             match self.scan_medium(call, &scan).await? {
                 Some(found) => Ok(found),
@@ -171,8 +178,8 @@ impl Scanner {
         result
     }
 
-    /// Runs `scan` here when it gets a slot. Everything else on this thread gets its turn after each few of them. `None`: it
-    /// needs more than [`MEDIUM`].
+    /// Waits for a slot, yields to the other tasks, and then runs `scan` on the current thread. Returns `None` if the
+    /// scan needs more work than [`MEDIUM`] allows.
     pub async fn scan_medium<T>(
         &self,
         call: &Call,
@@ -195,8 +202,8 @@ impl Scanner {
         }
     }
 
-    /// Runs `scan` on a low-priority thread when it gets a slot. It keeps the slot until it ends or the time of the request is over,
-    /// also when the client is gone.
+    /// Waits for a slot, and runs `scan` on a low-priority thread. The scan holds the slot until it finishes or the
+    /// request's deadline passes, even if the client has disconnected.
     pub async fn scan_large<T: Send + 'static>(
         &self,
         call: &Call,
@@ -221,7 +228,7 @@ impl Scanner {
             background::run("large-read", scan).await
         };
         match timeout_at(call.deadline.for_service().into(), work).await {
-            // The scan is used up, so the client repeats it.
+            // `scan` can run only once. So recall the leases, and tell the client to retry.
             Ok(Ok(Err(ScanError::Leased(directories)))) => {
                 self.recall(call, directories).await.and(Err(TRY_AGAIN))
             }
@@ -253,7 +260,8 @@ fn read<T>(
             view.note_leases(session)?;
         }
         let (result, met) = (scan(view), view.leases_met());
-        // Who has no right there must not disturb a mount, or learn of it.
+        // A caller without permission must not trigger a lease recall, which would disturb the mount and reveal that it
+        // exists.
         let is_denied =
             matches!(&result, Err(ScanError::Refused(it)) if it.kind == RefusalKind::PermissionDenied);
         Ok(if met.is_empty() || is_denied {
@@ -284,7 +292,7 @@ fn timed_out(call: &Call) -> Failure {
     .into()
 }
 
-/// What a client of the contract finds at `path`. Such clients know no links, so they get what a link points to.
+/// Looks up `path` for an old client. Symbolic links are followed, because old clients do not support them.
 pub(super) fn entry_at(
     view: &StateView<'_>,
     demand: Demand<'_>,

@@ -1,4 +1,4 @@
-//! The gRPC server: which services it has, and the limits of its connections.
+//! Assembles the gRPC server from its services, and sets the limits of its connections.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -27,43 +27,47 @@ use super::files::{self, FileService};
 use super::guard::Guarded;
 use super::operators::OperatorService;
 
-/// The contract's service, as tonic serves it.
+/// The tonic server type of the service for old clients.
 pub(super) type ContractService = MetaServerServiceServer<MetaService>;
 
-/// Health checks and watches at once, and streams of the reflection service.
+/// The maximum number of health checks and health watches in flight.
 const MAX_HEALTH_CALLS: usize = 1024;
 const MAX_REFLECTION_CALLS: usize = 64;
 
-/// Streams of one connection besides its requests in flight: refusals that are being sent, and diagnostic calls.
+/// How many HTTP/2 streams a connection may open beyond the limit on requests in flight. They leave room for diagnostic
+/// calls, and for requests that are being refused.
 const SPARE_STREAMS: u32 = 1024;
 
-/// HTTP/2 flow control: bytes on their way to this server. Only block reports are larger, and DataServers are near.
+/// The HTTP/2 flow-control window for incoming data, in bytes. A small window is enough, because mainly block reports
+/// are larger, and the round trip to a DataServer is short.
 const STREAM_WINDOW: u32 = 128 << 10;
 const CONNECTION_WINDOW: u32 = 256 << 10;
 
-/// The smallest that HTTP/2 allows, because there are many connections.
+/// The maximum HTTP/2 frame size. It is set to the smallest allowed value, because there are many connections.
 const MAX_FRAME: u32 = 16 << 10;
 
-/// After which silence the server sends a ping, and how long the client may take to answer. This finds clients that
-/// vanished without closing their connection.
+/// The idle time after which the server pings a client, and the time that the client has to answer. This detects
+/// clients that vanished without closing their connection.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(10));
 
 /// How long a client may take to send the HTTP/2 preface.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long an excess connection may stay: long enough for a request and its refusal.
+/// How long a connection above the connection limit stays open. This is long enough to receive one request and refuse
+/// it.
 const EXCESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a response may wait for its client to read it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Bytes of responses that wait to be read. The list of a directory with a million entries has some 70 MiB.
+/// Limits on the bytes of responses that clients have not read yet. For scale, the listing of a directory with a
+/// million entries takes about 70 MiB.
 const RESPONSES: ResponseLimits = ResponseLimits {
     per_connection: 64 << 20,
     total: 256 << 20,
 };
 
-/// The counts of the calls to the gateway. Health checks and reflection are not counted.
+/// Creates the metrics that count calls to the gateway. Health checks and reflection are not counted.
 pub fn count_calls() -> Calls {
     let services = [
         ContractService::NAME,
@@ -78,7 +82,7 @@ pub fn count_calls() -> Calls {
 /// Serves on `threads` until `stop` completes, and then until every request is answered.
 ///
 /// # Errors
-/// The descriptors of the services cannot be decoded. That is an error of the build.
+/// Fails if the embedded descriptors of the services cannot be decoded, which means that the build is broken.
 pub(super) fn serve(
     backend: Arc<Backend>,
     health: HealthReporter,
@@ -148,7 +152,8 @@ pub(super) fn serve(
 fn connection_limits(max_in_flight: usize) -> ConnectionLimits {
     ConnectionLimits {
         excess_timeout: EXCESS_TIMEOUT,
-        // One connection, such as that of an S3 gateway, may use the whole server, and still has streams for diagnostic calls.
+        // Allow a single connection, such as an S3 gateway's, to use the server's whole capacity and still have streams
+        // left for diagnostic calls.
         streams: u32::try_from(FairBudget::with_reserve(max_in_flight))
             .unwrap_or(u32::MAX)
             .saturating_add(SPARE_STREAMS),

@@ -1,4 +1,4 @@
-//! What the operator configures of the gateway.
+//! The configuration of the gateway.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,27 +20,27 @@ pub struct GatewaySettings {
     pub raft_addr: String,
     /// Name and gRPC address of every MetaServer in `raft.peers`.
     pub peers: Vec<(String, String)>,
-    /// How connections are secured, those of clients and those to other MetaServers.
+    /// The TLS configuration for connections from clients and to other MetaServers.
     pub tls: Tls,
     /// Makes the tickets for blocks.
     pub tickets: TicketOffice,
     /// How long a request may take. A client may ask for less.
     pub request_timeout: Duration,
-    /// How many requests may be in flight, and as many heartbeats besides.
+    /// How many client requests may be in flight. Heartbeats have a separate limit of the same size.
     pub max_in_flight: usize,
-    /// How many connections are served, and how many more are refused with a status.
+    /// How many connections are served, and how many more are accepted only to be refused with a gRPC status.
     pub connections: Capacity,
-    /// Where they are counted.
+    /// The metrics that count connections.
     pub connection_metrics: ConnectionMetrics,
-    /// Requests that take so long are logged. `None`: they are not.
+    /// Requests that take at least this long are logged. `None` turns this logging off.
     pub slow_request: Option<Duration>,
     /// The number of replicas of new blocks.
     pub replication: u32,
-    /// With fewer DataServers nothing can be written.
+    /// The minimum number of DataServers that must accept blocks for a write to be allowed.
     pub min_write_replicas: u32,
     /// `backup.to`: where this node makes backups.
     pub backup_to: Option<String>,
-    /// `backup.key_file`.
+    /// The file with the key that encrypts backups (`backup.key_file`).
     pub backup_key_file: Option<std::path::PathBuf>,
     /// How the data directory is encrypted.
     pub at_rest: minfs_daemon::at_rest::AtRest,
@@ -48,28 +48,29 @@ pub struct GatewaySettings {
     pub max_file_size: u64,
     /// The size of new blocks, in bytes.
     pub block_size: u64,
-    /// Since when this node has its data directory, in Unix milliseconds. The cluster is at least as old.
+    /// When this node's data directory was created, in Unix milliseconds. The cluster is at least that old.
     pub member_since_ms: i64,
-    /// `history.keep`.
+    /// How long the history is kept (`history.keep`).
     pub history_keep: Duration,
-    /// In a `minfs server`: the port of the DataServer that shares the disk of the MetaServer at an address.
+    /// Maps the address of a MetaServer to the port of the DataServer on the same disk. It is set only in a
+    /// `minfs server`.
     pub port_beside: Option<fn(&str) -> u16>,
-    /// Who may ask, and what is recorded.
+    /// The settings for authentication and the audit log.
     pub security: Security,
 }
 
-/// Who may ask, and what is recorded.
+/// The gateway's settings for authentication and the audit log.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
-    /// Every request must prove who asks.
+    /// Whether every request must be authenticated.
     pub required: bool,
-    /// Other machines reach this node, and nobody must prove anything.
+    /// Whether other machines can reach this node without authenticating.
     pub open: bool,
-    /// Who may come without encryption. `None`: nobody has a port for that.
+    /// The old clients that may connect without TLS, on a separate port. `None` if there is no such port.
     pub old_clients: Option<OldClients>,
-    /// Decrypts the keys of users. `None`: this node has no [`Secrets::FILE`].
+    /// Encrypts and decrypts the users' access keys. `None` if this node has no [`Secrets::FILE`].
     pub secrets: Option<Arc<Secrets>>,
-    /// `logging.record`.
+    /// The writer of the audit log (`logging.record`).
     pub record: Recorder,
 }
 

@@ -1,7 +1,7 @@
-//! Logs requests that take long, with what they waited for.
+//! Logs slow requests, together with what they waited for.
 //!
-//! Each [`Call`](super::call::Call) measures its waits and reports itself here when it ends, also when its client has given up.
-//! When many requests are slow, one a second is logged.
+//! Each [`Call`](super::call::Call) measures its waits, and reports them here when it ends, even if its client has
+//! given up. At most one slow request is logged per second.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// A time that is exact to a few milliseconds. Every request needs several, and each costs a fifth of an `Instant`.
+/// A monotonic timestamp that is accurate to a few milliseconds. Every request reads the clock several times, and this
+/// clock costs a fifth as much as `Instant::now`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CoarseTime(Duration);
 
@@ -24,27 +25,27 @@ impl CoarseTime {
     }
 }
 
-/// What a request can wait for. Everything else it does itself, or it waits for a processor.
+/// The things that a request can wait for. The rest of its time is spent running, or waiting for a CPU.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Wait {
-    /// The client sends the message.
+    /// Waiting for the client to send the request's message.
     Message,
-    /// A majority puts the change into the log, and this node applies it.
+    /// Waiting for a majority to log the change, and for this node to apply it.
     Change,
-    /// The leader confirms that it leads, and this node applies the log up to the read index.
+    /// Waiting for the leader to confirm its leadership, and for this node to apply the log up to the read index.
     ReadPermit,
-    /// The request was forwarded, or there is an election.
+    /// Waiting for the leader to answer a forwarded request, or for an election.
     Leader,
-    /// The DataServer registry takes a heartbeat.
+    /// Waiting for the DataServer registry to handle a heartbeat.
     Registry,
-    /// Other large reads of the state are under way.
+    /// Waiting for a large read of the state, or for a free slot to run it.
     Scan,
-    /// A mount gives back its lease.
+    /// Waiting for a mount to give back its lease.
     Lease,
 }
 
 impl Wait {
-    /// In the order of the variants.
+    /// The name of each variant in log messages, in the order of the variants.
     const NAMES: [&str; 7] = [
         "its message",
         "the log",
@@ -113,9 +114,9 @@ impl fmt::Display for Waits {
 #[derive(Debug)]
 pub(super) struct SlowRequests {
     threshold: Duration,
-    /// The second of the last line, by the clock of [`CoarseTime`].
+    /// The second in which a slow request was last logged, on the clock of [`CoarseTime`].
     last: AtomicU64,
-    /// How many slow requests were not logged since then.
+    /// How many slow requests were skipped since the last one that was logged.
     skipped: AtomicU64,
 }
 
@@ -134,7 +135,7 @@ impl SlowRequests {
         took >= self.threshold
     }
 
-    /// Logs a slow request, unless there was a line in this second.
+    /// Logs a slow request, unless another one was already logged in the same second.
     pub fn log(&self, request: &str, caller: &str, took: Duration, waits: &Waits) {
         let second = CoarseTime::now().0.as_secs();
         if self.last.swap(second, Ordering::Relaxed) == second {

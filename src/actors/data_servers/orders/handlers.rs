@@ -30,7 +30,7 @@ impl DataServersActor {
         Ok(self.servers()?.into_iter().filter_map(live).collect())
     }
 
-    /// Changes the orders by a plan that was made in `term`.
+    /// Applies `change` to the orders, unless the plan's `term` is not the term that this node leads.
     fn change_orders(&mut self, term: u64, change: impl FnOnce(&mut Orders, &LiveServers, Instant)) {
         let now = Instant::now();
         let Some(view) = self.view.as_ref().filter(|view| view.term() == term) else {
@@ -45,7 +45,7 @@ impl DataServersActor {
         }
     }
 
-    /// What a DataServer must do, for the answer to its heartbeat.
+    /// Returns the orders to send to a DataServer in the answer to its heartbeat.
     pub(in crate::data_servers) fn orders_for(&mut self, server: ServerId) -> Vec<DataServerCommand> {
         let now = Instant::now();
         let Some(view) = self.view.as_ref().filter(|view| view.orders.any_for(server)) else {

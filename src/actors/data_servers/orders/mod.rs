@@ -1,22 +1,26 @@
-//! The orders for the DataServers: which blocks each one must copy and delete.
+//! The queue of *orders*: the blocks that each DataServer must copy or delete.
 //!
-//! The scheduler plans them. They go out in the answers to heartbeats, since MetaServers never call DataServers.
-//! DataServers send no acknowledgement: a later block report shows whether an order was carried out. [`Orders`] is
-//! pure: the caller passes the time, and the DataServers that are alive. `handlers` connects it with the actor.
+//! The scheduler plans the orders, and the leader sends them in its answers to heartbeats. DataServers do not
+//! acknowledge an order. Instead, a later block report shows whether it was carried out. [`Orders`] is pure: the caller
+//! passes the time and the live DataServers. `handlers` connects it to the actor. Begin reading at `Orders::repair`,
+//! which accepts a plan, and `Orders::hand_out`, which builds an answer.
 //!
 //! Invariants:
-//! - The bytes of the copies under way are bounded: in all, to one DataServer, and from one. The most urgent copies go
-//!   first. A copy that can go out with the next heartbeat of its target keeps its place in front of the later ones,
-//!   if it is among the first `KEPT_PLACES`.
-//! - A copy is under way until its target reports the block, until it expires, or until it cannot arrive: its source or its
-//!   target has stopped or lost its disk, or its source has lost the block. It is not ordered again meanwhile.
-//!   If a new plan names another target, it waits for the copy under way.
-//! - Relocations and conversions go out after all other copies, and at the rates of `pace`.
-//! - A removal goes out only if the last plan for this replica says so, and the last report of the DataServer shows the
-//!   block. If one plan wants a block copied to a DataServer and another one wants it removed there, the later plan
-//!   counts. Within one plan, the copy counts.
-//! - Surplus replicas are removed only if no replica was lost since they were found, and only after the DataServers of the
-//!   replicas or shards that stay have reported them again. Such a report leaves out what an earlier order is about to delete.
+//!
+//! - The bytes being copied are limited in total, per target and per source. The most urgent copies are sent first. If
+//!   one of the first `KEPT_PLACES` copies only waits for its target's next heartbeat, capacity is reserved for it, so
+//!   that less urgent copies cannot take that capacity.
+//! - A copy is in progress until its target reports the block, until it times out, or until it cannot succeed. It
+//!   cannot succeed if its source or target has stopped or lost its disk, or if its source has lost the block.
+//!   Meanwhile the copy is not ordered again, even if a new plan chooses another target.
+//! - Relocations (for rebalancing) and conversions (for erasure coding) are sent after all other copies, and `pace`
+//!   throttles them.
+//! - A removal is sent only if the latest plan for that replica contains it, and the DataServer's last report shows the
+//!   block. If one plan copies a block to a DataServer and another plan removes it there, the later plan wins. Within
+//!   one plan, the copy wins.
+//! - A surplus replica is removed only if no replica was lost since the plan was made, and only after the remaining
+//!   replicas or shards have been reported again. Such a report omits blocks that the DataServer is about to delete
+//!   because of an earlier order.
 
 mod handlers;
 mod pace;
@@ -37,32 +41,34 @@ use self::removals::Removals;
 pub use self::rewrites::Rewrites;
 use super::messages::{DataServerCommand, OrderCounts, Removal, Repair};
 
-/// The most bytes of copies under way to one DataServer, and from one. New copies go out only with heartbeats, every 5
-/// to 10 s, so one answer has the work for all that time.
+/// The maximum number of bytes being copied to one DataServer, and also from one DataServer. Copies are ordered only in
+/// answers to heartbeats, every 5 to 10 s, so one answer must contain enough work for that whole interval.
 pub const MAX_BYTES_PER_SERVER: u64 = 256 << 20;
 
-/// Every copy counts for at least so many bytes, because even a small one costs a request and some flushes. So at most
-/// 1,024 copies to one DataServer are under way.
+/// The minimum size, in bytes, that a copy counts for against the limits. Even a small copy costs a request and some
+/// flushes. As a result, at most 1,024 copies to one DataServer are in progress.
 pub const MIN_COPY_BYTES: u64 = 256 << 10;
 
-/// After this time a copy counts as failed. All copies that the DataServer got with the same answer must be done by
-/// then: it needs 4.3 MiB/s, or 17 small blocks a second.
+/// After this time a copy counts as failed. To finish all copies of one answer in time, a DataServer must copy 4.3
+/// MiB/s, or 17 small blocks per second.
 pub const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// After this time a shard that another DataServer should deliver is ordered again, if it is a repair. DataServers of 0.5.0
-/// deliver none. A conversion has [`COPY_TIMEOUT`], because a DataServer slows it down for its clients.
+/// The timeout for repairing a shard with a `Deliver` order, after which the shard is ordered again. It is short
+/// because DataServers of version 0.5.0 do not carry out such orders. A conversion gets the longer [`COPY_TIMEOUT`],
+/// because a DataServer slows conversions down in favour of its clients.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The most copies that wait. The next plan finds the others again.
+/// The maximum number of queued copies. Further copies are dropped, and the next plan finds them again.
 pub const MAX_WAITING: usize = 10_000;
 
-/// A heartbeat looks at so many copies for other DataServers. With all, hundreds of heartbeats would hold up Raft's thread.
+/// How many queued copies for other DataServers are examined, to reserve capacity for them, when a heartbeat is
+/// answered. If every heartbeat examined the whole queue, hundreds of heartbeats would stall Raft's thread.
 const KEPT_PLACES: usize = 256;
 
 /// A DataServer that is alive and has reported.
 #[derive(Clone, Debug)]
 pub struct LiveServer {
-    /// `host:port`.
+    /// The DataServer's address, as `host:port`.
     pub addr: String,
     /// The blocks that it reported.
     pub blocks: BlockSet,
@@ -86,18 +92,18 @@ pub type LiveServers = BTreeMap<ServerId, LiveServer>;
 /// A copy under way.
 #[derive(Clone, Copy, Debug)]
 struct Copying {
-    /// `None`: it is rebuilt.
+    /// The source of the copy, or `None` if the data is computed by erasure coding or decoding.
     from: Option<ServerId>,
-    /// What it counts for.
+    /// How many bytes the copy counts for against the limits.
     bytes: u64,
     expires: Instant,
     is_relocation: bool,
 }
 
-/// See the module.
+/// The copies and removals that are queued or in progress, for all DataServers.
 #[derive(Debug)]
 pub struct Orders {
-    /// The most bytes of copies under way, in all.
+    /// The maximum number of bytes being copied at once in the whole cluster.
     max_copying: u64,
     /// The copies that were not sent yet, the most urgent first. None of them is in `copying`. Each pair of target and
     /// block is there once.
@@ -105,11 +111,13 @@ pub struct Orders {
     /// The copies under way, by target and block.
     copying: BTreeMap<(ServerId, BlockId), Copying>,
     relocations: Pace,
-    /// The DataServers whose disks have failed under this leader. Such a disk may seem to recover, and fail at each read again.
+    /// The DataServers whose disks have failed during this term. They are the last choice as sources, because such a
+    /// disk can appear to recover and then fail again on every read.
     unreliable: HashSet<ServerId>,
     conversions: Pace,
     surplus: Removals,
-    /// For each surplus replica, the replicas or shards that stay, and since when.
+    /// For each surplus replica, the replicas or shards that must be reported again before it is removed, and the time
+    /// when that wait began.
     keepers: BTreeMap<Removal, (Vec<(ServerId, BlockId)>, Instant)>,
     /// When the last report of each DataServer arrived.
     heard: BTreeMap<ServerId, Instant>,
@@ -117,8 +125,8 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// No orders. At most `max_copying` bytes will be copied at once. Each DataServer sends and receives relocated replicas
-    /// at `relocation_rate`, in bytes per second.
+    /// Creates an empty queue. At most `max_copying` bytes will be copied at once. Each DataServer sends and receives
+    /// relocated replicas at `relocation_rate`, in bytes per second.
     pub fn new(max_copying: u64, relocation_rate: u64) -> Self {
         Orders {
             max_copying,
@@ -134,7 +142,8 @@ impl Orders {
         }
     }
 
-    /// The same, and each DataServer reads blocks at `rate` to give them another form.
+    /// Sets the rate, in bytes per second, at which each DataServer reads blocks to convert them to or from erasure
+    /// coding.
     pub fn converting_at(self, rate: u64) -> Self {
         let conversions = Pace::new(rate);
         Orders { conversions, ..self }
@@ -167,7 +176,8 @@ impl Orders {
         self.surplus.replace(surplus);
     }
 
-    /// Makes each removal of `surplus` wait for a report of the `keepers` of its block. A plan that repeats it does not restart the wait.
+    /// Delays each removal in `surplus` until the DataServers that keep the block (`keepers`) have reported again. If a
+    /// later plan repeats the removal with the same keepers, the wait does not restart.
     pub fn await_keepers(
         &mut self,
         surplus: &[Removal],
@@ -191,7 +201,7 @@ impl Orders {
         }
     }
 
-    /// A report of a DataServer has arrived, changed or not.
+    /// Notes the time at which a DataServer's report arrived, whether or not the report changed anything.
     pub fn heard(&mut self, server: ServerId, at: Instant) {
         self.heard.insert(server, at);
     }
@@ -202,8 +212,8 @@ impl Orders {
         self.garbage.replace(replicas);
     }
 
-    /// How many copies of each block are under way to live DataServers that `plan` does not name as targets. The plan
-    /// needs as many copies less.
+    /// Counts, for each block, the copies in progress to live DataServers that are not targets in `plan`. Each such
+    /// copy makes one copy of the plan unnecessary.
     fn copying_elsewhere(&self, plan: &[Repair], live: &LiveServers) -> HashMap<BlockId, usize> {
         if self.copying.is_empty() {
             return HashMap::new();
@@ -232,8 +242,9 @@ impl Orders {
         self.copying.retain(|key, _| !removed.contains(key));
     }
 
-    /// A DataServer reported `blocks`. Returns how many copies under way have arrived, without relocations:
-    /// these have time. A copy ends if its source does not have the block.
+    /// Ends the copies that a report of `server` settles: copies that have arrived there, and copies whose source is
+    /// `server` although it lacks the block. Returns how many copies arrived. Copies for rebalancing are not counted,
+    /// because recording them is not urgent.
     pub fn reported(&mut self, server: ServerId, blocks: &BlockSet) -> usize {
         let mut arrived = 0;
         self.copying.retain(|(to, block), copying| {
@@ -245,14 +256,15 @@ impl Orders {
         arrived
     }
 
-    /// The disk of a DataServer has failed: it takes no copies, and is the last choice as a source.
+    /// Notes that a DataServer's disk has failed. Cancels its copies, and makes it the last choice as a source.
     pub fn disk_failed(&mut self, server: ServerId) {
         self.unreliable.insert(server);
         self.waiting.retain(|repair| repair.to != server);
         self.interrupted(server);
     }
 
-    /// The copies to a DataServer and from it will not arrive. The next plan need not wait until they expire.
+    /// Forgets the copies in progress to and from a DataServer, because they will not finish. The next plan can then
+    /// order them again without waiting for their timeout.
     pub fn interrupted(&mut self, server: ServerId) {
         self.copying
             .retain(|(to, _), copying| *to != server && copying.from != Some(server));
@@ -263,8 +275,8 @@ impl Orders {
         self.surplus.was_sent(server, block) || self.garbage.was_sent(server, block)
     }
 
-    /// Drops the removals of surplus replicas. To be called when a replica may be lost: a surplus one may be needed
-    /// then. The next plan decides.
+    /// Cancels all removals of surplus replicas. Call this when a replica may have been lost, because a surplus replica
+    /// may then be needed. The next plan decides again which replicas are surplus.
     pub fn drop_surplus(&mut self) {
         self.surplus = Removals::default();
         self.keepers.clear();
@@ -277,7 +289,8 @@ impl Orders {
             || self.garbage.any_for(server)
     }
 
-    /// Whether copies that are no relocations wait for a DataServer.
+    /// Returns whether repairs or erasure-coding conversions are queued for a DataServer. Copies for rebalancing do not
+    /// count.
     pub fn repairs_wait_for(&self, server: ServerId) -> bool {
         let mut waiting = self.waiting.iter();
         waiting.any(|repair| {
@@ -315,7 +328,8 @@ impl Orders {
         commands
     }
 
-    /// Lets the DataServer that makes a shard also make the other shards that its block lacks. So the block is read only once.
+    /// Returns `Deliver` orders, so that a DataServer which rebuilds one shard also computes the other missing shards
+    /// of the same block. The block is then read only once.
     fn deliveries(
         &mut self,
         orders: &[DataServerCommand],
@@ -355,6 +369,7 @@ impl Orders {
         self.waiting.extract_if(.., is_delivered).map(deliver).collect()
     }
 
+    /// Takes the copies that `server` can start within the limits from the queue, and marks them as in progress.
     fn copies_to(&mut self, server: ServerId, live: &LiveServers, now: Instant) -> Vec<DataServerCommand> {
         let (mut to, mut from) = (Load::default(), Load::default());
         let mut room = self.max_copying;
@@ -366,7 +381,7 @@ impl Orders {
                 .for_each(|source| from.add(source, copying.bytes));
             room = room.saturating_sub(copying.bytes);
         }
-        // A block that is larger than the bounds counts for as much as they allow, or it would never be copied.
+        // Count a block that exceeds the limits as exactly the limit. Otherwise it would never be copied.
         let most = MAX_BYTES_PER_SERVER.min(self.max_copying);
         let (mut copies, mut of_others) = (Vec::new(), 0);
         let (copying, relocations, conversions) =
@@ -384,7 +399,8 @@ impl Orders {
                 &mut *relocations
             };
             let in_pace = |server| !is_relocation || pace.has_room(server, now);
-            // The rest of a long queue costs nothing.
+            // Skip the rest of a long queue cheaply once the capacity is used up, or enough copies for other targets
+            // were examined.
             of_others += usize::from(target != server);
             if room == 0 || target != server && of_others > KEPT_PLACES {
                 return true;
@@ -411,7 +427,7 @@ impl Orders {
             if source.is_none() && !repair.from.is_empty() {
                 return true;
             }
-            // This also reserves the room of copies that go out with the heartbeats of other targets.
+            // Capacity is also reserved for a copy to another target, which is sent with that target's next heartbeat.
             room -= bytes;
             to.add(target, bytes);
             source.into_iter().for_each(|source| from.add(source, bytes));
@@ -452,7 +468,7 @@ impl Orders {
         });
     }
 
-    /// How many orders there are. Relocations are no repairs.
+    /// Counts the running and waiting orders. Relocations are not counted as repairs.
     pub fn counts(&self, now: Instant) -> OrderCounts {
         let copying = self.copying.values();
         let copying = copying.filter(|copying| now < copying.expires && !copying.is_relocation);
@@ -465,7 +481,8 @@ impl Orders {
     }
 }
 
-/// The bytes of copies to each DataServer, or from each, by its number. Those count up from 1.
+/// The bytes being copied to (or from) each DataServer, indexed by the DataServer's number. The numbers count up from
+/// 1, so a vector is enough.
 #[derive(Default)]
 struct Load(Vec<u64>);
 

@@ -1,27 +1,27 @@
-//! Limits the copies that only give a block a better place or another form, so that clients do not notice them.
+//! Throttles the copies for rebalancing and for erasure coding, so that they do not slow down clients.
 //!
-//! Each DataServer sends and receives them at a mean rate. Orders go out with heartbeats, so a DataServer gets those for the
-//! next moments at once.
+//! The limit is an average rate for each DataServer. Orders are sent only in answers to heartbeats, so each answer
+//! contains the copies for the next seconds.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use minfs_proto::ids::ServerId;
 
-/// For how long a DataServer gets copies in advance.
+/// How much work a DataServer receives in advance, measured as the time that the copies take at the configured rate.
 const AHEAD: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// A rate limiter for the copies of each DataServer.
 #[derive(Debug)]
 pub struct Pace {
-    /// Bytes per second.
+    /// The allowed rate, in bytes per second.
     rate: u64,
-    /// When each DataServer is done with its copies, at this rate.
+    /// When each DataServer will have finished its ordered copies, if it works at `rate`.
     done: BTreeMap<ServerId, Instant>,
 }
 
 impl Pace {
-    /// No copies yet.
+    /// Creates a limiter that allows `rate` bytes per second for each DataServer.
     pub fn new(rate: u64) -> Self {
         Pace {
             rate,
@@ -29,7 +29,7 @@ impl Pace {
         }
     }
 
-    /// Whether any copies go out.
+    /// Returns whether copies are allowed at all. A rate of 0 turns them off.
     pub fn is_on(&self) -> bool {
         self.rate > 0
     }

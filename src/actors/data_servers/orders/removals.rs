@@ -12,10 +12,10 @@ use minfs_proto::ids::{BlockId, ServerId};
 use super::LiveServer;
 use crate::data_servers::messages::Removal;
 
-/// The most removals in one answer.
+/// The maximum number of removals in one answer to a heartbeat.
 pub const MAX_PER_ANSWER: usize = 1_000;
 
-/// The most removals that wait, of one plan. A later plan finds the others again.
+/// The maximum number of removals that are queued from one plan. A later plan finds the remaining ones again.
 pub const MAX_WAITING: usize = 50_000;
 
 /// How long a DataServer has to remove a block and report that.
@@ -23,13 +23,13 @@ pub const REPEAT_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Order {
-    /// Whether it was sent.
+    /// Whether the removal was sent to the DataServer at least once.
     sent: bool,
-    /// It is not sent again before this time.
+    /// The earliest time at which the removal may be sent again.
     not_before: Option<Instant>,
 }
 
-/// See the module.
+/// The pending removals of one plan, by DataServer and block.
 #[derive(Debug, Default)]
 pub struct Removals(BTreeMap<ServerId, BTreeMap<BlockId, Order>>);
 
@@ -64,7 +64,8 @@ impl Removals {
         self.0.get(&server).is_some_and(|orders| !orders.is_empty())
     }
 
-    /// The blocks that a DataServer must delete now, at most `limit`. A block that `waits` stays for later.
+    /// Returns up to `limit` blocks that a DataServer must delete, and marks these removals as sent. Blocks for which
+    /// `waits` returns true stay in the queue.
     pub fn hand_out(
         &mut self,
         server: ServerId,
@@ -96,7 +97,7 @@ impl Removals {
         handed_out
     }
 
-    /// How many were not sent yet.
+    /// Returns how many removals have not been sent yet.
     pub fn waiting(&self) -> usize {
         let orders = self.0.values().flat_map(BTreeMap::values);
         orders.filter(|order| !order.sent).count()

@@ -1,11 +1,13 @@
-//! Orders to write files anew: those that old clients cannot read, and those of many pieces. The new version has the same
-//! content in one piece. It replaces the old one only if nobody changed the file meanwhile.
+//! Orders DataServers to rewrite files that old clients cannot read, or that are fragmented into many pieces. The new
+//! version has the same content in consecutive blocks. It replaces the old version only if the file has not changed
+//! meanwhile.
 //!
-//! A DataServer does not say when a rewrite fails. So it gets the next order when its file is done, or after [`PATIENCE`]: it
-//! keeps a queue. A file that is not done is ordered again after a pause that grows with each attempt.
+//! A DataServer does not report a failed rewrite. So it gets its next order when its current file is done, or at the
+//! latest after [`PATIENCE`]. An early order is harmless, because the DataServer queues its orders. A file that is
+//! still not rewritten is ordered again, after a pause that grows with each attempt.
 //!
-//! Invariants: a file is ordered only if [`is_worth_rewriting`]. The work for one heartbeat is bounded, and no file delays the
-//! others for longer than [`PATIENCE`].
+//! Invariants: a rewrite is ordered only if [`is_worth_rewriting`] agrees. The work per heartbeat is bounded, and no
+//! file delays other files for longer than [`PATIENCE`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -27,66 +29,72 @@ use crate::unix_ms;
 #[cfg(test)]
 mod tests;
 
-/// How long a DataServer gets no other order while its file is not done.
+/// How long the leader waits for a DataServer to finish a rewrite before it orders the next one anyway.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// A first attempt has failed after this time, and that which the file takes at [`MIN_RATE`] bytes per second. Each further attempt
-/// gets four times as long.
+/// The first attempt at a rewrite counts as failed after this time, plus the time needed to transfer the file at
+/// [`MIN_RATE`] bytes per second. Each further attempt gets four times as long.
 const TIMEOUT: Duration = Duration::from_secs(600);
 const MIN_RATE: u64 = 8 << 20;
 
-/// A file that is not worth a rewrite is looked at again after this time: its blocks may be in the next report. The time doubles up
-/// to [`TIMEOUT`].
+/// The delay before a skipped file is examined again, since its blocks may appear in the next report. The delay doubles
+/// each time, up to [`TIMEOUT`].
 const RECHECK: Duration = Duration::from_millis(250);
 
-/// A file that a mount has written is left alone for so many milliseconds. The next write would make the rewrite fail.
+/// How long after a write through a mount a file is not rewritten, in milliseconds. Another write would make the
+/// rewrite fail.
 const QUIET_MS: u64 = 5000;
 
-/// The most blocks and runs of a file. The DataServer has the places of all blocks in memory.
+/// A file with more blocks than this, or with more than `MAX_RUNS` block runs, is not rewritten. The DataServer must
+/// hold the locations of all its blocks in memory.
 const MAX_BLOCKS: u64 = 1 << 18;
 const MAX_RUNS: usize = 20_480;
 
-/// A file that names blocks more than once, or has holes, needs more space afterwards: at most [`MAX_GROWTH`] times as much, unless it has at
-/// most [`SMALL`] bytes.
+/// A file that has holes, or uses a block more than once, needs more space after a rewrite. It is rewritten only if its
+/// space grows by at most this factor, or if it has at most [`SMALL`] bytes.
 const MAX_GROWTH: u64 = 4;
 const SMALL: u64 = 64 << 20;
 
-/// The new replicas may take one part in so many of the free space.
+/// The replicas of a rewritten file may use at most `1 / SPACE_SHARE` of the free space.
 const SPACE_SHARE: u64 = 4;
 
-/// The search of one heartbeat ends after about so many records. A file counts as [`FILE`] records.
+/// Roughly how many records are read per heartbeat in search of a file to rewrite. Each file counts as [`FILE`]
+/// records.
 const SEARCHED: usize = 4096;
 const FILE: usize = 4;
 
-/// The most files whose attempts are remembered.
+/// The maximum number of files whose rewrite attempts are remembered.
 const MAX_REMEMBERED: usize = 100_000;
 
 /// The directory of a file, and its name there.
 type Place = (InodeId, String);
 
-/// What a leader remembers of its orders.
+/// The leader's in-memory progress of ordering rewrites.
 #[derive(Debug, Default)]
 pub struct Rewrites {
-    /// Where the search for each DataServer stands, and when it got the order for the file there.
+    /// For each DataServer, the file at which the search stopped, and the time at which a rewrite of that file was
+    /// ordered, if it was.
     searches: BTreeMap<ServerId, (Place, Option<Instant>)>,
     attempts: HashMap<InodeId, Attempts>,
 }
 
-/// What became of one version of a file.
+/// The attempts to rewrite one version of a file.
 #[derive(Clone, Copy, Debug)]
 struct Attempts {
     version: Stamp,
-    /// How often it was ordered, and how often it was not worth it.
+    /// How often a rewrite of this version was ordered.
     ordered: u32,
+    /// How often this version was examined and found not worth rewriting.
     skipped: u32,
-    /// It is left alone until then.
+    /// The earliest time at which this version is examined again.
     due: Instant,
-    /// So is a new version, until the last attempt should have ended. Else a file that changes often keeps all DataServers busy.
+    /// When the last attempt should have finished. Even a new version of the file is not rewritten before then.
+    /// Otherwise a file that changes often would keep all DataServers busy.
     busy_until: Instant,
 }
 
 impl Rewrites {
-    /// The attempts with this version of a file, if the next one is due.
+    /// Returns the record of attempts for this version of `file`, or `None` if the next attempt is not due yet.
     fn due(&mut self, file: &Entry, now: Instant) -> Option<&mut Attempts> {
         if self.attempts.len() >= MAX_REMEMBERED {
             self.attempts.clear();
@@ -110,7 +118,7 @@ impl Rewrites {
         (attempts.due <= now).then_some(attempts)
     }
 
-    /// The path of the next file for a DataServer.
+    /// Searches for the next file that `server` should rewrite, and returns its path.
     fn next(
         &mut self,
         state: &StateView<'_>,
@@ -145,7 +153,8 @@ impl Rewrites {
         Ok(path)
     }
 
-    /// The path of the file at `place`, if it is to be ordered now. Adds the records that it reads to `work`.
+    /// Returns the path of the file at `place` if its rewrite should be ordered, and records the attempt. Adds the
+    /// number of records read to `work`.
     fn order(
         &mut self,
         state: &StateView<'_>,
@@ -162,7 +171,7 @@ impl Rewrites {
         let Some(attempts) = self.due(&file, now) else {
             return Ok(None);
         };
-        // The directory may be deep, or below a deleted one.
+        // Charge extra work for resolving the directory, which may be deeply nested or lie below a deleted directory.
         *work += 16 * FILE;
         let directory = || {
             place_of(
@@ -187,8 +196,8 @@ impl Rewrites {
     }
 }
 
-/// Whether a rewrite can succeed, and takes little of the memory and the space that all users share. Adds the records that it reads
-/// to `work`.
+/// Returns whether a rewrite of `file` can succeed without using too much of the cluster's memory and disk space. Adds
+/// the number of records read to `work`.
 fn is_worth_rewriting(
     state: &StateView<'_>,
     stock: &Stock,
@@ -207,7 +216,7 @@ fn is_worth_rewriting(
         return Ok(false);
     }
     pieces.sort_unstable_by_key(|piece| piece.first);
-    // Each run counts once, however often the file has it.
+    // Count each block run only once, even if the file uses it several times.
     let (mut next, mut runs, mut bytes, mut replicas) = (0, 0, 0u64, 1);
     for piece in pieces {
         next = next.max(piece.first.0);
@@ -238,7 +247,7 @@ fn is_worth_rewriting(
 }
 
 impl DataServersActor {
-    /// The next order of this kind for a DataServer, if there is one.
+    /// Returns the next `Rewrite` order for a DataServer, if any file is due.
     pub(in crate::data_servers) fn next_rewrite(
         &mut self,
         server: ServerId,

@@ -1,7 +1,8 @@
-//! The blocks of a file: where they are, new ones, and the end of a write.
+//! Handles `GetBlockLocations` and `FinalizeWrite`, with which old clients locate blocks, allocate blocks and finish a
+//! write.
 //!
-//! GetBlockLocations reads and writes, as the contract says: it returns the blocks that a file has, or allocates new
-//! ones when the size is another one.
+//! In the old protocol, `GetBlockLocations` serves both reads and writes. It returns the file's existing blocks if the
+//! requested size is 0 or equals the file's size. Otherwise it allocates new blocks.
 
 use std::time::Duration;
 
@@ -32,20 +33,20 @@ use crate::gateway::locator::{Locator, check_served, expect_blocks};
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::{Failure, success};
 
-/// How long a follower waits for the leader to tell which replicas are reported. After that the order of the records
-/// must do.
+/// How long a follower waits for the leader's answer, which lists the reported replicas first. After this time the
+/// follower answers itself, with the replicas in their recorded order.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A follower asks the leader only for answers of up to so many bytes. Old clients accept no more.
+/// A follower asks the leader only if the answer has at most this many bytes. Old clients reject larger answers anyway.
 const ASKED_BYTES: usize = 4 << 20;
 
-/// The number of the field `block_locations`.
+/// The protobuf field number of `block_locations`.
 const BLOCK_LOCATIONS: u32 = 2;
 
-/// About the bytes that a replica takes in an answer.
+/// The approximate size of one replica in an answer, in bytes.
 const REPLICA_BYTES: u64 = 24;
 
-/// Returns the blocks of a file, or allocates new ones: a `GetBlockLocationsResponse`.
+/// Returns the blocks of a file, or allocates new blocks. The result is an encoded `GetBlockLocationsResponse`.
 pub(super) async fn locate_or_allocate(
     backend: &Backend,
     call: &Call,
@@ -67,7 +68,7 @@ pub(super) async fn locate_or_allocate(
         wishes: Default::default(),
     };
     if let Some(id) = call.request_id()? {
-        // A repeated allocation gets the first answer, even when nothing can be allocated now.
+        // A retried allocation gets its original answer, even if a new allocation would fail at this point.
         if let Some(first) = backend.scanner.state.read(|view| view.request(&id))? {
             return allocated(
                 backend,
@@ -83,7 +84,8 @@ pub(super) async fn locate_or_allocate(
     {
         return Ok(blocks);
     }
-    // Nothing is allocated that the client cannot be told.
+    // Check first that the answer will fit in memory, so that no blocks are allocated that the client never learns
+    // about.
     let replicas = size
         .div_ceil(backend.settings.block_size)
         .saturating_mul(backend.settings.replication.into());
@@ -114,7 +116,7 @@ fn allowed_size(size: i64, max: u64, path: &CleanPath) -> Result<u64, Refusal> {
     check_size(size, max, path).map(|()| size)
 }
 
-/// The blocks that the file has, if a request for `size` bytes means them.
+/// Returns the file's existing blocks, or `None` if a request for `size` bytes must allocate new blocks.
 async fn existing_blocks(
     backend: &Backend,
     call: &Call,
@@ -152,14 +154,16 @@ async fn existing_blocks(
     Ok(Some(blocks))
 }
 
-/// The blocks of a file as the leader orders them: only the leader knows which replicas are reported.
+/// Asks the leader for the blocks of a file. The leader can list the best replicas first, because only it has the block
+/// reports.
 async fn located_by_leader(
     backend: &Backend,
     call: &Call,
     path: &CleanPath,
 ) -> Option<GetBlockLocationsResponse> {
     let leader = backend.leadership.other_leader(call).ok()??;
-    // The file may have another size by now. Size 0 never allocates.
+    // Ask with size 0, which never allocates. The client's size would allocate if the file's size has changed
+    // meanwhile.
     let request = GetBlockLocationsRequest {
         path: path.to_string(),
         size: 0,
@@ -173,7 +177,8 @@ async fn located_by_leader(
     timeout(LEADER_TIMEOUT, located).await.ok()?.ok()
 }
 
-/// The blocks of the file at `path`, if it has `size` bytes or `size` is 0; and whether it has any.
+/// Encodes the blocks of the file at `path`, provided that `size` is 0 or equals the file's size. The returned flag is
+/// true if the file has at least one block.
 fn blocks_of_size(
     (view, demand): (&StateView<'_>, Demand<'_>),
     mut locator: Locator<'_, '_>,

@@ -1,4 +1,4 @@
-//! Who leads, and which servers there are.
+//! Handles `GetLeader` and `GetClusterInfo`, which tell old clients the leader and the servers of the cluster.
 
 use std::time::Instant;
 
@@ -14,14 +14,14 @@ use crate::gateway::call::Call;
 use crate::gateway::slow::Wait;
 use crate::gateway::status::Failure;
 
-/// Bytes in what the contract calls a MB.
+/// The number of bytes in the unit that the old protocol calls MB.
 const MB: u64 = 1 << 20;
 
-/// Who leads. Never fails.
+/// Returns the leader and the followers. This call never fails.
 ///
-/// The leader that this node knows may have died a moment ago, and old clients give up when they are sent to it or get
-/// no leader. So the leader confirms first that it leads, and during an election this waits for the next one. In a
-/// cluster without a majority this wait ends after some seconds.
+/// The leader that this node knows may have just died. Old clients give up if they are sent to a dead leader, or get no
+/// leader. So this function first has the leader confirm its leadership, and during an election it waits for the
+/// winner. If the cluster has no majority, it stops waiting after a few seconds.
 pub(super) async fn get_leader(backend: &Backend, call: &Call) -> GetLeaderResponse {
     let now = Instant::now();
     let deadline = (now + backend.outage.wait(now)).min(call.deadline.for_actors());
@@ -46,7 +46,7 @@ pub(super) async fn info(
         });
         return forwarded.await;
     }
-    // A leader that was cut off finds out here.
+    // This fails if this node still believes that it leads, but is cut off from the majority.
     backend.neighbours.raft_node.await_read(call).await?;
     let reports = backend.neighbours.registry.reports(call).await?;
     let (master_meta_server, slave_meta_server) = meta_servers(backend);

@@ -1,8 +1,10 @@
-//! The contract with old clients: the service of `metaserver.proto`, which the Java SDK and the Go DataServer use unmodified.
+//! The *contract* with old clients: the gRPC service in `metaserver.proto`, which the Java SDK and the Go DataServer
+//! call without modification.
 //!
-//! Each RPC goes to the module of its subject: `namespace`, `blocks` with `overwrites`, `replication` or `cluster`. `old_clients`
-//! translates the answers for the separate port of a secured cluster. The same service also takes the heartbeats and the reports
-//! of all DataServers, and hands them to `heartbeats`.
+//! `MetaService` below passes each RPC to the module for its topic: `namespace`, `blocks` (with `overwrites`),
+//! `replication` or `cluster`. A secured cluster has a separate port for old clients, and `old_clients` translates the
+//! addresses in the answers on that port. The service also receives the heartbeats and block reports of all
+//! DataServers, old and new, and passes them to `heartbeats`.
 
 use std::sync::Arc;
 

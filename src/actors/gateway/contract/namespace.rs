@@ -1,7 +1,8 @@
-//! Files and directories: create, delete, stat and list.
+//! Handles the requests of old clients to create, delete, stat and list files and directories.
 //!
-//! A change is one proposal. This module refuses what is wrong in every state, so it costs no log entry; applying the
-//! command decides the rest. A read is linearizable: the Raft node permits it, then this node's own state answers.
+//! Each change is one Raft proposal. A request that is invalid regardless of the state is refused here, so that it
+//! costs no log entry. All other checks happen when the command is applied. Reads are linearizable: they wait for a
+//! permit from the Raft node, and then use this node's own state.
 
 use minfs_daemon::connections::Encoded;
 use minfs_proto::dfs::{
@@ -25,7 +26,7 @@ use crate::gateway::rights::Look;
 use crate::gateway::scanner::{ScanError, entry_at};
 use crate::gateway::status::{Failure, success};
 
-/// The numbers of the fields that are encoded here.
+/// The protobuf numbers of the fields that this file encodes by hand.
 const STAT_INFO: u32 = 1;
 const NODES: u32 = 1;
 const REPLICA_DATA: u32 = 5;
@@ -67,7 +68,8 @@ pub(super) async fn delete(
     }
 }
 
-/// The attributes of a file or directory, and where the file's replicas are: a `GetNodeInfoResponse`.
+/// Returns the attributes of a file or directory, and the locations of a file's replicas, as an encoded
+/// `GetNodeInfoResponse`.
 pub(super) async fn stat(
     backend: &Backend,
     call: &Call,
@@ -83,7 +85,8 @@ pub(super) async fn stat(
     scan.await
 }
 
-/// The attributes of a directory's children, in byte order of their names: a `ListDirectoryResponse`.
+/// Returns the attributes of a directory's children, in byte order of their names, as an encoded
+/// `ListDirectoryResponse`.
 pub(super) async fn list(
     backend: &Backend,
     call: &Call,
@@ -98,7 +101,8 @@ pub(super) async fn list(
     scan.await
 }
 
-/// What a CreateNode asks for. `Unknown` means a file, as on the first server.
+/// Returns the kind of entry that a `CreateNode` request asks for. `Unknown` means a file, as it did in the earlier Go
+/// server.
 fn new_kind(kind: i32, path: &CleanPath) -> Result<NewKind, Refusal> {
     match FileType::try_from(kind) {
         Ok(FileType::Directory) => Ok(NewKind::Directory),
@@ -167,7 +171,7 @@ fn children(
         return Err(look.demand().refusal(path).into());
     };
     for child in view.short_list(directory.inode)? {
-        // Each answer repeats the path.
+        // Each child in the answer contains the directory's path, so a long path counts as more work.
         view.spend(2 + path.as_str().len() as u64 / 128)?;
         let (name, child) = child?;
         let is_directory = matches!(&child, Listed::Other(entry) if entry.is_directory());
@@ -185,7 +189,8 @@ fn children(
                 md5,
             }),
             Listed::Other(entry) if is_directory => Some(info(with_totals(view, *entry)?)),
-            // These clients know no links. One that points to nothing is left out: they could not read it.
+            // Old clients do not support symbolic links, so list a link with the attributes of its target. Leave out a
+            // dangling link, which they could not read.
             Listed::Other(_) => {
                 let target = path.child(name).into();
                 let found = find(view, look.demand(), &target, Stamp::PRESENT, LastLink::Follow)?;

@@ -1,5 +1,5 @@
-//! Answers for old clients of a secured cluster: each address in them becomes that of the port for old clients. Old
-//! DataServers have only one port, so their addresses stay.
+//! Translates the answers for old clients of a secured cluster. Each server address in an answer is replaced with that
+//! server's port for old clients. Old DataServers have only one port, so their addresses stay unchanged.
 
 use minfs_daemon::connections::Encoded;
 use minfs_proto::address::HostPort;
@@ -18,13 +18,14 @@ use crate::gateway::call::Call;
 use crate::gateway::heartbeats::old_locations;
 use crate::gateway::status::Failure;
 
-/// An answer with addresses.
+/// An answer that contains server addresses.
 pub(super) trait Addresses {
-    /// Replaces each, except those of the `old` DataServers.
+    /// Replaces each address with the server's address for old clients, except for the addresses of old DataServers,
+    /// which are listed in `old`.
     fn translate(&mut self, old: &[String]);
 }
 
-/// The answer to a call as its caller needs it.
+/// Translates the addresses in `answer` if the call arrived on the port for old clients.
 pub(super) fn answer<T: Addresses>(
     backend: &Backend,
     call: &Call,
@@ -41,7 +42,8 @@ pub(super) fn answer<T: Addresses>(
     }
 }
 
-/// The same for an answer that is encoded, with its addresses translated: by a locator, or by [`encode`].
+/// Builds the response from an encoded answer. Only an error status is translated here. A `Locator` or [`encode`] must
+/// already have translated the addresses in the answer itself.
 pub(super) fn encoded_answer<T: Message + Default>(
     backend: &Backend,
     call: &Call,
@@ -77,7 +79,7 @@ pub(super) fn old_port(backend: &Backend, call: &Call) -> Option<Vec<String>> {
     call.is_from_old_client.then(ids)
 }
 
-/// A status names the leader.
+/// Translates the leader's address in the metadata of an error status.
 fn translated(mut status: Status) -> Status {
     let leader = status.metadata().get(metadata::LEADER);
     let leader = leader
@@ -153,7 +155,7 @@ impl Addresses for GetReplicationInfoResponse {
 
 impl Addresses for HeartbeatResponse {
     fn translate(&mut self, old: &[String]) {
-        // The sender has not proven who it is.
+        // A sender on this port is not authenticated, so it gets no ticket keys, tickets or file paths.
         self.ticket_keys.clear();
         self.rewrite_path.clear();
         for order in &mut self.commands {

@@ -1,9 +1,11 @@
-//! Refuses the FinalizeWrite of an old client that has tried to overwrite a file in place.
+//! Refuses the `FinalizeWrite` of an old client that has tried to overwrite a file in place.
 //!
-//! With the file's own size, GetBlockLocations returns the blocks that the file has. DataServers refuse other bytes for them, but
-//! old clients ignore a failed block write and finalize. The file would get the MD5 of bytes that it does not have.
+//! If the new content has the same size as the file, `GetBlockLocations` returns the file's existing blocks.
+//! DataServers refuse to overwrite these blocks with different bytes, but old clients ignore a failed block write and
+//! finalize anyway. The file would then keep its old bytes, but get the MD5 of the new ones.
 //!
-//! The check comes before the log, because apply must give the same result in all releases that share a format.
+//! The check runs before the command is proposed, because applying a command must give the same result in all releases
+//! that share a format.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
@@ -24,7 +26,7 @@ use crate::gateway::call::Call;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
-/// Checks that `op` does not give other checksums to the content that a file has.
+/// Refuses `op` if it would change a file's checksums without changing its content.
 pub(super) async fn check(backend: &Backend, call: &Call, op: &ClientOp) -> Result<(), Failure> {
     let ClientOp::Finalize {
         target,
@@ -40,7 +42,7 @@ pub(super) async fn check(backend: &Backend, call: &Call, op: &ClientOp) -> Resu
     let (reader, id, written) = (call.reader(), call.request_id()?, (*inode, *size));
     let (file, md5) = (target.clone(), checksums.md5.clone());
     let scan = move |view: &StateView<'_>| {
-        // A repeated request gets its first answer.
+        // Let a retried request through, so that it gets its original answer.
         if let Some(id) = &id
             && view.request(id)?.is_some()
         {
@@ -52,7 +54,8 @@ pub(super) async fn check(backend: &Backend, call: &Call, op: &ClientOp) -> Resu
             Err(error) => Err(error),
         }
     };
-    // The leader has applied what it has acknowledged. So the usual write needs no further round trip there.
+    // The leader has applied every change that it has acknowledged. So on the leader, an ordinary write can pass this
+    // check without a round trip for a read permit.
     if backend.leadership.current().is_leader() && !backend.scanner.scan(call, scan.clone()).await? {
         return Ok(());
     }
@@ -63,7 +66,8 @@ pub(super) async fn check(backend: &Backend, call: &Call, op: &ClientOp) -> Resu
     }
 }
 
-/// Whether the file would keep its bytes and get another MD5. All other mistakes are left to apply.
+/// Returns whether the file would keep its bytes but get a different MD5. All other errors are detected when the
+/// command is applied.
 fn is_overwrite(
     view: &StateView<'_>,
     demand: Demand<'_>,
@@ -77,7 +81,8 @@ fn is_overwrite(
     let EntryKind::File { checksums, .. } = &file.kind else {
         return Ok(false);
     };
-    // Old clients send no CRC-32C. A file that has only that was written by another client.
+    // Old clients send no CRC-32C. So a file with a CRC-32C and no MD5 was written by another client, and this request
+    // is not a retry.
     let is_repeat =
         checksums.md5.eq_ignore_ascii_case(md5) && (!md5.is_empty() || checksums.crc32c.is_none());
     Ok((file.inode, file.size) == (inode, size)
@@ -87,8 +92,8 @@ fn is_overwrite(
         && !is_only_on_old_data_servers(view, &file)?)
 }
 
-/// Old DataServers have taken the new bytes, so a refusal would leave the file with the wrong MD5. They are those that assemble
-/// no patched blocks.
+/// Returns whether only old DataServers store the file. They do overwrite blocks in place, so refusing the write would
+/// leave the file with the wrong MD5. A DataServer counts as old if it cannot assemble patched blocks.
 fn is_only_on_old_data_servers(view: &StateView<'_>, file: &Entry) -> Result<bool, StorageError> {
     if view.counters()?.format < WITH_PATCHED_BLOCKS {
         return Ok(false);

@@ -1,16 +1,18 @@
-//! How many replicas every block should have, and how many DataServers reported it.
+//! Handles `GetReplicationInfo`: how many replicas each block should have, and how many DataServers have reported it.
 //!
-//! The records say where replicas should be. The reports, which only the leader has, say where they are. A report counts
-//! while its DataServer is alive; a damaged replica never counts. The status counts only recorded replicas.
+//! The state records where replicas should be. The block reports, which only the leader has, show where they are. A
+//! report counts while its DataServer is alive, and a damaged replica never counts. The status of a file counts only
+//! replicas that the state records.
 //!
-//! A patched block is described with the DataServers that assemble it. The status of its file follows the extents. For a coded
-//! block, shards stand for replicas.
+//! - A patched block is listed with the DataServers that can assemble it. The status of its file depends on the stored
+//!   blocks that its extents refer to.
+//! - For an erasure-coded block, the shards are listed as replicas.
+//! - The blocks of an unfinished write are left out, because they are not the file's content yet.
+//! - A new file counts as healthy until its DataServers have reported, because the old protocol has no status for "not
+//!   known yet". `actual_replicas` shows how many replicas are reported so far.
 //!
-//! Blocks of a write that is not finalized are left out: they are not the file's content yet.
-//!
-//! Old clients accept 4 MiB. So the response describes as many files as fit, and its totals count all files.
-//! A new file is healthy until its DataServers have reported: the contract has no word for "not known yet", and a replica
-//! is missing only when a report shows it. `actual_replicas` says how many are reported so far.
+//! Old clients accept responses of up to 4 MiB. So the response describes only as many files as fit, but its totals
+//! count all files.
 
 use minfs_daemon::connections::Encoded;
 use minfs_proto::dfs::{
@@ -36,21 +38,23 @@ use crate::gateway::locator::{Locator, expect_blocks};
 use crate::gateway::scanner::{ScanError, entry_at};
 use crate::gateway::status::Failure;
 
-/// Bytes that the described files may take. Old clients accept 4 MiB, and the totals need a few of them.
+/// The maximum size of the file descriptions in a response, in bytes. Old clients accept 4 MiB, and the totals need a
+/// few bytes of that.
 const FILES_BYTES: usize = (4 << 20) - 64;
 
-/// The numbers of the fields that are encoded here.
+/// The protobuf numbers of the fields that this file encodes by hand.
 const FILES: u32 = 1;
 const BLOCKS: u32 = 6;
 
-/// The most bytes of a field's number and length.
+/// The maximum size of a protobuf field's tag and length prefix, in bytes.
 const FRAME_BYTES: usize = 5;
 
 const HEALTHY: &str = "healthy";
 const UNDER: &str = "under_replicated";
 const OVER: &str = "over_replicated";
 
-/// The replicas of one file, or of all files when the path is empty: a `GetReplicationInfoResponse`.
+/// Describes the replicas of one file, or of all files if the path is empty. The result is an encoded
+/// `GetReplicationInfoResponse`.
 pub(super) async fn info(
     backend: &Backend,
     call: &Call,
@@ -97,7 +101,7 @@ struct Inspector<'v, 'e> {
 }
 
 impl Inspector<'_, '_> {
-    /// The file at `path`.
+    /// Builds the answer for the single file at `path`.
     fn one(mut self, demand: Demand<'_>, path: &CleanPath) -> Result<Encoded, ScanError> {
         let entry = entry_at(self.view, demand, path)?;
         if entry.is_directory() {
@@ -116,7 +120,7 @@ impl Inspector<'_, '_> {
         Ok(self.answer)
     }
 
-    /// Every file; described are as many as there is room for.
+    /// Builds the answer for all files. It counts every file, and describes as many as fit.
     fn all(mut self) -> Result<Encoded, ScanError> {
         let (mut totals, mut described) = (GetReplicationInfoResponse::default(), Ok(()));
         let view = self.view;

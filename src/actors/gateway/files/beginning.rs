@@ -1,9 +1,10 @@
-//! Refuses to show the root at a moment before the cluster existed. Everything else is simply not found then. But the root
-//! has no beginning, and would look like a tree without files: a `sync --delete` from it would empty its destination.
+//! Refuses to read the root directory at a moment before the cluster existed. Any other path is simply not found at
+//! such a moment. But the root has no creation time, so it would appear as an empty tree, and a `sync --delete` from it
+//! would empty its destination.
 //!
-//! The state does not know when the cluster was formed. So a moment counts if anything shows that the cluster existed: this
-//! node's data directory, or a change in the state. Only reads ask this, because nodes may differ in the answer. They differ
-//! only in the time before the first change that they find.
+//! The state does not record when the cluster was formed. So a moment is accepted if there is any evidence that the
+//! cluster existed then: either the age of this node's data directory, or a change in the state. Nodes may disagree
+//! about moments before the first change that they can find. Therefore only reads use this check, and commands do not.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
@@ -16,11 +17,11 @@ use minfs_state::storage::tables::StateView;
 
 use crate::gateway::scanner::ScanError;
 
-/// The most names of the root that are looked at: it takes a few milliseconds.
+/// The maximum number of names in the root that the check examines. This many take a few milliseconds.
 const MAX_NAMES: usize = 4096;
 
-/// Checks that `inode`, which was found at the readable moment `at`, existed then. `member_since_ms` is the setting of the
-/// gateway.
+/// Refuses a read of the root directory at a moment `at` before the cluster existed. Any other `inode` passes.
+/// `member_since_ms` comes from `GatewaySettings`.
 pub(super) fn check_existed(
     member_since_ms: i64,
     view: &StateView<'_>,

@@ -1,4 +1,5 @@
-//! Change: one command for all operations of a request. If they are not atomic and need much work, several commands.
+//! Handles the `Change` RPC. All operations of a request normally go into one Raft command. A request that is not
+//! atomic and needs much work is split into several commands.
 
 use minfs_proto::ids::BlockId;
 use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, MAX_CLOCK_SKEW_MS, MAX_OPERATIONS};
@@ -40,7 +41,9 @@ pub(super) async fn change(
     results_of(backend, call, outcomes, sizes).await
 }
 
-/// The length of a retention is its date by the sender's clock, less the leader's clock. Nobody could correct a wrong one.
+/// Refuses to set an S3 retention if the sender's clock differs too much from this node's clock. The sender computes
+/// the end date, but the leader's clock enforces it, so skew changes the length of the retention. Nobody could correct
+/// that afterwards.
 fn check_clock(operation: &v1::Operation) -> Result<(), Refusal> {
     if let Some(v1::operation::Operation::ChangeVersion(change)) = &operation.operation
         && change.lock.is_some_and(|lock| lock.retention.is_some())
@@ -73,7 +76,8 @@ pub(super) fn check_ops(backend: &Backend, ops: &[ClientOp]) -> Result<(), Failu
     Ok(check_blocks(ops, backend.settings.block_size)?)
 }
 
-/// The answer for the client. `sizes`: see [`allocated_size`].
+/// Converts the outcomes of the operations into the response. `sizes` contains the [`allocated_size`] of each
+/// operation.
 pub(super) async fn results_of(
     backend: &Backend,
     call: &Call,
@@ -81,7 +85,7 @@ pub(super) async fn results_of(
     sizes: Vec<Size>,
 ) -> Result<v1::ChangeResponse, Failure> {
     let mut results = Vec::with_capacity(outcomes.len());
-    // The repeat of a session's request may come without its steps.
+    // A mount may retry a request without its steps, so there can be fewer sizes than outcomes.
     for (outcome, size) in outcomes
         .into_iter()
         .zip(sizes.into_iter().chain(std::iter::repeat(Size::default())))
@@ -95,7 +99,8 @@ pub(super) async fn results_of(
     Ok(v1::ChangeResponse { results })
 }
 
-/// The answer lists every block. It has room for the largest allocation beside a small one for each operation.
+/// Limits the number of blocks that one request allocates, because the answer lists every block. The limit allows one
+/// allocation of the maximum size, plus one block for each operation.
 fn check_blocks(ops: &[ClientOp], block_size: u64) -> Result<(), Refusal> {
     const MOST: u64 = MAX_ALLOCATED_BLOCKS + MAX_OPERATIONS as u64;
     let blocks = ops.iter().map(|op| match op {
@@ -112,7 +117,7 @@ fn check_blocks(ops: &[ClientOp], block_size: u64) -> Result<(), Refusal> {
     }
 }
 
-/// Proposes commands until each operation has its answer. Other clients' commands come in between.
+/// Proposes commands until every operation has a result. Commands of other clients may be applied in between.
 async fn carry_out(
     backend: &Backend,
     call: &Call,
@@ -130,7 +135,8 @@ async fn carry_out(
     let mut done = answers.len();
     while answers.len() < ops.len() {
         call.begin_round();
-        // What does not fit would be written into the log again and again.
+        // Propose only about twice as many operations as the last command completed. Operations that a command does not
+        // reach must be written to the Raft log again.
         let next = ops[answers.len()..].iter().take(2 * done + 1).cloned().collect();
         let next = Op::Group(Group {
             ops: next,
@@ -158,7 +164,7 @@ fn answers_of(outcome: Outcome) -> Vec<Applied> {
     }
 }
 
-/// Refuses what is too large, and what only other parts of the cluster may ask for.
+/// Refuses an operation that is too large, or that sets fields which are reserved for the servers.
 fn check_op(op: &ClientOp, max_file_size: u64) -> Result<(), Failure> {
     let refused = |why: String| Err(Refusal::invalid_argument(why).into());
     match op {
@@ -238,7 +244,8 @@ async fn propose(backend: &Backend, call: &Call, op: Op) -> Result<Outcome, Fail
         (Err(Failure::Propose(ProposeError::Refused(refusal))), Some(id)) => (refusal, id),
         (answer, _) => return answer,
     };
-    // The leader finds no place for new blocks now. But a repeat gets the first answer.
+    // The leader refused because it cannot place new blocks at present. But if this is a retry of a request that was
+    // already applied, it must get its original answer.
     let (refusal, id) = refused;
     backend.neighbours.raft_node.await_read(call).await?;
     match backend.scanner.state.read(|view| view.request(&id))? {
@@ -251,7 +258,7 @@ async fn propose(backend: &Backend, call: &Call, op: Op) -> Result<Outcome, Fail
 #[derive(Clone, Copy, Default)]
 pub(super) struct Size {
     bytes: u64,
-    /// The client writes exactly so many.
+    /// Whether the client will write exactly `bytes` bytes.
     is_exact: bool,
 }
 
@@ -264,7 +271,7 @@ pub(super) fn allocated_size(op: &ClientOp) -> Size {
     Size { bytes, is_exact }
 }
 
-/// `size`: see [`allocated_size`].
+/// Converts the outcome of one operation into its protobuf result. `size` is the operation's [`allocated_size`].
 async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size) -> Result<P, Failure> {
     Ok(match outcome {
         Outcome::Created { inode } => P::Created(v1::Created { inode: inode.0 }),
@@ -292,12 +299,14 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size)
         Outcome::Allocated { inode, blocks } => {
             let located = locate_allocated(backend, call, blocks.clone(), size.bytes).await?;
             let located = located.into_iter().map(|(mut located, shards)| {
-                // Clients fill the room of a block, so it must not be more than the ticket allows.
+                // Clients fill a block up to the size in this answer, so that size must not exceed what the ticket
+                // allows.
                 let room = match located.ticket.is_empty() && !size.is_exact {
                     true => blocks.block_size,
                     false => allocated_bytes(&blocks, size.bytes, BlockId(located.block_id)),
                 };
-                // No replica may go to the DataServers of a coded block.
+                // List no locations for an erasure-coded block, so that the client sends its DataServers only shards,
+                // and never a whole replica.
                 located.locations.retain(|_| shards.is_none());
                 v1::Block {
                     shards,

@@ -1,4 +1,5 @@
-//! Questions about what the past holds: snapshots, the versions of a name, and what was deleted in a directory.
+//! Handles requests about the history: the list of snapshots, the versions of a name, and the deleted entries of a
+//! directory.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ use crate::gateway::files::pages::{PAGE_BYTES, pages};
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
-/// All snapshots, and how far back the past is readable.
+/// Returns all snapshots, and how far back the history can be read.
 pub(super) async fn snapshots(backend: &Backend, call: &Call) -> Result<v1::ListSnapshotsResponse, Failure> {
     backend.neighbours.raft_node.await_read(call).await?;
     let reader = call.reader();
@@ -51,7 +52,7 @@ pub(super) async fn snapshots(backend: &Backend, call: &Call) -> Result<v1::List
     })
 }
 
-/// Earlier versions of a name, or what was deleted in a directory.
+/// Streams the versions of a name or, if `request.deleted` is set, the deleted entries of a directory.
 pub(super) async fn history(
     backend: &Arc<Backend>,
     call: &Call,
@@ -93,7 +94,8 @@ pub(super) async fn history(
     Ok(pages(backend.clone(), call, after, read))
 }
 
-/// When the last past entry before the `newest` versions of a name ended. The first stamp if there is none, or `newest` is 0.
+/// Returns the stamp after which a listing must start to contain only the `newest` most recent versions of a name.
+/// Returns the lowest stamp, which lists all versions, if there are no older ones or if `newest` is 0.
 fn end_of_older(view: &StateView<'_>, place: &Dentry, newest: u32) -> Result<Stamp, StorageError> {
     if newest == 0 {
         return Ok(Stamp::default());
@@ -141,7 +143,8 @@ fn versions(
     Ok((v1::HistoryPage { versions }, None))
 }
 
-/// The names from `from` on that were deleted, each with its last version. Looks at `size` names.
+/// Returns a page of the deleted names in `directory`, each with its last version. Examines at most `size` names,
+/// starting at `from`.
 fn deleted(
     view: &StateView<'_>,
     directory: InodeId,
@@ -189,13 +192,15 @@ fn version(view: &StateView<'_>, name: String, past: PastEntry) -> Result<v1::Ve
     })
 }
 
-/// See `Version::deleted_files`.
+/// Returns how many files a deleted directory contained, for `Version::deleted_files`. Returns `None` for other
+/// entries, or if the count is unreliable.
 fn deleted_files(view: &StateView<'_>, past: &PastEntry) -> Result<Option<u64>, StorageError> {
     if !past.entry.is_directory() || past.ended_by != Change::Deleted {
         return Ok(None);
     }
     let horizon = view.counters()?.horizon;
-    // Expiry does not update the totals, and those of a retained directory leave out its versions.
+    // Use the totals only if they are still right. They are not updated when history expires, and the totals of a
+    // retained directory do not include its versions.
     let record = view.directory(past.entry.inode)?.filter(|record| {
         record.deleted == Some(past.until) && past.until > horizon.max(record.horizon) && !record.retained
     });

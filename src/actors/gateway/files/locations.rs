@@ -1,6 +1,7 @@
-//! Locate, LocateEach and LocatePage: the blocks of files, and where they are.
+//! Handles `Locate`, `LocateEach` and `LocatePage`, which return the blocks of files and the DataServers that store
+//! them.
 //!
-//! Invariant: only a client that has asked for pages or for a range gets less than all blocks of a file.
+//! Invariant: a client gets all blocks of a file, unless it has asked for pages or for a byte range.
 
 use std::time::Instant;
 
@@ -29,19 +30,19 @@ use crate::gateway::locator::expect_blocks;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
-/// The most files of one request.
+/// The maximum number of files in one `LocateEach` request.
 const MAX_FILES: usize = 1000;
 
-/// No more files are located when an answer has so many blocks, or so many bytes.
+/// `LocateEach` adds no further files once its answer has this many blocks, or `MAX_BYTES` bytes.
 const MAX_LOCATED: u64 = 10_000;
 const MAX_BYTES: usize = 1 << 20;
 
-/// The numbers of the fields that are encoded here.
+/// The protobuf numbers of the fields that this file encodes by hand.
 const BLOCKS: u32 = 2;
 const RESULTS: u32 = 1;
 const LOCATED: u32 = 1;
 
-/// The blocks of a file: a `LocateResponse`.
+/// Returns the blocks of a file as an encoded `LocateResponse`.
 pub(super) async fn locate(
     backend: &Backend,
     call: &Call,
@@ -51,7 +52,8 @@ pub(super) async fn locate(
     Ok(locate_now(backend, call, request).await?.0)
 }
 
-/// The blocks of several files, of as many as fit into the answer and into half of its time: a `LocateEachResponse`.
+/// Returns the blocks of several files as an encoded `LocateEachResponse`. Stops early when the answer is full, or when
+/// half of the request's remaining time is used.
 pub(super) async fn locate_each(
     backend: &Backend,
     call: &Call,
@@ -80,7 +82,8 @@ pub(super) async fn locate_each(
                 let result = Some(v1::locate_result::Result::Refusal(refused(refusal)));
                 answer.push(RESULTS, &v1::LocateResult { result })?;
             }
-            // The client asks for this file again. The others need not fail with it.
+            // Return the files that are already located instead of failing them all. The client will ask for this file
+            // again.
             Err(Failure::NoMemory) if answer.bytes() > 0 => break,
             Err(failure) => return Err(failure),
         }
@@ -91,7 +94,7 @@ pub(super) async fn locate_each(
     Ok(answer)
 }
 
-/// The blocks of a file, and how many they are. The node may read its state.
+/// Returns the encoded blocks of a file and their number. The caller must already have waited for a read permit.
 async fn locate_now(
     backend: &Backend,
     call: &Call,
@@ -173,8 +176,8 @@ async fn locate_now(
     scan.await
 }
 
-/// How many blocks of a run end before the byte `wanted` of the file. The run begins at `offset`, with the block number `index`.
-/// Both are moved behind these blocks.
+/// Returns how many blocks of a run lie entirely before byte `wanted` of the file. On entry, `offset` and `index` are
+/// the run's byte offset and block index within the file. Both are advanced past the skipped blocks.
 fn skip_to(wanted: u64, used: &UsedRun, offset: &mut u64, index: &mut u64) -> u64 {
     let (first, count) = (used.run.first.0, used.run.count);
     let inside = wanted.saturating_sub(*offset);
@@ -187,7 +190,7 @@ fn skip_to(wanted: u64, used: &UsedRun, offset: &mut u64, index: &mut u64) -> u6
     skipped
 }
 
-/// Some blocks of a file that was located before.
+/// Returns one more page of blocks for a file that the client has located before.
 pub(super) async fn locate_page(
     backend: &Backend,
     call: &Call,
@@ -220,7 +223,8 @@ pub(super) async fn locate_page(
     scan.await
 }
 
-/// The file that `request` describes: this very version if the state has it, or else one with the same content.
+/// Finds the file that the client located earlier. Returns exactly that version if the state still has it, or else a
+/// version with the same content.
 fn located_before(
     view: &StateView<'_>,
     demand: Demand<'_>,
@@ -237,13 +241,14 @@ fn located_before(
     if request.inode != 0 {
         let (seen, inode) = (target.clone(), InodeId(request.inode));
         let entry = resolve(view, demand, &Handle { target: seen, inode }, at)??.entry;
-        // Who reads an inode wants its present content.
+        // A client that reads by inode wants the file's current content, so do not fall back to an older version.
         return match is_it(&entry) {
             true => Ok(entry),
             false => Err(refusals::other_version_required(target).into()),
         };
     }
-    // The second moment finds it when a directory above it was renamed or deleted.
+    // Also try the path at the moment when the version was written. That finds the file if a directory above it has
+    // since been renamed or deleted.
     let earlier = (at == Stamp::PRESENT).then_some(version.max(view.counters()?.horizon));
     let mut why = Refusal::from(refusals::other_version_required(target));
     for moment in [Some(at), earlier].into_iter().flatten() {

@@ -1,7 +1,15 @@
-//! The service `minfs.v1.FileSystem`, for clients of today. `changes` carries out operations, `reads` answers questions
-//! about the present and the past, `history` lists versions and snapshots, `locations` finds the blocks of files, `tickets` renews
-//! their tickets, `readable` describes a file, `objects` lists directories as an object store does,
-//! `watch` follows changes, `sessions` serves mounts.
+//! The gRPC service `minfs.v1.FileSystem`, which the Rust client and all programs built on it call.
+//!
+//! Begin at `FileService` below, which passes each RPC to one of these modules:
+//!
+//! - `changes` carries out operations that change the namespace.
+//! - `reads` stats and lists entries, in the present or at an earlier moment.
+//! - `history` lists versions and snapshots.
+//! - `locations` finds the blocks of files, `readable` describes each block for its reader, and `tickets` renews the
+//!   permission to access a block.
+//! - `objects` lists directories the way an object store does.
+//! - `watch` streams changes.
+//! - `sessions` serves mounts.
 
 use std::sync::Arc;
 
@@ -32,18 +40,18 @@ mod watch;
 pub(super) use operations::OPERATIONS;
 pub(super) use reads::block;
 
-/// The service.
+/// The implementation of the gRPC service `minfs.v1.FileSystem`.
 #[derive(Clone)]
 pub(super) struct FileService(pub(super) Arc<Backend>);
 
-/// A part of a request that cannot be decoded is the client's mistake.
+/// Reports an undecodable part of a request to the client as an invalid argument.
 impl From<DecodeError> for Failure {
     fn from(error: DecodeError) -> Self {
         command::Refusal::invalid_argument(error.to_string()).into()
     }
 }
 
-/// The refusal of a part of a request, for the client.
+/// Converts the refusal of one operation in a request into its protobuf form.
 fn refused(refusal: command::Refusal) -> Refusal {
     Refusal::new(code_of(refusal.kind), refusal.message)
 }

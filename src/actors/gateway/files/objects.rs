@@ -23,16 +23,17 @@ use crate::gateway::rights::{Reader, Rule};
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
-/// The most objects of one page.
+/// The maximum number of objects in one page.
 const MAX_FOUND: u32 = 1000;
 
-/// A page ends after about so many records.
+/// A page ends after roughly this many records have been read from the state.
 const RECORDS: usize = 4096;
 
-/// The most bytes of large records that a page reads: the walk keeps many of them in memory.
+/// The maximum total size of the large records that are read for one page, in bytes. The tree walk keeps many of them
+/// in memory at once.
 const LARGE_BYTES: usize = 128 << 20;
 
-/// The objects and records of a page that would read more.
+/// The reduced limit on objects and records with which a page is read again if it exceeded `LARGE_BYTES`.
 const FEW: usize = 16;
 
 /// One page of the objects below a directory.
@@ -120,8 +121,8 @@ async fn page<P: Send + 'static>(
     let scan = Arc::new(move |view: &StateView<'_>, records: usize| {
         let bucket = directory_at(view, &reader, &target, at)?;
         check_existed(since_ms, view, bucket.inode, at)?;
-        // The walk stays in the last directory of the prefix, so the right is needed there. The walk itself checks
-        // directories that have moved away.
+        // The walk stays below the deepest directory in the prefix, so check the right to read there. The walk itself
+        // checks the rights on directories that have since moved elsewhere.
         let below = request
             .prefix
             .rsplit_once('/')
@@ -215,7 +216,8 @@ fn version_to_proto(
     })
 }
 
-/// `last`: the directory of the object before, and its [`arrival`].
+/// Converts a listed object into its protobuf form. `last` caches the directory of the previous object and that
+/// directory's [`arrival`].
 fn to_proto(
     view: &StateView<'_>,
     found: Found,

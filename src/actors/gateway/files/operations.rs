@@ -1,9 +1,9 @@
-//! Names the kind of a `Change` for the metrics, and estimates its memory.
+//! Determines the metrics label of a `Change` request, and estimates how much memory the request needs.
 
 use minfs_proto::v1::operation::Operation as O;
 use minfs_proto::v1::{Allocate, ChangeRequest, Operation, Stage};
 
-/// The kinds of operations, and several in one request.
+/// The metrics labels: one for each kind of operation, and one for requests with several operations.
 pub(in crate::gateway) const OPERATIONS: [&str; 28] = [
     "create",
     "delete",
@@ -37,7 +37,7 @@ pub(in crate::gateway) const OPERATIONS: [&str; 28] = [
 
 const SEVERAL: &str = "several";
 
-/// One of [`OPERATIONS`]. `None`: the request has no operation.
+/// Returns the label from [`OPERATIONS`] for a request, or `None` if it has no valid operation.
 pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
     Some(match request.operations.as_slice() {
         [] => return None,
@@ -69,7 +69,7 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
             O::Stage(_) => "stage",
             O::Write(_) => "write",
             O::Link(_) => "link",
-            // These need a session.
+            // These operations are valid only in `ChangeInSession`.
             O::CloseSession(_) | O::CreateUnnamed(_) | O::Pin(_) | O::Unpin(_) | O::Lock(_) | O::Lease(_) => {
                 return None;
             }
@@ -78,12 +78,13 @@ pub(super) fn kind_of(request: &ChangeRequest) -> Option<&'static str> {
     })
 }
 
-/// About the bytes that a request takes as structs until it is answered, beside those of its message.
+/// Estimates how many bytes the decoded structs of a request occupy until it is answered, in addition to the message
+/// itself.
 pub(super) fn memory_for<'r>(operations: impl Iterator<Item = &'r Operation>, block_size: u64) -> usize {
     const OPERATION: usize = 512;
     const ELEMENT: usize = 96;
     const BLOCK: usize = 400;
-    /// More are refused.
+    /// The estimate is capped at this many blocks, because a request that allocates more is refused.
     const MAX_BLOCKS: u64 = 1 << 17;
     let (mut count, mut elements, mut blocks) = (0, 0, 0_u64);
     for operation in operations.filter_map(|operation| operation.operation.as_ref()) {

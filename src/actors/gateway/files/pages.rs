@@ -1,4 +1,5 @@
-//! Streams of pages. Each page is read in a transaction of its own, and is limited in names, work and bytes.
+//! Streams a long result page by page. Each page is read in its own transaction, with limits on its number of names,
+//! its work and its size.
 
 use std::sync::Arc;
 
@@ -13,13 +14,13 @@ use crate::gateway::call::Call;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::{Failure, status_of};
 
-/// Names in the first page, and in a page whose records are large.
+/// The number of names in the first page, and in a page whose records are too large for `MANY`.
 const FEW: usize = 64;
 
-/// Names in the other pages.
+/// The usual number of names in each page after the first.
 const MANY: usize = 1000;
 
-/// A page ends when it has so many bytes. Clients accept 4 MiB.
+/// A page ends once it reaches this many bytes, well below the 4 MiB that clients accept.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
 
 /// A stream of pages. `read` gets where a page begins and its size, and returns the page and where the next one begins.
@@ -42,7 +43,7 @@ where
             let Some(from) = from else {
                 return Ok(None);
             };
-            // A long list takes longer than one request may. So each page has a time of its own.
+            // A long listing can take longer than the timeout of one request, so each page gets its own deadline.
             let call = Call::of_tenant(tenant, backend.settings.request_timeout).reading_as(session);
             let scanner = &backend.scanner;
             let page = async {
@@ -77,7 +78,8 @@ where
     pages.boxed()
 }
 
-/// tonic keeps the buffer of a stream's largest message until the stream ends. `memory` must live as long.
+/// Grows the reservation `memory` to the size of `page`. The reservation must live until the stream ends, because tonic
+/// keeps the buffer of the largest message until then.
 pub(super) fn count_page(memory: &mut Share, page: &impl Message) -> Result<(), Failure> {
     match page.encoded_len() {
         ..=UNCOUNTED => Ok(()),

@@ -1,7 +1,8 @@
-//! The part of the resolver for readers that know more than replicas.
+//! Describes blocks for current clients, which can read more than plain replicas. It builds on the gateway's `Locator`.
 //!
-//! Blocks as they get them: with tickets, with contents, and patched ones with their extents or with DataServers that assemble
-//! them. LocatePatched tells such a DataServer the extents, or the replicas or shards of a stored block.
+//! A block is returned with a ticket, and with its content if the MetaServers store that inline. A patched block is
+//! returned either with its extents, or with the DataServers that can assemble it for the client. Such a DataServer
+//! calls `LocatePatched` to get the extents of a patched block, or the replicas or shards of a stored block.
 
 use std::collections::BTreeMap;
 
@@ -25,32 +26,35 @@ use crate::gateway::locator::{Locator, NO_DATA_SERVER, check_served};
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
-/// The most bytes of contents for one file, beside those of extents that no DataServer has yet.
+/// The maximum amount of inline content in the answer for one file, in bytes. Content that an extent needs and that no
+/// DataServer stores yet is included even above this limit.
 const MAX_CONTENTS: usize = 1 << 20;
 
-/// The same for extents. Each takes a part of its content, so for more of them a DataServer is cheaper.
+/// The lower limit on inline content for the blocks that extents refer to, in bytes. An extent uses only part of its
+/// block, so beyond this amount it is cheaper to read from a DataServer.
 const MAX_CONTENTS_OF_EXTENTS: usize = 128 << 10;
 
-/// A page ends when its blocks with extents have so many bytes. The last of them may add a content for each extent, up to 8 MiB.
+/// A page ends once its patched blocks take this many bytes. The last block can exceed the limit by up to 8 MiB,
+/// because each of its extents may carry inline content.
 const PAGE_BYTES: usize = 512 << 10;
 
-/// What a reader can do.
+/// The optional ways of reading blocks that a client supports.
 #[derive(Clone, Copy)]
 pub(super) struct Abilities {
-    /// It takes contents from the answer.
+    /// Whether the client can use inline content in the answer.
     pub(super) contents: bool,
-    /// It reads patched blocks from their extents.
+    /// Whether the client can assemble patched blocks from their extents.
     pub(super) extents: bool,
 }
 
-/// Makes the blocks of one answer.
+/// Builds the descriptions of the blocks in one answer.
 pub(super) struct Readable<'v, 'e> {
     view: &'v StateView<'e>,
     locator: Locator<'v, 'e>,
     reader: Abilities,
-    /// The bytes that are left for contents.
+    /// How many more bytes of inline content the answer may include.
     room: usize,
-    /// The bytes of the blocks with extents so far.
+    /// The encoded size of the patched blocks that are in the answer so far.
     patched_bytes: usize,
 }
 
@@ -65,12 +69,12 @@ impl<'v, 'e> Readable<'v, 'e> {
         }
     }
 
-    /// Whether a page must end, because its extents take much room.
+    /// Returns whether the page must end because its patched blocks have reached `PAGE_BYTES`.
     pub(super) fn is_full(&self) -> bool {
         self.patched_bytes >= PAGE_BYTES
     }
 
-    /// One block of a run. `file` names its file in refusals.
+    /// Describes the block `id` of the run `used`. `file` is the name to use in error messages.
     pub(super) fn block(
         &mut self,
         used: &UsedRun,
@@ -124,8 +128,9 @@ impl<'v, 'e> Readable<'v, 'e> {
         Ok(block)
     }
 
-    /// A stored block. It has its content if the MetaServers have it and there is room. A block cannot be divided between pages,
-    /// so there is always room for what an extent needs.
+    /// Describes a stored (not patched) block, and includes its inline content if there is room. Content that an extent
+    /// needs and that only the MetaServers store is always included, because a patched block cannot be split across
+    /// pages.
     fn stored(&mut self, used: &UsedRun, id: BlockId, is_of_extent: bool) -> Result<v1::Block, ScanError> {
         let size = used.bytes_of(id);
         let mut block = self.locator.with_shards(used, id)?;
@@ -149,14 +154,16 @@ impl<'v, 'e> Readable<'v, 'e> {
     }
 }
 
-/// Where the bytes of a block are, for a DataServer that shows the ticket of its reader or of an order.
+/// Tells a DataServer where the data of a block is, so that it can assemble or rebuild the block. The DataServer must
+/// present the ticket that it got from the reading client, or with the leader's order.
 pub(super) async fn locate_patched(
     backend: &Backend,
     call: &Call,
     asked: v1::Block,
 ) -> Result<v1::Block, Failure> {
     let (id, settings) = (BlockId(asked.id), &backend.settings);
-    // A reader at a port for old clients has no ticket, and may read any block there.
+    // No ticket is needed if the cluster has ports for old clients. Those clients have no tickets, and may read any
+    // block there.
     let needs_ticket = settings.security.required && settings.security.old_clients.is_none();
     let allowed = settings.tickets.recognize(&asked.ticket, id.0, [NO_DATA_SERVER]);
     if call.is_from_old_client || needs_ticket && !allowed.is_some_and(|all| all.contains(&Operation::Read)) {

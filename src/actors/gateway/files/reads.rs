@@ -1,6 +1,7 @@
-//! Questions about files and directories, at present or at an earlier moment.
+//! Handles `Stat` and `List`, for the present or for an earlier moment.
 //!
-//! A list comes in pages. So a directory may have any number of names, and others may write meanwhile.
+//! A listing is streamed in pages. So a directory may contain any number of names, and other clients can write while it
+//! is being listed.
 
 use std::sync::Arc;
 
@@ -39,7 +40,7 @@ use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 use crate::unix_ms;
 
-/// The attributes of one thing.
+/// Returns the attributes of a file, directory or symbolic link.
 pub(super) async fn stat(
     backend: &Backend,
     call: &Call,
@@ -66,7 +67,7 @@ pub(super) async fn stat(
         let is_being_written = match entry.origin.writer {
             _ if !entry.is_file() || at != Stamp::PRESENT => false,
             Some(writer) => view.hold(entry.inode, writer.session)?.is_some(),
-            // A rename forgets who has written the file.
+            // A rename clears the file's recorded writer, so check whether any session holds the file.
             None => view.is_held(entry.inode)?,
         };
         let node = node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?;
@@ -81,7 +82,7 @@ pub(super) async fn stat(
     backend.scanner.scan(call, stat).await
 }
 
-/// The same block for clients of this service. `size` is in bytes.
+/// Converts a block from the old protocol's `BlockLocations` into a `v1::Block` of `size` bytes.
 pub(in crate::gateway) fn block(located: BlockLocations, size: u64) -> v1::Block {
     v1::Block {
         id: located.block_id,
@@ -106,7 +107,8 @@ pub(super) async fn list(
     let find = move |view: &StateView<'_>| {
         let directory = directory_at(view, &asked.0, &asked.1, at)?.inode;
         check_existed(since_ms, view, directory, at)?;
-        // Here, and not in a page: the client can repeat a call that has not begun to answer.
+        // Check for write leases here, before the first page. If recalling a lease fails, the client can still retry,
+        // because the stream has not started.
         view.note_read(directory, None)?;
         Ok(directory)
     };
@@ -154,12 +156,12 @@ pub(super) async fn list(
     Ok(pages(backend.clone(), call, (from, left), read))
 }
 
-/// The first name that can come behind `name`: names contain no NUL.
+/// Returns the smallest name that sorts after `name`. It ends in U+0001, because names cannot contain NUL.
 fn name_behind(name: &str) -> String {
     format!("{name}\u{1}")
 }
 
-/// What is at `target`, and where.
+/// Returns the entry at `target` with its directory and name. Fails if there is no such entry.
 fn existing(
     view: &StateView<'_>,
     demand: Demand<'_>,
@@ -183,7 +185,8 @@ fn existing(
     })
 }
 
-/// The same for a request that may have an inode. Then it names a [`Handle`]. Returns the name, the entry, and when its key came to its place.
+/// Looks up an entry by path or, if `inode` is not 0, as a [`Handle`]. Returns the name, the entry and its `Arrival`,
+/// which tells when renames of directories brought the file to its current path.
 pub(super) fn by_name_or_inode(
     view: &StateView<'_>,
     demand: Demand<'_>,
@@ -227,7 +230,8 @@ pub(super) fn directory_at(
     }
 }
 
-/// The same for somebody who may not read everything: of a directory on the way only that it exists.
+/// Converts an entry like `node`, but hides what the caller may not see. If a directory is visible only because it
+/// leads to a path that the caller may read, only its name, inode, kind, mode and owner are shown.
 fn node_in_sight(
     view: &StateView<'_>,
     sight: Sight,
@@ -250,7 +254,8 @@ fn node_in_sight(
     })
 }
 
-/// An entry as clients see it. Only present directories have totals and rules.
+/// Converts an entry into the `Node` that clients receive. A directory's totals and rules, such as its quota, are
+/// included only when the present is read.
 pub(super) fn node(
     view: &StateView<'_>,
     name: String,

@@ -1,4 +1,4 @@
-//! ChangeInSession and RenewSession: the requests of mounts.
+//! Handles `ChangeInSession` and `RenewSession`, the two RPCs of mounts.
 
 use std::time::{Duration, Instant};
 
@@ -22,13 +22,14 @@ use crate::gateway::status::Failure;
 use crate::scheduler::messages::SessionRenewed;
 use crate::unix_ms;
 
-/// How long a renewal waits for a recall.
+/// How long the leader holds a renewal open, as a long poll for the next lease recall.
 const POLL: Duration = Duration::from_millis(500);
 
-/// The pause between two looks at whose turn it is. Nobody uses the lease for that long.
+/// How often the leader checks whether it is a waiting mount's turn to get a write lease. The pause is short, because
+/// the lease may sit unused during it.
 const TURN_PAUSE: Duration = Duration::from_millis(2);
 
-/// Carries out as many steps as one command can.
+/// Carries out as many of a mount's steps as one Raft command can complete.
 pub(super) async fn change(
     backend: &Backend,
     call: &Call,
@@ -53,7 +54,8 @@ pub(super) async fn change(
                     wants_lock_of: asked,
                     ..Default::default()
                 };
-                // The steps have happened, so their results must get out. The next conflict asks again.
+                // The steps are already applied, so their results must reach the mount even if this question about the
+                // lock's holder fails. The question is repeated at the next lock conflict.
                 let renewed =
                     tokio::time::timeout_at(call.deadline.halfway().into(), renew(backend, call, request));
                 has_ended = matches!(renewed.await, Ok(Ok(renewed)) if renewed.holder_has_ended);
@@ -86,7 +88,8 @@ pub(super) async fn renew(
         })
     };
     let scheduler = &backend.neighbours.scheduler;
-    // It counts also while no majority answers: that is not the session's fault.
+    // Count the renewal before leadership is confirmed. A session must not expire just because the MetaServers have no
+    // majority.
     if let (Ok(()), last_stamp) = read()? {
         let renewed = SessionRenewed {
             session,
@@ -124,7 +127,8 @@ pub(super) async fn renew(
     })
 }
 
-/// Whether a recall of the session stands while the MetaServers refuse changes for lack of space.
+/// Returns whether the session has an open lease recall while the MetaServers refuse changes for lack of space. The
+/// mount cannot give its lease back in that situation.
 async fn waits_for_space(backend: &Backend, call: &Call, session: SessionId) -> Result<bool, Failure> {
     let (state, raft_node) = (&backend.scanner.state, &backend.neighbours.raft_node);
     let renewal = state.read(|view| table::renewal(&Leases(view), session.0))?;
@@ -135,7 +139,8 @@ async fn waits_for_space(backend: &Backend, call: &Call, session: SessionId) -> 
             .is_ok_and(|it| it.writes_refused.is_some()))
 }
 
-/// Waits here, because each try of the mount would be a log entry.
+/// Waits, for at most `POLL`, until it is this session's turn to get the write lease on a directory. Waiting here is
+/// cheaper than retries by the mount, each of which would be a Raft log entry.
 async fn await_turn(
     backend: &Backend,
     call: &Call,
@@ -158,7 +163,9 @@ async fn await_turn(
     Ok(())
 }
 
-/// The state must have all that was committed before the request.
+/// Renews the session's leases, and returns the leases that it must give back or downgrade. If `waits` is set, first
+/// waits briefly for a recall. The caller must ensure that the state includes everything that was committed before the
+/// request arrived.
 async fn renew_leases(
     backend: &Backend,
     call: &Call,

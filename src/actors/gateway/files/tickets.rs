@@ -1,4 +1,4 @@
-//! Renews the ticket of a block, so that a long transfer goes on. The rights of the caller are checked again.
+//! Renews the ticket for a block, so that a long transfer can continue. The caller's rights are checked again.
 
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::{BlockId, InodeId};
@@ -24,8 +24,8 @@ use crate::gateway::rights::Reader;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
-/// The same block with a new ticket, for who has one that was valid not long ago, and still has the right. A transfer goes on
-/// like this, also if the file was replaced meanwhile.
+/// Returns `block` with a new ticket. The caller must present a ticket that was valid recently, and must still have the
+/// right to access the file. Renewal works even if the file has been replaced meanwhile.
 pub(super) async fn renew_ticket(
     backend: &Backend,
     call: &Call,
@@ -95,7 +95,7 @@ fn renewed(
             if !has_had(view, &place?, id)? {
                 return Ok(None);
             }
-            // What a file has is never written again.
+            // Blocks of a finalized write never change, so the new ticket only allows reading.
             None
         }
     };
@@ -106,13 +106,13 @@ fn renewed(
     Ok(Some(locator.block(&used, id)?))
 }
 
-/// Whether what is or was called so has this block.
+/// Returns whether the current or any earlier version of the file at `place` contains `block`.
 fn has_had(view: &StateView<'_>, place: &Dentry, block: BlockId) -> Result<bool, ScanError> {
     let has = |entry: &Entry| names_block(view, entry, block);
     if place.entry.as_ref().map_or(Ok(false), has)? {
         return Ok(true);
     }
-    // The newest first: a transfer usually reads a version that has just been replaced.
+    // Search the newest versions first, because a transfer usually reads a version that was replaced just now.
     let mut until = Stamp::PRESENT;
     while let Some(past) = view.past_before(place.directory, &place.name, until)? {
         if has(&past.entry)? {

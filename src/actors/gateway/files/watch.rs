@@ -1,7 +1,7 @@
-//! Watch: what changes below a directory, as this node applies it.
+//! Handles `Watch`, which streams the changes below a directory as this node applies them.
 //!
-//! Invariant: a client that follows the stamps of its pages, at any node, misses no change. If this node cannot promise
-//! that, it says so.
+//! Invariant: a client that resumes from the stamp of its last page, on any node, misses no change. If this node cannot
+//! guarantee that, the watch fails with an error.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -32,13 +32,14 @@ use crate::gateway::rights::Reader;
 use crate::gateway::scanner::{MEDIUM, ScanError};
 use crate::gateway::status::{Failure, status_of};
 
-/// The most changed names that one page looks at.
+/// The maximum number of changed names that are examined for one page.
 const PAGE_NAMES: usize = 1000;
 
-/// A page ends when it has so many bytes. A watch keeps a buffer of this size.
+/// A page ends once it reaches this many bytes. Each open watch keeps a buffer of this size.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// How long a new stamp waits for a change to go with it, if the client has asked for progress.
+/// How long the watch waits for a relevant change before it sends a page that contains only a newer stamp. Such pages
+/// are sent only if the client has asked for progress.
 const PROGRESS_AFTER: Duration = Duration::from_secs(1);
 
 /// Starts to follow the changes below a directory.
@@ -72,7 +73,8 @@ pub(super) async fn watch(
         changes: backend.scanner.state.changes(),
         reports_progress: request.progress,
     };
-    // The first page answers at once whether the watch can begin there.
+    // Send the first page at once, even if it is empty, so that the client learns whether the watch can start at its
+    // stamp.
     let first = follower.read().await?.unwrap_or(v1::WatchPage {
         stamp: after.0,
         changes: Vec::new(),
@@ -92,21 +94,22 @@ pub(super) async fn watch(
         .boxed())
 }
 
-/// What is watched, and by whom.
+/// The watched directory, and the caller whose rights are checked.
 struct Watched {
     reader: Reader,
     target: Target,
     directory: InodeId,
 }
 
-/// What the client knows: everything up to `after`, and so many names of the next log entry.
+/// How far a watch has got. It has covered all changes up to the stamp `after`, and the first `names` changed names of
+/// the next log entry.
 #[derive(Clone, Copy)]
 struct Position {
     after: Stamp,
     names: usize,
 }
 
-/// One client that watches.
+/// The state of one client's watch.
 struct Follower {
     backend: Arc<Backend>,
     tenant: Tenant,
@@ -118,7 +121,7 @@ struct Follower {
 }
 
 impl Follower {
-    /// Waits for the next page with changes, or with progress. `None`: the store has stopped.
+    /// Waits for the next page that has changes or reports progress. Returns `None` if the store has stopped.
     async fn next(&mut self) -> Result<Option<v1::WatchPage>, Failure> {
         let mut progress_due = None;
         while progress_due.is_none_or(|due| Instant::now() < due) {
@@ -143,7 +146,7 @@ impl Follower {
         }))
     }
 
-    /// Looks at the next changed names. `None`: there are none.
+    /// Builds a page from the next changed names, without waiting. Returns `None` if nothing has changed.
     async fn read(&mut self) -> Result<Option<v1::WatchPage>, Failure> {
         let (from, watched) = (self.position, self.watched.clone());
         let changed = self.changes.borrow_and_update().after(from.after, PAGE_NAMES);
@@ -166,7 +169,8 @@ impl Follower {
 }
 
 impl Watched {
-    /// The changed names below the directory, each once, with what they stand for now; and where the next page begins.
+    /// Returns the changed names below the watched directory, and the position of the next page. Each name appears
+    /// once, with its current entry.
     fn page(
         &self,
         view: &StateView<'_>,
@@ -219,7 +223,7 @@ impl Watched {
                 names: 0,
             };
         }
-        // A right may be taken away, and the directory may get another place.
+        // Check the rights again, because they may have been revoked, or the directory may have moved.
         if !paths.is_empty() {
             self.reader.check(view, self.directory, "", &self.target)?;
         }
@@ -227,8 +231,8 @@ impl Watched {
     }
 }
 
-/// The path of `inode` seen from `top`, with a slash at the end unless it is empty; `None` if it is not below `top`, or
-/// deleted.
+/// Returns the path of the directory `inode` relative to `top`, with a trailing slash unless the path is empty. Returns
+/// `None` if the directory is deleted or is not below `top`.
 fn path_below(
     view: &StateView<'_>,
     top: InodeId,
@@ -249,7 +253,7 @@ fn path_below(
     ))
 }
 
-/// Whether a name that has a file now had a directory after the stamp `after`.
+/// Returns whether a name that currently refers to a file referred to a directory at some time after the stamp `after`.
 fn follows_directory(
     view: &StateView<'_>,
     (parent, name): (InodeId, &str),

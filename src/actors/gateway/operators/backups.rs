@@ -1,4 +1,4 @@
-//! LocateBlocks and ListBackups.
+//! Handles `LocateBlocks`, with which a backup or restore finds blocks by number, and `ListBackups`.
 
 use minfs_backup::{Listed, Place};
 use minfs_proto::admin::{
@@ -20,7 +20,7 @@ use crate::gateway::locator::Locator;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
-/// The most inline content in one answer, in bytes. Clients accept 4 MiB.
+/// The approximate limit on inline content in one answer, in bytes. Clients accept messages of up to 4 MiB.
 const CONTENT_BYTES: usize = 2 << 20;
 
 pub(super) async fn locate_blocks(
@@ -42,7 +42,7 @@ pub(super) async fn locate_blocks(
         };
         located(view, locator, &request)
     };
-    // On a background thread, so that the requests of clients do not wait for it.
+    // Scan on a background thread, so that the requests of clients are not delayed.
     let blocks = backend.scanner.scan_large(call, locate).await?;
     Ok(LocateBlocksResponse { blocks })
 }
@@ -82,7 +82,8 @@ fn located(
     request.block_ids.iter().map(locate).collect()
 }
 
-/// The place may hang, so it is read on a thread of its own, for half of the request's time.
+/// Lists the backups in the configured backup location. The location may hang, so it is read on a separate thread, and
+/// for at most half of the request's remaining time.
 pub(super) async fn list_backups(backend: &Backend, call: &Call) -> ListBackupsResponse {
     let Some(place) = backend.settings.backup_to.clone() else {
         return ListBackupsResponse::default();

@@ -1,4 +1,5 @@
-//! GetBlockSizes: how many bytes of a block belong to a file. DataServers remove the others.
+//! Handles `GetBlockSizes`, which tells a DataServer how many bytes of each block belong to a file. The DataServer then
+//! removes any further bytes.
 
 use minfs_proto::admin::block_size::State;
 use minfs_proto::admin::{BlockSize, GetBlockSizesRequest, GetBlockSizesResponse, MAX_BLOCK_SIZES};
@@ -13,11 +14,12 @@ use crate::gateway::call::Call;
 use crate::gateway::copies::check_position;
 use crate::gateway::status::Failure;
 
-/// Blocks that are looked up before everything else on this thread gets its turn.
+/// How many blocks are looked up before the handler yields to the other tasks on its thread.
 const BLOCKS_A_TURN: usize = 256;
 
-/// Answers from this node's state. If that is behind, a block counts as open, and the DataServer asks again. A linearizable
-/// call waits for a quorum instead. A written block needs none, because it never becomes open again.
+/// Answers from this node's state, which may lag. A block may then be reported as still being written, and the
+/// DataServer asks again later. A linearizable call instead waits for a read permit in that case. Finalized blocks need
+/// no permit, because they never become open again.
 pub(super) async fn block_sizes(
     backend: &Backend,
     call: &Call,

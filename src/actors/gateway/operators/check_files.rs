@@ -1,10 +1,12 @@
-//! CheckFiles: compares every file with what DataServers report, one page at a time.
+//! Handles `CheckFiles`, which compares every file with the block reports of the DataServers, one page at a time.
 //!
-//! Each page is one read transaction on a thread of its own, with the reports of that moment. It ends early enough that
-//! its response comes in time and has a moderate size. The scan orders paths by the bytes of their parts (`/a`, `/a/b`,
-//! `/a-b`). So the next page needs only the last path of this one: a file that exists all the time is in exactly one page.
+//! Each page is read in one transaction on a background thread, with the reports of that moment. A page ends early
+//! enough for its response to arrive in time and to have a moderate size. Paths are ordered by comparing their
+//! components as bytes (`/a`, `/a/b`, `/a-b`). So the last path of a page is enough to resume, and a file that exists
+//! throughout the check appears in exactly one page.
 //!
-//! The files of snapshots and the versions of objects follow in pages of their own ([`kept_files`]).
+//! After the current files, further pages cover the *kept files*: files in snapshots, and earlier versions of objects
+//! ([`kept_files`]).
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -30,19 +32,20 @@ use crate::gateway::call::Call;
 use crate::gateway::scanner::{ScanError, entry_at};
 use crate::gateway::status::Failure;
 
-/// Files in a page.
+/// The maximum number of files in a page.
 const PAGE_FILES: u64 = 5_000;
 
-/// Records that a page of kept files looks at.
+/// The maximum number of records that are examined for one page of snapshot files and earlier versions.
 const PAGE_RECORDS: usize = 50_000;
 
-/// Blocks in a page. Its last file may exceed it.
+/// A page ends after the file that brings it to this many blocks.
 const PAGE_BLOCKS: u64 = 200_000;
 
-/// Bytes of described problems in a page. Its last file may exceed it. Clients accept 4 MiB.
+/// A page ends after the file that brings its problem descriptions to this many bytes. Clients accept messages of up to
+/// 4 MiB.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Blocks of a file that are described.
+/// The maximum number of bad blocks that are described for one file.
 const BLOCKS_DESCRIBED: usize = 16;
 
 /// Checks the next page of files.
@@ -76,7 +79,8 @@ pub(super) async fn check_files(
     scan.await
 }
 
-/// The path where a page ended. Renames make paths longer than a request may name them.
+/// Parses the path at which the previous page ended. It may exceed the usual length limit, because renaming directories
+/// can create longer paths than a request may contain.
 fn position(path: &str) -> Result<CleanPath, InvalidPath> {
     if path.len() <= MAX_PATH_BYTES {
         return CleanPath::parse(path);
@@ -87,7 +91,7 @@ fn position(path: &str) -> Result<CleanPath, InvalidPath> {
     Ok(CleanPath::root().child(path.trim_start_matches('/')))
 }
 
-/// Checks that a page of `path` can begin after `after`.
+/// Returns `after` if it is `path` or lies below `path`, and fails otherwise.
 fn below(path: &CleanPath, after: CleanPath) -> Result<CleanPath, Refusal> {
     let inside = {
         let mut names = after.names();
@@ -162,7 +166,7 @@ impl Page {
         Ok(self.answer)
     }
 
-    /// Adds the kept files at or below `path` that come after `after`.
+    /// Adds the snapshot files and earlier versions at or below `path`, starting after the position `after`.
     fn fill_with_kept(
         mut self,
         view: &StateView<'_>,

@@ -1,6 +1,7 @@
-//! CheckStop: what would be unavailable or less safe without some MetaServers and DataServers, which stop together.
+//! Handles `CheckStop`, which reports what would become unavailable or less safe if a given set of MetaServers and
+//! DataServers stopped at the same time.
 //!
-//! For DataServers, all blocks are compared with the reports, one page at a time.
+//! For DataServers, the check compares all blocks with the block reports, one page at a time.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -22,13 +23,13 @@ use crate::gateway::status::Failure;
 use crate::raft_node::membership::requests::MemberRequest;
 use crate::raft_node::messages::ProposeError;
 
-/// What is read at once.
+/// How many records and blocks are read in one step, between two checks of the deadline.
 const SLICE: SliceBounds = SliceBounds {
     records: 4096,
     blocks: 1 << 16,
 };
 
-/// Says what speaks against stopping servers.
+/// Returns the problems that stopping the named servers would cause.
 pub(super) async fn check_stop(
     backend: &Backend,
     call: &Call,
@@ -50,7 +51,8 @@ pub(super) async fn check_stop(
     Ok(answer)
 }
 
-/// The MetaServers and the DataServers that `node` names. Unknown names are among the first.
+/// Splits `node`, which is one name or a comma-separated list, into MetaServers and DataServers. Unknown names are
+/// returned with the MetaServers.
 fn named(
     node: &str,
     reports: &DataServerReports,
@@ -65,7 +67,7 @@ fn named(
         .iter()
         .filter_map(|name| Some(reports.named(name)?.server))
         .collect();
-    // Both servers of a host may have its name.
+    // The MetaServer and the DataServer on one host may both be named after the host, so a name can be in both lists.
     let members = names
         .into_iter()
         .filter(|name| is_member(name) || reports.named(name).is_none());
@@ -136,7 +138,8 @@ async fn check_data_servers(
     backend.scanner.scan_large(call, scan).await
 }
 
-/// Counts the blocks of a slice that need the `stopped` DataServers. Returns how many of open writes have no other one.
+/// Counts in `answer` the blocks of a slice that depend on the `stopped` DataServers. Returns how many blocks of
+/// unfinished writes would become unreadable.
 fn count(
     answer: &mut CheckStopResponse,
     replica_map: &ReplicaMap,
@@ -146,7 +149,8 @@ fn count(
     let (mut open, places) = (0, spread(replica_map.places(stopped.iter().copied())));
     let has_zones = spread(replica_map.servers().iter().map(|server| server.place)).zones > 1;
     let has_hosts = spread(replica_map.servers().iter().map(|server| server.place)).hosts > 1;
-    // A block is made to survive the loss of one DataServer, host or zone, and an upgrade cannot stop less at a time.
+    // Stopping one DataServer, host or zone is the loss that blocks are placed to survive. A rolling upgrade cannot
+    // stop less at a time, so the resulting lack of redundancy is counted separately.
     let is_one_domain =
         stopped.len() == 1 || has_hosts && places.hosts == 1 || has_zones && places.zones == 1;
     for part in &slice.parts {
@@ -164,7 +168,8 @@ fn count(
             let is_unavoidable = judged.health < Health::UnderReplicated
                 && (lost == 1 || block.scheme.is_some() && is_one_domain);
             match judged.left_without(|server| stopped.contains(&server)) {
-                // The client may have sent it already, and then its write is acknowledged without these DataServers.
+                // The client may already have sent this block. Its write would then be finalized successfully although
+                // these DataServers are stopped.
                 left if storage == Storage::Allocated => open += u64::from(left == Some(0)),
                 Some(0) => answer.last_replicas += 1,
                 Some(1) if is_unavoidable && block.wanted == block.needed() + lost => {

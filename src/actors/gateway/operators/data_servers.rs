@@ -1,6 +1,8 @@
-//! ChangeDataServer: operators drain a DataServer, tell that it will be away for a while, or forget it.
+//! Handles `ChangeDataServer`, with which operators drain a DataServer, put it into maintenance, or remove ("forget")
+//! it.
 //!
-//! The leader checks the decision and records it. Its upkeep carries it out, and so does the next leader's.
+//! The leader checks the request, and records the new mode in the state. The scheduler of this leader, or of any later
+//! leader, then acts on that mode.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +24,8 @@ use crate::gateway::status::Failure;
 use crate::scheduler::messages::UpkeepStatus;
 use crate::unix_ms;
 
-/// The longest maintenance, in milliseconds: a day. An operator who forgets it has fewer replicas for no longer.
+/// The longest maintenance, in milliseconds: one day. If an operator forgets to end a maintenance, blocks lack replicas
+/// for at most this long.
 const MAX_MAINTENANCE_MS: u64 = 24 * 3600 * 1000;
 
 /// Carries out one change of a DataServer.
@@ -42,7 +45,7 @@ pub(super) async fn change_data_server(
         if matches!(change, Change::Forget(_))
             && let Some(server) = forgotten.find(|known| known.id == *name)
         {
-            // The request is repeated.
+            // The DataServer is already forgotten, so treat this as a retry that succeeds.
             let id = server.id.clone();
             return Ok(ChangeDataServerResponse { id });
         }
@@ -67,7 +70,7 @@ pub(super) async fn change_data_server(
     })
 }
 
-/// The new mode of a DataServer.
+/// Checks that `change` is allowed, and returns the DataServer's new mode.
 async fn decide(
     backend: &Backend,
     call: &Call,
@@ -107,7 +110,7 @@ async fn decide(
     })
 }
 
-/// Refuses to drain a DataServer whose blocks have no place on the others.
+/// Refuses to drain a DataServer if the remaining DataServers cannot hold its blocks.
 fn check_drain(
     server: &DataServerReport,
     reports: &DataServerReports,
@@ -132,7 +135,7 @@ fn check_drain(
             "blocks have {replication} replicas, and {left} of the {all} other DataServers take blocks"
         ));
     }
-    // The directories of a `minfs server` that share a device have one zone.
+    // In a `minfs server`, directories on the same device share a zone, so counting zones counts devices.
     let disks = BTreeSet::from_iter(others().filter(takes_blocks).map(|other| &other.zone));
     if server.zone.starts_with(DISK_ZONE)
         && !disks.contains(&server.zone)
@@ -166,11 +169,11 @@ fn check_drain(
             "the leader is new and has not checked all blocks yet",
         ));
     };
-    // Others that are being drained need space, too.
+    // The blocks of other DataServers that are being drained also need space.
     let draining = others().filter(|other| other.mode == ServerMode::Draining);
     let needed = own + draining.filter_map(placed).sum::<u64>();
     let free: u64 = others().filter(takes_blocks).map(|other| other.free_space).sum();
-    // Some DataServers do not say how much space they have.
+    // Skip the check if some DataServer does not report its space.
     if needed > free
         && others()
             .filter(takes_blocks)

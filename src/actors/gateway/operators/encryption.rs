@@ -1,4 +1,6 @@
-//! RequireEncryption. A server that breaks the rule later is drained, or stops.
+//! Handles `RequireEncryption`, which makes encryption at rest mandatory or optional. It can be required only while all
+//! servers encrypt. If a server runs without encryption afterwards, it is drained (a DataServer) or stops (a
+//! MetaServer).
 
 use minfs_proto::admin::{RequireEncryptionRequest, RequireEncryptionResponse};
 use minfs_state::domain::command::{Refusal, UpkeepOp};

@@ -1,4 +1,4 @@
-//! GetErasureCoding and SetErasureCoding.
+//! Handles `GetErasureCoding` and `SetErasureCoding`, which show and change the cluster's erasure coding scheme.
 
 use minfs_proto::admin::{
     CodingProgress, GetErasureCodingRequest, GetErasureCodingResponse, Redundancy, SetErasureCodingRequest,
@@ -72,7 +72,8 @@ pub(super) async fn set(
     let scheme = scheme.transpose().map_err(Refusal::invalid_argument)?;
     let reports = reports(backend, call).await?;
     let counters = backend.scanner.state.read(|view| view.counters())?;
-    // The files of an earlier default stay coded. Those of the present default are coded anyway.
+    // Keep the recorded replication factor, so that files written under an earlier default factor stay erasure-coded.
+    // Files with the current default are coded in any case.
     let replication = counters
         .erasure
         .map_or(backend.settings.replication, |it| it.replication);
@@ -118,7 +119,8 @@ fn takers(reports: &DataServerReports) -> impl Iterator<Item = &DataServerReport
         .filter(|it| it.runs() && (it.takes_blocks || it.is_full()) && it.takes_shards)
 }
 
-/// What a block survives in a form. `None`: the DataServers cannot carry it.
+/// Returns how many zones, hosts and disks a block could lose with `scheme`, or with plain replicas if `scheme` is
+/// `None`. Returns `None` if the cluster has too few suitable DataServers.
 fn redundancy(
     reports: &DataServerReports,
     scheme: Option<Scheme>,

@@ -1,9 +1,11 @@
-//! PlaceLostBlocks: finds the blocks of a backup that the cluster has lost, and gives them DataServers that take them.
+//! Handles `PlaceLostBlocks`, a step in restoring content from a backup. It finds the blocks of the backup that the
+//! cluster has lost, and assigns them to DataServers to which the caller can write them.
 //!
-//! A coded block stays coded if its scheme fits and the caller writes shards. Otherwise it gets replicas.
+//! An erasure-coded block stays coded if there are enough DataServers for its scheme and the caller can write shards.
+//! Otherwise it gets replicas.
 //!
-//! Invariants: a block that running DataServers can deliver is never placed anew. Nor is one that the backup lacks: its
-//! record must go on naming the DataServers that may come back with it.
+//! Invariants: a block that running DataServers can still serve is never reassigned. Neither is a block that the backup
+//! lacks, because its record must keep pointing to the DataServers that may come back with it.
 
 use std::ops::Range;
 
@@ -27,7 +29,7 @@ use crate::gateway::call::Call;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
-/// The records that one command writes, roughly. So it takes a few milliseconds.
+/// Roughly how many records one command writes. Applying this many takes a few milliseconds.
 const RECORDS: u64 = 1024;
 
 pub(super) async fn place_lost_blocks(
@@ -86,9 +88,10 @@ struct Search {
     replica_map: ReplicaMap,
     takes_shards: bool,
     lost: Vec<u64>,
-    /// The new places, and the records that they write.
+    /// The new placements of replicated blocks, grouped into `PlaceBlocks` commands, each with the number of records
+    /// that it writes.
     commands: Vec<(Vec<BlockRun>, u64)>,
-    /// The same for coded blocks.
+    /// The new placements of blocks that were erasure-coded. They are proposed with `SetStorage`.
     switches: Vec<BlockRun>,
 }
 
@@ -112,7 +115,8 @@ impl Search {
             };
             let blocks = next..end.min(used.run.first.0 + used.run.count);
             next = blocks.end;
-            // A copy of the cluster may have given the same number to other content.
+            // Also compare the time of writing, because a copy of the cluster may have used the same block number for
+            // different content.
             let since_ms = range.written_ms;
             let forms = [Storage::Replicated { since_ms }, Storage::Coded { since_ms }];
             let is_same = StoredBlocks::is_inline(since_ms) || forms.contains(&used.storage());
@@ -168,7 +172,8 @@ impl Search {
         Ok(())
     }
 
-    /// Plans new places for `count` blocks of `run`. That writes so many `records`.
+    /// Chooses new DataServers for `count` blocks of `run`, starting at `first`. `records` is the number of records
+    /// that this change will write.
     fn place(&mut self, run: &BlockRun, first: BlockId, count: u64, records: u64) -> Result<(), Refusal> {
         let scheme = run.scheme.filter(|_| self.takes_shards);
         let servers = scheme.and_then(|_| self.replica_map.choose(scheme, run.replication, first));

@@ -1,5 +1,8 @@
-//! The operators' gRPC service. This module answers what every node knows about itself; `check_files` and `upkeep`
-//! answer what only the leader knows, and `users` is about users and their keys.
+//! The gRPC service `AdminService`, which the administrative `minfs` commands and the console call.
+//!
+//! Begin at `OperatorService` below. It answers the requests about this node itself, and passes the others to the
+//! module for their topic. For example, `check_files` and `upkeep` report what only the leader knows, and `users`
+//! manages users and their access keys.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -189,7 +192,8 @@ impl AdminService for OperatorService {
     ) -> Result<Response<admin::SetPastReplicasResponse>, Status> {
         let (mut call, message) = self.0.accept(request);
         let answer = past_replicas::set_past_replicas(&self.0, &call, message).await;
-        // It needs a right only at its path, but goes into the audit log as commands do.
+        // This RPC needs a right only on its path, so its rule is not `Command`. Set that rule here so that `respond`
+        // writes the call to the audit log.
         call.asker.rule = Rule::Command;
         self.0.respond(&call, answer)
     }

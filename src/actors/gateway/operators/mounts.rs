@@ -1,4 +1,4 @@
-//! ListMounts and EndMount. To the servers, a mount is a session.
+//! Handles `ListMounts` and `EndMount`. The MetaServers represent each mount as a session.
 
 use minfs_leases::table;
 use minfs_proto::admin::{EndMountResponse, ListMountsResponse, Mount};
@@ -11,7 +11,7 @@ use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::status::Failure;
 
-/// Only the leader knows which are silent.
+/// Lists all mounts. This runs only on the leader, because only the leader knows when each session was last renewed.
 pub(super) async fn list(backend: &Backend, call: &Call) -> Result<ListMountsResponse, Failure> {
     backend.confirm_leadership(call).await?;
     let silences = backend.neighbours.scheduler.status(call).await?.silences;
@@ -39,7 +39,7 @@ pub(super) async fn list(backend: &Backend, call: &Call) -> Result<ListMountsRes
     scan.await
 }
 
-/// Its locks end at once, and its leases after their term.
+/// Ends a mount's session. Its file locks are released at once, and its leases when they expire.
 pub(super) async fn end(backend: &Backend, call: &Call, id: SessionId) -> Result<EndMountResponse, Failure> {
     backend.confirm_leadership(call).await?;
     if backend.scanner.state.read(|view| view.session(id))?.is_none() {

@@ -1,7 +1,8 @@
-//! SetPastReplicas: gives versions, the files of snapshots and the rest of the history a replication factor, one page at a time.
+//! Handles `SetPastReplicas`, which sets the replication factor of earlier versions, of files in snapshots and of the
+//! rest of the history below a path. It works one page at a time.
 //!
-//! Invariant: a file outside the path loses no replica. It may share blocks with the history inside, because it was renamed or
-//! copied from there.
+//! Invariant: a file outside the path never loses a replica. Such a file can share blocks with the history inside the
+//! path, if it was renamed or copied from there.
 
 use std::time::Instant;
 
@@ -24,7 +25,7 @@ use crate::gateway::rights::Reader;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
-/// The runs of one command. A page ends with the file that fills one.
+/// The maximum number of block runs in one command. A page ends after the file with which it reaches this number.
 const RUNS: usize = 512;
 
 pub(super) async fn set_past_replicas(
@@ -71,7 +72,7 @@ fn page(
     let not_found = || Refusal::not_found(format!("not found: {target}"));
     let scope = real_path(view, place.directory, &place.name)?.ok_or_else(not_found)?;
     let scope = scope.trim_end_matches('/');
-    // The past of a file is under one key, so no other record is read.
+    // The history of a single file is stored under its directory and name, so only those records need to be read.
     let is_file = !place.entry.as_ref().ok_or_else(not_found)?.is_directory();
     let after = match request.after.as_str() {
         "" if is_file => Position::before_name(place.directory, &place.name),
@@ -88,7 +89,8 @@ fn page(
     let (mut walk, mut runs) = (Walk::new(view, after)?.with_history(), Vec::new());
     let goes_on = |position: &&Position| !is_file || position.key() == (place.directory, &place.name);
     while let Some((directory, _)) = walk.position().filter(goes_on).map(Position::key) {
-        // No record outside the path is read, so no position tells the caller a name there.
+        // Skip directories outside the path without reading them, so that the returned position cannot reveal a name
+        // there to the caller.
         if !is_file && !is_inside(directory, "")? {
             walk.leave_directory(directory)?;
         } else if let Some(file) = walk.step()?

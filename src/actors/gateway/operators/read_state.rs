@@ -1,7 +1,7 @@
-//! ReadState: the whole state of this node at one moment, for a backup.
+//! Handles `ReadState`, which streams the whole state of this node at one moment, for a backup.
 //!
-//! The moment gets a snapshot, and the state that is sent is the one right behind the log entry of that snapshot. So the
-//! snapshot keeps exactly the blocks that the files of this state have.
+//! The handler creates a snapshot, and sends the state as it was immediately after that snapshot's log entry. So the
+//! snapshot protects exactly the blocks that the files in the sent state use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
@@ -30,21 +30,22 @@ use crate::gateway::status::Failure;
 use crate::raft_node::messages::NodeStatus;
 use crate::unix_ms;
 
-/// Bytes of records in one message.
+/// The approximate size of the records in one message of the stream, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Messages that wait for the connection.
+/// How many messages may be queued for the client.
 const PIECES: usize = 4;
 
-/// A state of up to so many bytes is read ahead. Its pages may have left the cache, above all those of inline content.
+/// A state of up to this many bytes is first loaded into the page cache. Its pages, especially those with inline
+/// content, may have been evicted.
 const PRELOADED_BYTES: u64 = 512 << 20;
 
-/// The longest [`ReadStateRequest::copier`].
+/// The maximum length of [`ReadStateRequest::copier`], in bytes.
 const MAX_COPIER: usize = 40;
 
 type Pieces = mpsc::Sender<Result<ReadStateResponse, Status>>;
 
-/// Names this moment, and sends the state as it was then.
+/// Creates a snapshot, and streams the state as it was at that snapshot.
 pub(super) async fn read_state(
     backend: &Arc<Backend>,
     call: &Call,
@@ -72,7 +73,7 @@ pub(super) async fn read_state(
     let status = neighbours.raft_node.status(call).await?;
     let view = copied.await?;
     if view.counters()?.last_stamp != at {
-        // The leader is older than this node, and has put other changes into the same log entry.
+        // The leader runs an older release, which put other changes into the same log entry as the snapshot.
         return Err(Failure::NotReady(
             "the leader cannot name a moment for a backup: upgrade it",
         ));
@@ -115,10 +116,11 @@ pub(super) async fn read_state(
     Ok(pieces.take_until(backend.stopped()).boxed())
 }
 
-/// The name of a backup that begins now. Two that begin in one millisecond would share their objects.
+/// Returns a name for a new backup, based on the current time. Backups that start in the same millisecond get different
+/// names, or they would share their objects.
 fn new_name() -> String {
     static LAST_MS: AtomicI64 = AtomicI64::new(0);
-    // A clock that was set back by more than a second is followed.
+    // If the clock was set back by more than a second, use the clock again instead of counting up from the last name.
     let now = unix_ms();
     let next = |last: i64| {
         if (now..now + 1000).contains(&last) {
@@ -156,14 +158,15 @@ fn summary(
     })
 }
 
-/// Sends the summary and all records. Waits while the client does not read, and ends when it has gone.
+/// Sends the summary and then all records. Blocks while the client is not reading, and stops if the client disconnects.
 fn send_state(
     view: &StateView<'_>,
     mut summary: StateSummary,
     with_content: bool,
     client: &Pieces,
 ) -> Result<(), StorageError> {
-    // A backup with content has them in its bundles. Here they would add up to 64 MiB to each backup.
+    // Leave out inline content that DataServers already store, because a backup with content copies those blocks
+    // anyway. Including it would add up to 64 MiB to each backup.
     let left_out = if with_content {
         view.delivered_contents()?
     } else {

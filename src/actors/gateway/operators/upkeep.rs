@@ -1,7 +1,8 @@
-//! GetUpkeep, GetFaultTolerance, AllowMassDelete and AdmitDataServer: what the leader's upkeep does, and what operators decide about it.
+//! Handles `GetUpkeep`, `GetFaultTolerance`, `AllowMassDelete` and `AdmitDataServer`. They show the leader's background
+//! work, and let operators make the decisions that it waits for.
 //!
-//! The numbers come from their owners: the DataServer registry has the reports and the orders, the scheduler has what its
-//! last passes found, the state has the garbage.
+//! The figures come from three sources: block reports and orders from the DataServer registry, the results of the
+//! latest passes from the scheduler, and the garbage records from the state.
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,7 @@ use crate::scheduler::messages::GcSummary;
 use crate::surveyor::GetTolerance;
 use crate::unix_ms;
 
-/// What the upkeep does now and what it found last.
+/// Returns the repairs and deletions in progress, and the results of the scheduler's latest passes.
 pub(super) async fn get_upkeep(backend: &Backend, call: &Call) -> Result<GetUpkeepResponse, Failure> {
     backend.confirm_leadership(call).await?;
     let reports = backend.neighbours.registry.reports(call).await?;
@@ -76,7 +77,8 @@ pub(super) async fn get_upkeep(backend: &Backend, call: &Call) -> Result<GetUpke
     })
 }
 
-/// Whether the disk of this DataServer in a `minfs server` has a member, which must move before the disk can go.
+/// Returns whether, in a `minfs server`, a MetaServer shares the disk of this DataServer. That MetaServer must move
+/// before the disk can be removed.
 fn has_meta_server(backend: &Backend, data_addr: &str) -> bool {
     let port = HostPort::split(data_addr).map(|address| address.port);
     let beside = |port_of: fn(&str) -> u16| {
@@ -88,7 +90,7 @@ fn has_meta_server(backend: &Backend, data_addr: &str) -> bool {
     backend.settings.port_beside.is_some_and(beside)
 }
 
-/// Which losses the cluster survives.
+/// Returns how many zones, hosts, disks and MetaServers the cluster can lose.
 pub(super) async fn fault_tolerance(
     backend: &Backend,
     call: &Call,
@@ -128,7 +130,8 @@ pub(super) async fn fault_tolerance(
     )
 }
 
-/// Allows the deletes that the upkeep holds back because they are many. Repeating it allows no more.
+/// Allows the deletions that garbage collection has held back as suspiciously many. A repeated call allows no
+/// additional blocks.
 pub(super) async fn allow_mass_delete(
     backend: &Backend,
     call: &Call,
@@ -138,7 +141,7 @@ pub(super) async fn allow_mass_delete(
     Ok(AllowMassDeleteResponse { blocks })
 }
 
-/// Admits the blocks of a DataServer.
+/// Admits a DataServer that was kept out because it has blocks of another cluster, or an empty data directory.
 pub(super) async fn admit_data_server(
     backend: &Backend,
     call: &Call,

@@ -1,6 +1,7 @@
-//! ChangeUser, ListUsers, AddKey and GetKey.
+//! Handles `ChangeUser`, `ListUsers`, `AddKey` and `GetKey`, which manage users and their access keys.
 //!
-//! Invariant: a secret enters the log only encrypted, and leaves this node only for a gateway.
+//! Invariant: the secret of a key is written to the Raft log only in encrypted form, and is sent in clear only to a
+//! gateway.
 
 use minfs_proto::admin::{
     AddKeyRequest, AddKeyResponse, ChangeUserRequest, ChangeUserResponse, GetKeyRequest, GetKeyResponse,
@@ -39,7 +40,8 @@ pub(super) async fn add_key(
     request: AddKeyRequest,
 ) -> Result<AddKeyResponse, Failure> {
     let AddKeyRequest { user, id, secret } = request;
-    // Key ids are unique in the cluster. So a user who took the id of somebody's next membership would keep her from signing in.
+    // Single sign-on creates keys with ids of this form, and key ids are unique in the cluster. A user who took such an
+    // id in advance could keep another person from signing in.
     if is_membership_key(&id) && call.asker.subject != Subject::Anyone {
         return Err(Refusal::invalid_argument("this id is reserved for single sign-on").into());
     }
@@ -57,7 +59,7 @@ pub(super) async fn add_key(
     Ok(AddKeyResponse {})
 }
 
-/// All users, or the one that asks.
+/// Returns all users to an administrator. Any other user gets only their own entry.
 pub(super) async fn list_users(backend: &Backend, call: &Call) -> Result<ListUsersResponse, Failure> {
     backend.neighbours.raft_node.await_read(call).await?;
     let reader = call.reader();
@@ -109,7 +111,8 @@ pub(super) async fn get_key(
     Ok(GetKeyResponse { user, secret })
 }
 
-/// The user with this key. Release 0.3.0 let a user take the id of another user's key: the older key counts then.
+/// Returns the user who owns the key `id`. Release 0.3.0 allowed two users to have the same key id. In that case the
+/// older key wins.
 fn holder_of(users: Vec<state::User>, id: &str) -> Option<String> {
     let holders = users.into_iter().filter_map(|user| {
         let key = user.keys.iter().find(|key| key.id == id)?;

@@ -1,9 +1,10 @@
-//! DiscardReplica: removes a replica or a shard whose bytes are wrong, although its own checksums match.
+//! Handles `DiscardReplica`, which removes a replica or shard whose bytes are wrong although its own checksums match.
 //!
-//! Only a client that reads all replicas of a file can find one, as `minfs fsck --deep` does. The answer to the next heartbeat
-//! orders its DataServer to delete it. The upkeep then repairs the block as after any other loss.
+//! Only a client that reads all replicas of a file, such as `minfs fsck --deep`, can detect this. The leader orders the
+//! deletion in its answer to the DataServer's next heartbeat. The scheduler then repairs the block as after any other
+//! loss.
 //!
-//! Invariant: a block that can be read stays readable without the discarded replicas.
+//! Invariant: a readable block stays readable without the discarded replicas.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -20,16 +21,17 @@ use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::status::Failure;
 
-/// An order waits so long for a heartbeat. Later, the other replicas may be gone. A replica also counts as discarded for so long,
-/// because reports may still name it.
+/// How long a discarded replica is remembered. A deletion that was not sent within this time is dropped, because the
+/// other replicas may be gone by then. During this time the replica also does not count as good, although block reports
+/// may still list it.
 const LASTS: Duration = Duration::from_secs(30);
 
-/// The most replicas that count as discarded at once.
+/// The maximum number of discarded replicas that are remembered at once.
 const MAX_DISCARDED: usize = 4096;
 
 struct Discarded {
     server: ServerId,
-    /// The id of that DataServer.
+    /// The id of the DataServer `server`.
     id: String,
     /// The block, or the shard.
     block: BlockId,
@@ -43,7 +45,7 @@ pub(in crate::gateway) struct WrongReplicas(Mutex<Vec<Discarded>>);
 
 impl WrongReplicas {
     fn recent(&self) -> MutexGuard<'_, Vec<Discarded>> {
-        // Nothing panics while it is held.
+        // No code panics while it holds this lock, so poisoning can be ignored.
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|it| it.at.elapsed() < LASTS);
         all
