@@ -1,4 +1,5 @@
-//! The calls that backups need: the whole state, and blocks by their numbers. They are for administrators.
+//! The calls that backups need: reading all metadata of the cluster, and locating blocks by their ids. These calls are
+//! for administrators.
 
 use std::time::Duration;
 
@@ -18,25 +19,26 @@ use super::client::{Client, missing_content};
 use super::cluster::{host_port, single_attempt};
 use super::{Error, Result, rpc};
 
-/// How long a MetaServer may take for the next piece of its state.
+/// How long the client waits for the next piece of a MetaServer's state.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The state of a MetaServer at one moment.
+/// A stream of a MetaServer's whole state (all metadata) as of one moment.
 pub struct StateStream {
-    /// What it is.
+    /// The summary of the state, which the server sends before the records.
     pub summary: StateSummary,
-    /// Its records, in pieces.
+    /// The encoded records of the state, in pieces.
     pub records: BoxStream<'static, Result<Bytes>>,
 }
 
-/// The pieces of a state: records, and the blocks among them if the request asks for these.
+/// A stream of the pieces of a state. Each piece contains encoded records and, if the request asked for them, the
+/// stored blocks that those records describe.
 pub type StatePieces = BoxStream<'static, Result<(Bytes, Vec<StoredBlocks>)>>;
 
 impl Client {
     /// Reads the whole state for a backup: from a follower, or from the leader if no follower answers.
     ///
     /// # Errors
-    /// Those of the last MetaServer that was asked.
+    /// If no MetaServer sends its state, returns the error from the last MetaServer that was tried.
     pub fn read_state(&self) -> BoxFuture<'_, Result<StateStream>> {
         Box::pin(async move {
             let (summary, pieces) = self.read_state_with(ReadStateRequest::default()).await?;
@@ -45,10 +47,11 @@ impl Client {
         })
     }
 
-    /// The same with the options of the request.
+    /// Reads the whole state for a backup, with the options in `request`. Tries the followers first and the leader
+    /// last.
     ///
     /// # Errors
-    /// Those of the last MetaServer that was asked.
+    /// If no MetaServer sends its state, returns the error from the last MetaServer that was tried.
     pub fn read_state_with(
         &self,
         request: ReadStateRequest,
@@ -92,10 +95,12 @@ impl Client {
         Ok((summary, pieces.boxed()))
     }
 
-    /// Locates stored blocks by their numbers. Returns one for each; its size is 0 if no file has it.
+    /// Locates stored blocks by their ids, and returns one `Block` for each id. A block that no file uses is returned
+    /// with the size 0.
     ///
     /// # Errors
-    /// [`Error::Unavailable`], [`Error::InvalidArgument`] (more than 4,096 blocks).
+    /// Returns [`Error::InvalidArgument`] for more than 4,096 blocks, and [`Error::Unavailable`] if no MetaServer
+    /// answers in time.
     pub async fn locate_blocks(&self, request: LocateBlocksRequest) -> Result<Vec<Block>> {
         let count = request.block_ids.len();
         let blocks = rpc::locate_blocks(self, request).await?.blocks;
@@ -105,18 +110,20 @@ impl Client {
         }
     }
 
-    /// Returns those of the blocks that have no good replica, and places them on DataServers that take blocks.
+    /// Finds the blocks in `request` that have no good replica, assigns them to DataServers that accept new blocks, and
+    /// returns their ids.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`]: it is another cluster, or no DataServer takes blocks.
+    /// Returns [`Error::FailedPrecondition`] if the request is for another cluster, or if no DataServer accepts new
+    /// blocks.
     pub async fn place_lost_blocks(&self, request: PlaceLostBlocksRequest) -> Result<Vec<u64>> {
         Ok(rpc::place_lost_blocks(self, request).await?.block_ids)
     }
 
-    /// The backups at `backup.to`, as a MetaServer finds them there.
+    /// Lists the backups that a MetaServer finds in the backup location (the setting `backup.to`).
     ///
     /// # Errors
-    /// [`Error::Unavailable`].
+    /// Returns [`Error::Unavailable`] if no MetaServer answers in time.
     pub async fn backups(&self) -> Result<ListBackupsResponse> {
         rpc::list_backups(self, ListBackupsRequest {}).await
     }

@@ -17,28 +17,30 @@ use super::moment::Moment;
 use super::rpc;
 use super::{Error, Operation, Outcome, Result};
 
-/// The most operations of one request.
+/// The maximum number of operations in one request.
 pub const MAX_OPERATIONS: usize = minfs_proto::limits::MAX_OPERATIONS;
 
 impl Client {
     /// Carries out one change.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::AlreadyExists`], [`Error::FailedPrecondition`] and
-    /// [`Error::InvalidArgument`] say why the change was refused.
+    /// If the servers refuse the change, returns [`Error::NotFound`], [`Error::AlreadyExists`],
+    /// [`Error::FailedPrecondition`] or [`Error::InvalidArgument`]. [`Error::reason`] gives the precise reason.
     pub async fn change(&self, operation: Operation) -> Result<Outcome> {
         let mut results = self.send(vec![operation], false).await?;
         results.pop().ok_or_else(|| missing_content("Change"))?
     }
 
-    /// Carries out up to [`MAX_OPERATIONS`] changes in their order, each by itself. Returns the result of
-    /// each.
+    /// Carries out up to [`MAX_OPERATIONS`] changes in order, and returns one result per change. Each change succeeds
+    /// or fails independently of the others.
     ///
     /// # Errors
-    /// The request as a whole failed, see [the crate documentation](crate#errors).
+    /// Returns an error only if the request as a whole fails, for example because the cluster is unavailable. See [the
+    /// crate documentation](crate#errors).
     pub async fn change_each(&self, operations: Vec<Operation>) -> Result<Vec<Result<Outcome>>> {
         match self.send(operations.clone(), false).await {
-            // The servers refuse the whole request if one operation is malformed. Then nothing has happened.
+            // The servers refuse the whole request if one operation is malformed, and change nothing. Send the
+            // operations one by one, so that only the malformed operation fails.
             Err(mistake) if mistake.is_user_mistake() => {
                 let mut results = Vec::with_capacity(operations.len());
                 if operations.len() == 1 {
@@ -56,10 +58,10 @@ impl Client {
         }
     }
 
-    /// Carries out up to [`MAX_OPERATIONS`] changes in one moment, or none of them.
+    /// Carries out up to [`MAX_OPERATIONS`] changes atomically: either all of them happen, or none does.
     ///
     /// # Errors
-    /// Those of [`Self::change`]: the first refusal. Nothing has changed then.
+    /// If the servers refuse any operation, returns the first refusal, and nothing is changed.
     pub async fn change_all(&self, operations: Vec<Operation>) -> Result<Vec<Outcome>> {
         self.send(operations, true).await?.into_iter().collect()
     }
@@ -93,8 +95,8 @@ impl Client {
     /// Creates an empty file or a directory. The parent directory must exist.
     ///
     /// # Errors
-    /// [`Error::NotFound`] (no parent), [`Error::AlreadyExists`], [`Error::FailedPrecondition`] (the parent
-    /// is a file, or a quota is exceeded).
+    /// Returns [`Error::NotFound`] if the parent is missing, [`Error::AlreadyExists`] if the name is taken, and
+    /// [`Error::FailedPrecondition`] if the parent is a file or a quota would be exceeded.
     pub async fn create(&self, target: impl Into<Target>, kind: impl Into<Kind>) -> Result<()> {
         let create = Create {
             target: Some(checked(target)?),
@@ -108,7 +110,8 @@ impl Client {
     /// of the link.
     ///
     /// # Errors
-    /// Those of [`Self::create`].
+    /// Returns [`Error::NotFound`] if the link's parent is missing, [`Error::AlreadyExists`] if the name is taken, and
+    /// [`Error::FailedPrecondition`] if the parent is a file or a quota would be exceeded.
     pub async fn create_link(&self, target: impl Into<Target>, to: &str) -> Result<()> {
         let create = Create {
             target: Some(checked(target)?),
@@ -123,8 +126,8 @@ impl Client {
     /// first. An existing directory is not an error.
     ///
     /// # Errors
-    /// [`Error::AlreadyExists`] when `path` exists and is not a directory, and the errors of
-    /// [`Self::create`].
+    /// Returns [`Error::AlreadyExists`] if `path` exists and is not a directory, and [`Error::FailedPrecondition`] if a
+    /// parent is a file or a quota would be exceeded.
     pub async fn create_with_parents(&self, path: &str) -> Result<Vec<String>> {
         let clean = CleanPath::parse(path).map_err(|invalid| Error::InvalidArgument(invalid.to_string()))?;
         if self.is_directory(clean.as_str()).await? {
@@ -166,24 +169,25 @@ impl Client {
         }
     }
 
-    /// Deletes a file, a link or an empty directory. With `recursive` it deletes a directory and everything
-    /// below it. The past keeps all of it for a time, see [`Self::restore`].
+    /// Deletes a file, a link or an empty directory. With `recursive`, deletes a directory and everything below it.
+    /// Deleted entries stay in the history for a limited time, during which [`Self::restore`] can bring them back.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (the directory is not empty),
-    /// [`Error::InvalidArgument`] (the root).
+    /// Returns [`Error::NotFound`] if `target` does not exist, [`Error::FailedPrecondition`] for a non-empty directory
+    /// without `recursive`, and [`Error::InvalidArgument`] for the root directory.
     pub async fn delete(&self, target: impl Into<Target>, recursive: bool) -> Result<()> {
         let target = Some(checked(target)?);
         let delete = Delete { target, recursive };
         self.change(Operation::Delete(delete)).await.map(drop)
     }
 
-    /// Gives a file or directory another name or directory, in one step.
+    /// Renames or moves a file or directory atomically.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::AlreadyExists`] (with [`Replace::No`]), [`Error::FailedPrecondition`]
-    /// (what is at `to` cannot be replaced, or a quota is exceeded), [`Error::InvalidArgument`] (a directory
-    /// into itself).
+    /// - [`Error::NotFound`] if `from` or the parent of `to` does not exist.
+    /// - [`Error::AlreadyExists`] if `to` exists and `replace` is [`Replace::No`].
+    /// - [`Error::FailedPrecondition`] if the entry at `to` cannot be replaced, or a quota would be exceeded.
+    /// - [`Error::InvalidArgument`] if a directory would be moved into itself.
     pub async fn rename(
         &self,
         from: impl Into<Target>,
@@ -198,11 +202,11 @@ impl Client {
         self.change(Operation::Rename(rename)).await.map(drop)
     }
 
-    /// Changes permissions, owner, times or extended attributes. What a link points to is changed, not the
-    /// link.
+    /// Changes the permissions, owner, times or extended attributes of an entry. Symbolic links are followed.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::InvalidArgument`].
+    /// Returns [`Error::NotFound`] if `target` does not exist, and [`Error::InvalidArgument`] if the path or an
+    /// attribute is invalid.
     pub async fn set_attributes(&self, target: impl Into<Target>, attributes: AttributeChange) -> Result<()> {
         let set = SetAttributes {
             target: Some(checked(target)?),
@@ -211,10 +215,11 @@ impl Client {
         self.change(Operation::SetAttributes(set)).await.map(drop)
     }
 
-    /// Limits what may be below a directory.
+    /// Sets the quota of a directory, which limits the bytes and the number of entries below it.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (not a directory).
+    /// Returns [`Error::NotFound`] if `target` does not exist, and [`Error::FailedPrecondition`] if it is not a
+    /// directory.
     pub async fn set_quota(&self, target: impl Into<Target>, quota: Quota) -> Result<()> {
         let set = SetRules {
             target: Some(checked(target)?),
@@ -224,10 +229,11 @@ impl Client {
         self.change(Operation::SetRules(set)).await.map(drop)
     }
 
-    /// Changes how many replicas the blocks of a file have. The servers make or delete them in the background.
+    /// Sets the replication factor of a file. The servers create or delete replicas in the background.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::InvalidArgument`] (not 1 to 32), [`Error::FailedPrecondition`] (a directory).
+    /// Returns [`Error::NotFound`] if `file` does not exist, [`Error::InvalidArgument`] unless `replicas` is between 1
+    /// and 32, and [`Error::FailedPrecondition`] if `file` is a directory.
     pub async fn set_replicas(&self, file: impl Into<Target>, replicas: u32) -> Result<()> {
         let set = SetReplicas {
             target: Some(checked(file)?),
@@ -236,12 +242,13 @@ impl Client {
         self.change(Operation::SetReplicas(set)).await.map(drop)
     }
 
-    /// Copies a file or link, or a directory without its content, as it was at the moment of this client. No
-    /// data is moved: both have the same blocks. With `replace`, the copy may take the place of a file.
+    /// Copies a file, a link, or a directory without its content. The source is read at this client's moment (see
+    /// [`Self::at`]). No data is transferred, because the copy shares the blocks of the source. With `replace`, the
+    /// copy may overwrite an existing file.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::AlreadyExists`], [`Error::FailedPrecondition`] (the moment has expired,
-    /// or a quota is exceeded).
+    /// Returns [`Error::NotFound`] if the source is missing, [`Error::AlreadyExists`] if the destination is taken, and
+    /// [`Error::FailedPrecondition`] if the moment has expired from the history or a quota would be exceeded.
     pub async fn copy(&self, from: impl Into<Target>, to: impl Into<Target>, replace: bool) -> Result<()> {
         let copy = Copy {
             from: Some(checked(from)?),
@@ -253,22 +260,30 @@ impl Client {
         self.change(Operation::Copy(copy)).await.map(drop)
     }
 
-    /// Makes room for `size` bytes (more than 0) of a new version of a file. The file changes when the write is
-    /// finalized. The servers free the blocks if that never happens. [`Files`](crate::files::Files) does all of it.
+    /// Allocates blocks for `size` bytes (more than 0) of a new version of a file. The file changes only when the write
+    /// is finalized; if that never happens, the servers free the blocks. Most programs use
+    /// [`Files`](crate::files::Files), which allocates, writes and finalizes for them.
     ///
-    /// The room counts for quotas at once. It may be less than `size`: see [`Allocate`].
+    /// The allocated space counts against quotas immediately. The servers may allocate less than `size`: see
+    /// [`Allocate`].
     ///
     /// # Errors
-    /// [`Error::NotFound`] (no parent), [`Error::FailedPrecondition`] (too few healthy DataServers, a directory
-    /// is there, or a quota is exceeded), [`Error::InvalidArgument`] (no file may have so many bytes).
+    /// - [`Error::NotFound`] if the parent directory is missing.
+    /// - [`Error::FailedPrecondition`] if too few DataServers are healthy, `target` is a directory, or a quota would be
+    ///   exceeded.
+    /// - [`Error::InvalidArgument`] if `size` exceeds the maximum file size.
     pub async fn allocate(&self, target: impl Into<Target>, size: u64) -> Result<Allocated> {
         self.allocate_behind(target, 0, size).await
     }
 
-    /// Makes room for a further part of a new version. `before` bytes of it are in earlier allocations.
+    /// Allocates blocks for `size` more bytes of a new file version whose first `before` bytes are in earlier
+    /// allocations.
     ///
     /// # Errors
-    /// Those of [`Self::allocate`].
+    /// - [`Error::NotFound`] if the parent directory is missing.
+    /// - [`Error::FailedPrecondition`] if too few DataServers are healthy, `target` is a directory, or a quota would be
+    ///   exceeded.
+    /// - [`Error::InvalidArgument`] if `before + size` exceeds the maximum file size.
     pub async fn allocate_behind(
         &self,
         target: impl Into<Target>,
@@ -278,12 +293,15 @@ impl Client {
         allocated(self.change(allocation(target, before, size)?).await?)
     }
 
-    /// Ends a write: the file at `target` has the written content now, in one step. `content` has its size, its
-    /// digest and its attributes, and may name the version that it replaces. Returns the new version.
+    /// Completes a write: atomically makes the `allocated` blocks the content of the file at `target`, and returns the
+    /// new version. `content` gives the file's size, digest and attributes, and may include a condition on the version
+    /// to replace.
     ///
     /// # Errors
-    /// [`Error::NotFound`] (the servers have freed the blocks), [`Error::FailedPrecondition`] (a quota is exceeded, or
-    /// the file has another version), [`Error::AlreadyExists`] (there must be no file).
+    /// - [`Error::NotFound`] if the servers have already freed the blocks.
+    /// - [`Error::FailedPrecondition`] if a quota would be exceeded, or the file's version does not match the
+    ///   condition.
+    /// - [`Error::AlreadyExists`] if the condition requires a new file, but the file exists.
     pub async fn finalize(
         &self,
         target: impl Into<Target>,
@@ -294,11 +312,14 @@ impl Client {
         finalized(self.change(finalize).await?)
     }
 
-    /// Gives the file at `target` content that exists already: whole blocks of files, and writes that are not finalized. No
-    /// data is moved. A missing file is created. Returns the new version.
+    /// Builds the file at `target` from data that is already in the cluster: whole blocks of existing files, and writes
+    /// that are not finalized. No data is transferred. Creates the file if it is missing, and returns the new version.
     ///
     /// # Errors
-    /// Those of [`Self::finalize`].
+    /// - [`Error::NotFound`] if a source file is missing, or the servers have already freed the blocks of a write.
+    /// - [`Error::FailedPrecondition`] if a quota would be exceeded, or the file's version does not match the
+    ///   condition.
+    /// - [`Error::AlreadyExists`] if the condition requires a new file, but the file exists.
     pub async fn compose(&self, target: impl Into<Target>, content: Compose) -> Result<u64> {
         let compose = Compose {
             target: Some(checked(target)?),
@@ -307,10 +328,11 @@ impl Client {
         finalized(self.change(Operation::Compose(compose)).await?)
     }
 
-    /// Makes one file of several, in this order. They stay as they are. No data is moved.
+    /// Concatenates the files `sources` into the file `target`. The sources are unchanged, and no data is transferred.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (one is a directory, or a quota is exceeded).
+    /// Returns [`Error::NotFound`] if a source is missing, and [`Error::FailedPrecondition`] if a source is a directory
+    /// or a quota would be exceeded.
     pub async fn join(&self, sources: &[Target], target: impl Into<Target>) -> Result<()> {
         let whole = |file: &Target| {
             let file = FilePart {
@@ -328,22 +350,25 @@ impl Client {
         self.compose(target, compose).await.map(drop)
     }
 
-    /// Deletes what is at `target`, and all that the past has of it, also under snapshots. It may be deleted already.
-    /// Copies stay.
+    /// Permanently deletes the entry at `target`, and erases it from the history and from all snapshots. This also
+    /// works for an entry that is already deleted. Copies of the entry are not affected.
     ///
     /// # Errors
-    /// Those of [`Self::delete`].
+    /// Returns [`Error::NotFound`] if there is nothing to delete, [`Error::FailedPrecondition`] for a non-empty
+    /// directory without `recursive`, and [`Error::InvalidArgument`] for the root directory.
     pub async fn delete_forever(&self, target: impl Into<Target>, recursive: bool) -> Result<()> {
         let target = Some(checked(target)?);
         let delete = DeleteForever { target, recursive };
         self.change(Operation::DeleteForever(delete)).await.map(drop)
     }
 
-    /// Brings back what was deleted last under the name `from`, with everything that was below it. If a file
-    /// exists there now, its version before comes back. `to` is the place that it gets; `None`: where it was.
+    /// Restores the entry that was most recently deleted at `from`, with everything that was below it. If a file exists
+    /// at `from`, restores the previous version of that file. The restored entry appears at `to`, or at its original
+    /// path if `to` is `None`.
     ///
     /// # Errors
-    /// [`Error::NotFound`] (nothing was deleted, or it has expired), [`Error::AlreadyExists`].
+    /// Returns [`Error::NotFound`] if nothing was deleted at `from` or the entry has expired from the history, and
+    /// [`Error::AlreadyExists`] if the destination is taken.
     pub async fn restore(&self, from: impl Into<Target>, to: Option<Target>) -> Result<Restored> {
         let restore = Restore {
             from: Some(checked(from)?),
@@ -355,10 +380,12 @@ impl Client {
         }
     }
 
-    /// Names the moment of this client. It stays readable until the snapshot is deleted.
+    /// Creates a snapshot of the file system as this client reads it: the present state, or the moment chosen with
+    /// [`Self::at`]. Returns the snapshot's moment, which stays readable until the snapshot is deleted.
     ///
     /// # Errors
-    /// [`Error::AlreadyExists`], [`Error::FailedPrecondition`] (the moment has expired).
+    /// Returns [`Error::AlreadyExists`] if the name is taken, and [`Error::FailedPrecondition`] if the moment has
+    /// expired from the history.
     pub async fn create_snapshot(&self, name: &str) -> Result<Moment> {
         let create = CreateSnapshot {
             name: name.to_owned(),
@@ -370,10 +397,10 @@ impl Client {
         }
     }
 
-    /// Deletes a snapshot. What only it kept expires.
+    /// Deletes a snapshot. Old versions that were kept only for this snapshot then expire.
     ///
     /// # Errors
-    /// [`Error::NotFound`].
+    /// Returns [`Error::NotFound`] if no snapshot has this name.
     pub async fn delete_snapshot(&self, name: &str) -> Result<()> {
         let name = name.to_owned();
         self.change(Operation::DeleteSnapshot(DeleteSnapshot { name }))
@@ -382,7 +409,7 @@ impl Client {
     }
 }
 
-/// See [`Client::allocate_behind`].
+/// Builds the `Allocate` operation that [`Client::allocate_behind`] sends.
 pub(super) fn allocation(target: impl Into<Target>, before: u64, size: u64) -> Result<Operation> {
     Ok(Operation::Allocate(Allocate {
         target: Some(checked(target)?),
@@ -392,7 +419,7 @@ pub(super) fn allocation(target: impl Into<Target>, before: u64, size: u64) -> R
     }))
 }
 
-/// The blocks in the outcome of an [`allocation`].
+/// Extracts the allocated blocks from the outcome of an [`allocation`].
 pub(super) fn allocated(outcome: Outcome) -> Result<Allocated> {
     match outcome {
         Outcome::Allocated(allocated) if !allocated.blocks.is_empty() => Ok(allocated),
@@ -400,7 +427,7 @@ pub(super) fn allocated(outcome: Outcome) -> Result<Allocated> {
     }
 }
 
-/// The new version in the outcome of a [`finalization`] or a composition.
+/// Extracts the file's new version from the outcome of a [`finalization`] or of a `Compose` operation.
 pub(super) fn finalized(outcome: Outcome) -> Result<u64> {
     match outcome {
         Outcome::Finalized(finalized) => Ok(finalized.version),
@@ -408,7 +435,7 @@ pub(super) fn finalized(outcome: Outcome) -> Result<u64> {
     }
 }
 
-/// See [`Client::finalize`].
+/// Builds the `Finalize` operation that [`Client::finalize`] sends.
 pub(super) fn finalization(
     target: impl Into<Target>,
     allocated: &Allocated,
@@ -422,7 +449,7 @@ pub(super) fn finalization(
     }))
 }
 
-/// Writes a small file with its content.
+/// Builds a `Put` operation, which carries the content of a small file in the request itself.
 pub(super) fn putting(target: impl Into<Target>, put: Put) -> Result<Operation> {
     Ok(Operation::Put(Put {
         target: Some(checked(target)?),
@@ -430,7 +457,8 @@ pub(super) fn putting(target: impl Into<Target>, put: Put) -> Result<Operation> 
     }))
 }
 
-/// The servers accept a path without a slash at its beginning. From the root, that is more likely a mistake.
+/// Converts `target`, and rejects a relative path that has no base directory. The servers would resolve such a path
+/// from the root, but it is more likely a mistake of the caller.
 pub(super) fn checked(target: impl Into<Target>) -> Result<Target> {
     let target = target.into();
     if target.directory == 0 && !target.path.starts_with('/') {

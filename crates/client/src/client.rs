@@ -27,32 +27,36 @@ use super::{Error, Result};
 /// The minimum time between two discoveries in etcd while no server answers.
 pub(super) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a client in use asks who the MetaServers are. A MetaServer that is removed serves on for longer.
+/// How often an active client refreshes its list of MetaServers. A MetaServer that is removed from the cluster keeps
+/// serving for longer than this interval.
 pub(super) const MEMBERS_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The most refusals that a client logs. It logs each text once in that time.
+/// The maximum number of "permission denied" errors that a client logs per minute. Each distinct message is logged once
+/// per minute.
 const DENIALS_PER_MINUTE: usize = 10;
 
-/// Timeouts and the choice of servers.
+/// The settings of a [`Client`]: timeouts, credentials and the choice of servers.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Limit for one operation, all attempts together. Default: 30 s.
+    /// The time limit for one operation, including all retries. Default: 30 s.
     pub timeout: Duration,
-    /// Limit for one attempt. It doubles after each attempt that reached it. Default: 6 s: a little more than
-    /// the servers' own limit (5 s), so that the client receives their answer about the outcome.
+    /// The time limit for one attempt. The limit doubles after each attempt that times out. The default of 6 s is
+    /// slightly above the servers' own limit of 5 s, so that the client still receives their answer about the outcome.
     pub attempt_timeout: Duration,
-    /// The servers run the first MinFS server (Go). Then the client sends no HTTP/2 keep-alive pings, because
-    /// these servers close the connection, and it takes the status UNKNOWN as a final error. Default: false.
+    /// Whether the cluster runs the earlier MinFS server, which was written in Go. If so, the client sends no HTTP/2
+    /// keep-alive pings, which make that server close the connection, and does not retry the status `UNKNOWN`. Default:
+    /// false.
     pub legacy_server: bool,
     /// Send requests only to the servers of the [`Source`], even if they name another one as the leader.
     /// Default: false.
     pub pinned: bool,
-    /// Who makes the changes, for the history of files. The servers add the address. Default: the environment
-    /// variable `USER`.
+    /// The user name that the history records as the author of changes. The servers add the client's address. Default:
+    /// the environment variable `USER`.
     pub user: String,
-    /// Proves who the user is, where the client has no certificate. [`Token::from_environment`] reads it. Default: none.
+    /// The token that authenticates the user if the client has no certificate. [`Token::from_environment`] reads a
+    /// token from the environment. Default: none.
     pub token: Option<Token>,
-    /// How connections are secured, also those to DataServers. Default: they are not.
+    /// The TLS settings for connections to MetaServers and DataServers. Default: no TLS.
     pub tls: Tls,
 }
 
@@ -75,27 +79,29 @@ impl Default for Options {
 pub struct Client {
     options: Options,
     moment: Moment,
-    /// See [`Client::acting_for`].
+    /// The user on whose behalf a gateway sends requests. Set by [`Client::acting_for`].
     acts_for: Option<MetadataValue<Ascii>>,
-    /// See [`Client::with_snapshots_of`].
+    /// The inode of the directory that new snapshots are meant for. Set by [`Client::with_snapshots_of`].
     snapshot_of: Option<u64>,
-    /// See [`Client::with_rights_by_policy`].
+    /// Encoded extra rights that a bucket policy or ACL grants. Set by [`Client::with_rights_by_policy`].
     by_policy: Vec<MetadataValue<Binary>>,
-    /// See [`Client::judged_by_key`].
+    /// The directory that contains an S3 gateway's buckets. Set by [`Client::judged_by_key`].
     by_key: Option<MetadataValue<Binary>>,
-    /// See [`Client::within`].
+    /// Encoded grants that restrict the user's rights. Set by [`Client::within`].
     within: Option<MetadataValue<Binary>>,
-    /// See [`Client::linearizable`].
+    /// Whether reads must see every acknowledged change. Set by [`Client::linearizable`].
     is_linearizable: bool,
-    /// See [`Client::lagging`].
+    /// Whether reads may miss changes that mounts have queued. Set by [`Client::lagging`].
     may_lag: bool,
-    /// See [`Client::failing_when_full`].
+    /// Whether changes fail instead of being retried while the MetaServers are out of space. Set by
+    /// [`Client::failing_when_full`].
     pub(super) fails_when_full: bool,
-    /// See [`Client::for_mount`].
+    /// The id of the mount's session, which is sent with each request. Enabled by [`Client::for_mount`].
     session: Option<Arc<AtomicU64>>,
-    /// See [`Client::for_data_server`].
+    /// The position that a MetaServer's state must include before it may answer. Set by [`Client::for_data_server`].
     served: Option<watch::Receiver<String>>,
-    /// See [`Client::on_stand_in`].
+    /// The callback for reads that return a later version in place of an expired version. Set by
+    /// [`Client::on_stand_in`].
     pub(super) stand_ins: Option<Observer>,
     local: Option<Arc<dyn LocalDataServer>>,
     inner: Arc<Inner>,
@@ -111,9 +117,9 @@ struct Inner {
     /// The time of the last discovery in etcd. The lock is held during a discovery, so that concurrent
     /// requests start only one.
     last_discovery: tokio::sync::Mutex<Instant>,
-    /// When the client asked for the MetaServers last.
+    /// When the client last requested the list of MetaServers.
     members_asked: Mutex<Instant>,
-    /// Contains [`LOCATE_EACH`] if a MetaServer did not know that call a moment ago.
+    /// Contains [`LOCATE_EACH`] if a MetaServer recently answered that it does not implement that call.
     unknown_calls: OldServers,
 }
 
@@ -122,8 +128,8 @@ impl Client {
     /// addresses of the MetaServers from etcd, and retries until `options.timeout` has passed.
     ///
     /// # Errors
-    /// [`Error::Address`] for an invalid address, [`Error::Unavailable`] when etcd does not answer or has no
-    /// MetaServer.
+    /// Returns [`Error::Address`] for an invalid address, and [`Error::Unavailable`] if etcd does not answer or lists
+    /// no MetaServer.
     pub async fn connect(source: Source, mut options: Options) -> Result<Self> {
         options.tls = options.tls.without_relay();
         let tls = options.tls.clone();
@@ -159,12 +165,12 @@ impl Client {
         })
     }
 
-    /// The limit for one operation, all attempts together.
+    /// Returns the time limit for one operation, including all retries.
     pub fn timeout(&self) -> Duration {
         self.options.timeout
     }
 
-    /// A client with the same connections and another limit for one operation.
+    /// Returns a client that shares this client's connections, but uses `timeout` as the time limit for each operation.
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
             options: Options {
@@ -175,8 +181,9 @@ impl Client {
         }
     }
 
-    /// The same, but a change fails with [`Reason::NoSpace`](crate::Reason::NoSpace) while the MetaServers have no space. A session
-    /// would otherwise repeat it for ever, and the delete that makes room would wait behind it.
+    /// Returns a client whose changes fail with [`Reason::NoSpace`](crate::Reason::NoSpace) while the MetaServers are
+    /// out of space, if `fails_when_full` is set. A session would otherwise retry such a change forever, and block the
+    /// delete that could free space.
     #[doc(hidden)]
     pub fn failing_when_full(&self, fails_when_full: bool) -> Self {
         Self {
@@ -185,7 +192,7 @@ impl Client {
         }
     }
 
-    /// The same client for a gateway or a console, which serve HTTPS with these certificates.
+    /// Returns a client that also carries the certificates with which a gateway or console serves HTTPS.
     #[doc(hidden)]
     pub fn with_https(&self, https: Https) -> Self {
         let mut client = self.clone();
@@ -193,7 +200,7 @@ impl Client {
         client
     }
 
-    /// The same with another limit for the first attempt.
+    /// Returns a client that uses `limit` as the time limit for the first attempt of each operation.
     pub(super) fn with_attempt_timeout(&self, limit: Duration) -> Self {
         let mut client = self.clone();
         client.options.attempt_timeout = limit;
@@ -205,11 +212,11 @@ impl Client {
         self.inner.servers.addresses()
     }
 
-    /// The same client with another moment: [`Self::stat`], [`Self::list`] and all other reads of files and
-    /// directories show them as they were then. Changes happen in the present. Clones are cheap.
+    /// Returns a client that reads the file system as it was at `moment`. This affects [`Self::stat`], [`Self::list`]
+    /// and all other reads of files and directories. Changes still apply to the present. The call is cheap.
     ///
-    /// A file whose version of that moment was thinned out is shown in a later one: see [`Moment::stand_in`] and
-    /// [`Self::on_stand_in`].
+    /// The history discards short-lived versions early. If the version that a file had at `moment` was discarded, reads
+    /// return a later version instead: see [`Moment::stand_in`] and [`Self::on_stand_in`].
     pub fn at(&self, moment: Moment) -> Self {
         Self {
             moment,
@@ -217,8 +224,9 @@ impl Client {
         }
     }
 
-    /// Returns a client whose new snapshots wait only for the mounts that write in one tree. `directory` is the inode of its top.
-    /// Outside that tree, such a snapshot may lack changes that mounts have queued.
+    /// Returns a client for taking snapshots of one tree, whose top directory has the inode `directory`. Creating a
+    /// snapshot then waits only for the mounts that write in that tree. Outside the tree, the snapshot may miss changes
+    /// that mounts have queued.
     pub fn with_snapshots_of(&self, directory: u64) -> Self {
         Self {
             snapshot_of: Some(directory),
@@ -226,8 +234,8 @@ impl Client {
         }
     }
 
-    /// The same client for a gateway that acts for one of its users: the servers check the rights of `user`. They accept this
-    /// from the certificate of a gateway, and from a client in their own process.
+    /// Returns a client with which a gateway acts on behalf of `user`: the servers check that user's rights. The
+    /// servers allow this only for a client that has a gateway certificate or runs in their own process.
     pub fn acting_for(&self, user: &str) -> Self {
         Self {
             acts_for: user_value(user),
@@ -235,8 +243,9 @@ impl Client {
         }
     }
 
-    /// The same client for an S3 gateway whose buckets are in `root`. It judges a request by its key, so the servers let no
-    /// symbolic link lead into a bucket whose policy has a `Deny`.
+    /// Returns a client for an S3 gateway whose buckets are in the directory `root`. The gateway checks policies
+    /// against the object key alone, so a symbolic link could bypass them. The servers therefore refuse to follow a
+    /// link into a bucket whose policy contains a `Deny`.
     pub fn judged_by_key(&self, root: &str) -> Self {
         Self {
             by_key: Some(MetadataValue::from_bytes(format!("/{root}").as_bytes())),
@@ -244,8 +253,9 @@ impl Client {
         }
     }
 
-    /// The same client for a gateway whose user has these rights beside its own, because the policy or an ACL of a bucket allows the
-    /// request. They do not hold behind a symbolic link. The servers take two at most.
+    /// Returns a client for a gateway that adds `grants` to the user's own rights, because a bucket's policy or ACL
+    /// allows the request. The extra rights do not apply to paths reached through a symbolic link. The servers accept
+    /// at most two grants.
     pub fn with_rights_by_policy(&self, grants: &[Grant]) -> Self {
         let value = |grant: &Grant| MetadataValue::from_bytes(&grant.encode_to_vec());
         Self {
@@ -254,7 +264,8 @@ impl Client {
         }
     }
 
-    /// The same client for a gateway whose user may do only what `scope` allows, too. `None`: the user has all its rights.
+    /// Returns a client for a gateway that restricts its user: a request must be allowed both by the user's rights and
+    /// by `scope`. With `None`, only the user's rights count.
     pub fn within(&self, scope: Option<&Grants>) -> Self {
         let encoded = |scope: &Grants| {
             User {
@@ -269,7 +280,8 @@ impl Client {
         }
     }
 
-    /// The same client, whose files take a shortcut to this DataServer.
+    /// Returns a client that reads and writes the blocks of `data_server`, which runs in this process, without the
+    /// network where possible.
     pub fn with_local(&self, data_server: Arc<dyn LocalDataServer>) -> Self {
         Self {
             local: Some(data_server),
@@ -277,12 +289,12 @@ impl Client {
         }
     }
 
-    /// The shortcut to the DataServer at `address`.
+    /// Returns the in-process DataServer if its address is `address`.
     pub(crate) fn local(&self, address: &str) -> Option<&dyn LocalDataServer> {
         self.local.as_deref().filter(|local| local.address() == address)
     }
 
-    /// The same client, whose reads see every acknowledged change, whatever the servers' setting `reads` says.
+    /// Returns a client whose reads see every acknowledged change, regardless of the servers' `reads` setting.
     pub fn linearizable(&self) -> Self {
         Self {
             is_linearizable: true,
@@ -290,8 +302,9 @@ impl Client {
         }
     }
 
-    /// The same, and its reads pass the write leases of the last [`Session`](crate::Session) that it or a clone has opened. So they
-    /// lack what that session has queued.
+    /// Returns a client for a mount. Its reads are linearizable, but do not wait for the write leases of the mount's
+    /// own session, and so miss the changes that this session still has queued. The own session is the last
+    /// [`Session`](crate::Session) opened by the returned client or by a clone of it.
     pub fn for_mount(&self) -> Self {
         Self {
             session: Some(Arc::default()),
@@ -299,7 +312,8 @@ impl Client {
         }
     }
 
-    /// The same client, whose reads recall no write lease. So they may lack what mounts have queued, usually for 0.1 s.
+    /// Returns a client whose reads do not recall the write leases of mounts. Such reads may miss changes that mounts
+    /// still have queued, which are usually at most 0.1 s old.
     pub fn lagging(&self) -> Self {
         Self {
             may_lag: true,
@@ -307,8 +321,9 @@ impl Client {
         }
     }
 
-    /// The same client for a DataServer. `served` has the `position` in the last answer to its heartbeats. The client passes
-    /// over MetaServers whose state lacks that position.
+    /// Returns a client for a DataServer, which skips MetaServers whose state is older than what the DataServer has
+    /// already seen. `served` provides the `position` from the latest heartbeat response; a MetaServer's state must
+    /// include that position.
     pub fn for_data_server(&self, served: watch::Receiver<String>) -> Self {
         Self {
             served: Some(served),
@@ -322,7 +337,7 @@ impl Client {
             .for_each(|session| session.store(id, Ordering::Relaxed));
     }
 
-    /// A request that says who asks.
+    /// Wraps `message` in a gRPC request whose headers carry the caller's identity and this client's read options.
     pub(super) fn request<Q>(&self, message: Q) -> Request<Q> {
         let mut request = Request::new(message);
         let headers = request.metadata_mut();
@@ -368,8 +383,8 @@ impl Client {
         }
     }
 
-    /// Tells the operator why this client is refused: a mount can give its programs only a number. The users of a gateway get
-    /// their own answers.
+    /// Logs a "permission denied" error for the operator, because a mount can pass only an error number to its
+    /// programs. Logs nothing for a gateway that acts on behalf of a user, since that user receives the error message.
     pub(super) fn log_denial(&self, error: &Error) {
         let (Error::Denied(why), None) = (error, &self.acts_for) else {
             return;
@@ -382,7 +397,7 @@ impl Client {
         }
     }
 
-    /// The moment that this client reads.
+    /// Returns the point in time at which this client reads the file system. See [`Self::at`].
     pub fn moment(&self) -> Moment {
         self.moment
     }
@@ -399,7 +414,7 @@ impl Client {
         let slot = &answer;
         let attempt = |server| {
             let mut request = Request::from_parts(headers.clone(), Extensions::new(), message.clone());
-            // It may have been renewed since the first attempt.
+            // Set the token again, because it may have been renewed since the first attempt.
             self.show_token(request.metadata_mut());
             let sent = send(server, request);
             Box::pin(async move {
@@ -415,7 +430,7 @@ impl Client {
         answer.ok_or_else(|| missing_content("a call"))
     }
 
-    /// The metadata of all attempts of one operation.
+    /// Builds the gRPC headers that all attempts of one operation share.
     fn headers(&self, kind: OperationKind) -> Result<MetadataMap> {
         let (mut headers, _, ()) = self.request(()).into_parts();
         if kind == OperationKind::Write {
@@ -431,7 +446,7 @@ impl Client {
         &self.inner.unknown_calls
     }
 
-    /// The options that it was made with, for another client like it.
+    /// Returns this client's options, for example to create another client with the same settings.
     pub fn options(&self) -> &Options {
         &self.options
     }
@@ -449,7 +464,8 @@ impl Client {
         self.servers().learn(leader)
     }
 
-    /// Whether it is time to ask for the MetaServers. Counts as asked then.
+    /// Returns whether the list of MetaServers is due for a refresh. If it is, restarts the interval, so that only one
+    /// caller refreshes it.
     pub(super) fn members_are_due(&self, after_failure: bool) -> bool {
         let mut asked = self
             .inner
@@ -513,14 +529,14 @@ fn request_id() -> Result<MetadataValue<Ascii>> {
     MetadataValue::try_from(id.as_str()).map_err(|_| Error::InvalidArgument(format!("request id {id}")))
 }
 
-/// A token as metadata, which no log shows.
+/// Converts a token to a gRPC header value, marked as sensitive to keep it out of logs.
 fn token_value(token: &Token) -> Option<MetadataValue<Ascii>> {
     let mut value = MetadataValue::try_from(token.latest()).ok()?;
     value.set_sensitive(true);
     Some(value)
 }
 
-/// The name of a user as metadata, which are ASCII. `None` without a name.
+/// Converts a user name to a gRPC header value, escaping non-ASCII characters. Returns `None` for an empty name.
 fn user_value(name: &str) -> Option<MetadataValue<Ascii>> {
     let escaped: String = name.chars().flat_map(char::escape_default).collect();
     MetadataValue::try_from(escaped)

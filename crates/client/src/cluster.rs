@@ -1,4 +1,4 @@
-//! Operations on the cluster: its servers, its replicas, its upkeep.
+//! Administrative operations: inspecting and changing the cluster's servers, replication and background upkeep.
 
 use std::time::Duration;
 
@@ -26,18 +26,19 @@ use super::servers::Server;
 use super::{Error, Result};
 
 impl Client {
-    /// The mounts that have a session.
+    /// Lists the mounts that have an open session.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Returns [`Error::Denied`] if the user lacks the right, and [`Error::Unavailable`] if no MetaServer answers in
+    /// time.
     pub async fn mounts(&self) -> Result<Vec<Mount>> {
         Ok(rpc::list_mounts(self, ListMountsRequest {}).await?.mounts)
     }
 
-    /// Ends the session of a mount. It loses its locks, its leases and what it has not committed.
+    /// Ends the session of a mount. The mount loses its locks, its leases and its uncommitted changes.
     ///
     /// # Errors
-    /// [`Error::NotFound`](crate::Error::NotFound), and those of every request.
+    /// Returns [`Error::NotFound`](crate::Error::NotFound) if no session has this `id`.
     pub async fn end_mount(&self, id: u64) -> Result<()> {
         rpc::end_mount(self, EndMountRequest { id }).await.map(drop)
     }
@@ -45,7 +46,7 @@ impl Client {
     /// The MetaServers and DataServers of the cluster.
     ///
     /// # Errors
-    /// [`Error::Unavailable`].
+    /// Returns [`Error::Unavailable`] if no MetaServer answers in time.
     pub async fn cluster_info(&self) -> Result<ClusterInfo> {
         let answer = rpc::get_cluster_info(self, GetClusterInfoRequest {}).await?;
         answer
@@ -53,11 +54,11 @@ impl Client {
             .ok_or_else(|| missing_content("GetClusterInfo"))
     }
 
-    /// The replication state of the file at `path`. With an empty `path`: as many files as fit into one
-    /// answer, and the totals of all files.
+    /// Returns the replication state of the file at `path`. If `path` is empty, returns the totals for all files, and
+    /// the state of as many files as fit into one response.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (`path` is a directory).
+    /// Returns [`Error::NotFound`] if `path` does not exist, and [`Error::FailedPrecondition`] if it is a directory.
     pub async fn replication_info(&self, path: &str) -> Result<GetReplicationInfoResponse> {
         let request = GetReplicationInfoRequest {
             path: path.to_string(),
@@ -73,10 +74,11 @@ impl Client {
         rpc::heartbeat(self, heartbeat).await
     }
 
-    /// The same with only the blocks that have changed. `None`: the leader is too old for that.
+    /// Sends a DataServer's heartbeat with an incremental block report, which lists only the changed blocks. Returns
+    /// `None` if the leader's release does not support incremental reports.
     ///
     /// # Errors
-    /// Those of [`Self::heartbeat`].
+    /// Returns [`Error::InvalidArgument`] if the heartbeat has no id or no address.
     pub async fn report_blocks(&self, report: ReportBlocksRequest) -> Result<Option<ReportBlocksResponse>> {
         match rpc::report_blocks(self, report).await {
             Err(Error::Server {
@@ -90,7 +92,7 @@ impl Client {
     /// The leader and the followers. Asks one server after the other until one of them knows a leader.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when none knows a leader within the timeout.
+    /// Returns [`Error::Unavailable`] if no server names a leader within the timeout.
     pub fn leader(&self) -> BoxFuture<'_, Result<GetLeaderResponse>> {
         Box::pin(async move {
             self.call(OperationKind::Read, GetLeaderRequest {}, |server, request| {
@@ -123,7 +125,7 @@ impl Client {
         })
     }
 
-    /// The status of the MetaServer at `addr`, answered by that server itself. One attempt, at most `limit`.
+    /// Asks the MetaServer at `addr` for its own status. Makes a single attempt, and waits at most `limit`.
     ///
     /// # Errors
     /// [`Error::Unavailable`] when the server does not answer.
@@ -142,7 +144,8 @@ impl Client {
         })
     }
 
-    /// The metrics of the MetaServer at `addr`, in the text format of OpenMetrics. One attempt, at most `limit`.
+    /// Returns the metrics of the MetaServer at `addr` in the OpenMetrics text format. Makes a single attempt, and
+    /// waits at most `limit`.
     ///
     /// # Errors
     /// [`Error::Unavailable`] when the server does not answer.
@@ -154,8 +157,8 @@ impl Client {
         })
     }
 
-    /// The progress of the state verification of the MetaServer at `addr`. With `begin`, a verification
-    /// starts unless one is running. One attempt, at most `limit`.
+    /// Returns how far the MetaServer at `addr` has got in verifying its state. With `begin`, starts a verification
+    /// unless one is running. Makes a single attempt, and waits at most `limit`.
     ///
     /// # Errors
     /// [`Error::Unavailable`] when the server does not answer.
@@ -182,27 +185,32 @@ impl Client {
         }
     }
 
-    /// Checks the replicas of files. Returns one page; the leader answers.
+    /// Asks the leader to check the replicas of files, and returns one page of the results.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::InvalidArgument`].
+    /// Returns [`Error::NotFound`] if the path does not exist, and [`Error::InvalidArgument`] if the request is
+    /// malformed.
     pub async fn check_files(&self, request: CheckFilesRequest) -> Result<CheckFilesResponse> {
         rpc::check_files(self, request).await
     }
 
-    /// Gives the versions, the files of snapshots and the rest of the history at or below `path` a replication factor.
-    /// [`Client::set_replicas`] does that for a present file. Blocks that several files share lose replicas only if `path` is `/`.
+    /// Sets the replication factor of all history at or below `path`, including old versions and files in snapshots.
+    /// For a current file, use [`Client::set_replicas`]. Blocks that several files share lose replicas only if `path`
+    /// is `/`.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::Denied`], [`Error::Unavailable`]; [`Error::Server`] from a server of release 0.4.0.
+    /// Returns [`Error::NotFound`] if `path` does not exist, [`Error::Denied`] if the user lacks the right, and
+    /// [`Error::Server`] if the server runs release 0.4.0, which lacks this call.
     pub async fn set_past_replicas(&self, path: &str, replicas: u32) -> Result<()> {
         self.change_past_replicas(path, replicas, false).await
     }
 
-    /// Does what [`Client::set_past_replicas`] does, but gives no block a lower factor.
+    /// Raises the replication factor of all history at or below `path` to `replicas`. Unlike
+    /// [`Client::set_past_replicas`], it never lowers the factor of a block.
     ///
     /// # Errors
-    /// The errors of [`Client::set_past_replicas`].
+    /// Returns [`Error::NotFound`] if `path` does not exist, [`Error::Denied`] if the user lacks the right, and
+    /// [`Error::Server`] if the server runs release 0.4.0, which lacks this call.
     pub async fn raise_past_replicas(&self, path: &str, replicas: u32) -> Result<()> {
         self.change_past_replicas(path, replicas, true).await
     }
@@ -222,19 +230,23 @@ impl Client {
         }
     }
 
-    /// The scheme of erasure coding, its progress, and the schemes that the cluster can carry.
+    /// Returns the current erasure coding scheme, the progress of converting blocks to it, and the schemes that the
+    /// cluster is large enough for.
     ///
     /// # Errors
-    /// [`Error::Denied`], [`Error::Unavailable`]; [`Error::Server`] from a server of release 0.4.0.
+    /// Returns [`Error::Denied`] if the user lacks the right, and [`Error::Server`] if the server runs release 0.4.0,
+    /// which lacks this call.
     pub async fn erasure_coding(&self) -> Result<GetErasureCodingResponse> {
         rpc::get_erasure_coding(self, GetErasureCodingRequest {}).await
     }
 
-    /// Sets the scheme of erasure coding; `None`: replicas. The blocks follow in the background. It does not check whether the
-    /// scheme survives less than the replicas.
+    /// Sets the erasure coding scheme, or switches to plain replication if `scheme` is `None`. The servers convert
+    /// existing blocks in the background. This call does not check whether the scheme tolerates fewer failures than
+    /// replication does.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`]: the cluster cannot carry it. Those of [`Client::erasure_coding`].
+    /// Returns [`Error::FailedPrecondition`] if the cluster cannot support the scheme, [`Error::Denied`] if the user
+    /// lacks the right, and [`Error::Server`] if the server runs release 0.4.0.
     pub async fn set_erasure_coding(&self, scheme: Option<Scheme>) -> Result<()> {
         let scheme = scheme.map(|scheme| scheme.to_string()).unwrap_or_default();
         rpc::set_erasure_coding(self, SetErasureCodingRequest { scheme })
@@ -242,36 +254,39 @@ impl Client {
             .map(drop)
     }
 
-    /// Makes encryption at rest a rule of the cluster, or ends that rule.
+    /// Sets whether the cluster requires all its servers to be encrypted at rest.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`]: a server is not encrypted. Those of [`Client::erasure_coding`].
+    /// Returns [`Error::FailedPrecondition`] if a server is not encrypted, [`Error::Denied`] if the user lacks the
+    /// right, and [`Error::Server`] if the server's release lacks this call.
     pub async fn require_encryption(&self, required: bool) -> Result<()> {
         let request = minfs_proto::admin::RequireEncryptionRequest { required };
         rpc::require_encryption(self, request).await.map(drop)
     }
 
-    /// The state of the leader's upkeep: DataServers, garbage, repairs.
+    /// Returns the status of the leader's background work: the DataServers, garbage collection and repairs.
     ///
     /// # Errors
-    /// [`Error::Unavailable`].
+    /// Returns [`Error::Unavailable`] if the leader does not answer in time.
     pub async fn upkeep(&self) -> Result<GetUpkeepResponse> {
         rpc::get_upkeep(self, GetUpkeepRequest {}).await
     }
 
-    /// How many bytes of each block belong to a file. For DataServers and administrators.
+    /// Returns, for each block, how many of its bytes belong to a file. This call is for DataServers and
+    /// administrators.
     ///
     /// # Errors
-    /// [`Error::Unavailable`], [`Error::InvalidArgument`] (more than 4,096 blocks).
+    /// Returns [`Error::InvalidArgument`] for more than 4,096 blocks, and [`Error::Unavailable`] if no MetaServer
+    /// answers in time.
     pub async fn block_sizes(&self, block_ids: Vec<u64>) -> Result<Vec<BlockSize>> {
         let answer = rpc::get_block_sizes(self, GetBlockSizesRequest { block_ids });
         Ok(answer.await?.sizes)
     }
 
-    /// Allows the deletes that upkeep holds back now. Returns their number.
+    /// Approves the block deletions that the leader is holding back as suspicious. Returns the number of blocks.
     ///
     /// # Errors
-    /// [`Error::Unavailable`].
+    /// Returns [`Error::Unavailable`] if the leader does not answer in time.
     pub async fn allow_mass_delete(&self) -> Result<u64> {
         let answer = rpc::allow_mass_delete(self, AllowMassDeleteRequest {});
         Ok(answer.await?.blocks)
@@ -281,8 +296,8 @@ impl Client {
     /// cluster.
     ///
     /// # Errors
-    /// [`Error::NotFound`] (no such DataServer), [`Error::FailedPrecondition`] (it takes blocks already, or
-    /// has not reported yet).
+    /// Returns [`Error::NotFound`] for an unknown DataServer, and [`Error::FailedPrecondition`] if the DataServer
+    /// already accepts blocks or has not reported its blocks yet.
     pub async fn admit_data_server(&self, name: &str) -> Result<()> {
         let request = AdmitDataServerRequest {
             data_server: name.to_owned(),
@@ -296,7 +311,8 @@ impl Client {
     /// carried out. A repeated request changes nothing.
     ///
     /// # Errors
-    /// [`Error::NotFound`] (no such member), [`Error::FailedPrecondition`]: the message names what is in the way.
+    /// Returns [`Error::NotFound`] for an unknown member, and [`Error::FailedPrecondition`] if the change is not
+    /// possible at present. The message explains why.
     pub async fn change_members(&self, request: ChangeMembersRequest) -> Result<()> {
         rpc::change_members(self, request).await.map(drop)
     }
@@ -305,7 +321,8 @@ impl Client {
     /// [`Self::upkeep`] shows when it is carried out. A repeated request changes nothing.
     ///
     /// # Errors
-    /// [`Error::NotFound`] (no such DataServer), [`Error::FailedPrecondition`]: the message names what is in the way.
+    /// Returns [`Error::NotFound`] for an unknown DataServer, and [`Error::FailedPrecondition`] if the change is not
+    /// possible at present. The message explains why.
     pub async fn change_data_server(&self, name: &str, change: Change) -> Result<String> {
         let request = ChangeDataServerRequest {
             data_server: name.to_owned(),
@@ -316,17 +333,18 @@ impl Client {
             .map(|answer| answer.id)
     }
 
-    /// Says what would be unavailable or less safe without a MetaServer or DataServer. Returns one page.
+    /// Reports what would become unavailable or lose redundancy if a given MetaServer or DataServer stopped. Returns
+    /// one page of the results.
     ///
     /// # Errors
-    /// [`Error::NotFound`].
+    /// Returns [`Error::NotFound`] if the server is unknown.
     pub async fn check_stop(&self, request: CheckStopRequest) -> Result<CheckStopResponse> {
         rpc::check_stop(self, request).await
     }
 
-    /// Learns the present MetaServers from `server`, in the background and at most once in [`MEMBERS_INTERVAL`]. So the
-    /// client goes on when all the servers that it was given have been replaced. After a failure it asks sooner: the next
-    /// server may stop, too. From then on the leader is asked first.
+    /// Asks `server` for the current list of MetaServers, in the background and at most once per [`MEMBERS_INTERVAL`].
+    /// This keeps the client working even after all of its initial servers have been replaced. After a failure the
+    /// interval is shorter, because the next server may stop, too. Later requests go to the reported leader first.
     pub(super) fn follow_members(&self, server: &Server, after_failure: bool) {
         let options = self.options();
         if options.pinned || options.legacy_server || !self.members_are_due(after_failure) {
@@ -341,7 +359,7 @@ impl Client {
                 for member in leader.iter().chain(&followers) {
                     client.servers().learn(&host_port(member));
                 }
-                // From a follower, a request takes one more step.
+                // Prefer the leader, because a request to a follower takes one more network hop.
                 let leader = leader.and_then(|leader| client.servers().learn(&host_port(&leader)));
                 if let Some(leader) = leader
                     && client.servers().get(leader).connect().await

@@ -1,4 +1,5 @@
-//! Tells the MetaServers about the problems and the directories of another server, so that `minfs cluster` shows them.
+//! Lets a server process report its condition (its problems and its local directories) to the MetaServers, so that
+//! `minfs cluster` can show it.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,14 +10,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Client;
 
-/// The time between two looks at the condition, and the limit of a report.
+/// How often the server's condition is checked. This is also the timeout for sending a report.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// An unchanged report is repeated so often. The MetaServers forget it after 10 s.
+/// How often an unchanged report is sent again. The MetaServers forget a report after 10 s.
 const REPEAT: Duration = Duration::from_secs(3);
 
 impl Client {
-    /// Tells each MetaServer that this client knows, and ignores those that do not answer.
+    /// Sends `condition` to every known MetaServer, and ignores failures.
     fn report_condition(&self, reporter: u64, condition: Condition) -> BoxFuture<'_, ()> {
         let condition = Some(condition);
         let request = ReportConditionRequest { reporter, condition };
@@ -36,8 +37,8 @@ impl Client {
         })
     }
 
-    /// For servers. Reports their condition once. The returned future reports it whenever it changes, and regularly while it is not
-    /// empty.
+    /// Reports a server's condition to the MetaServers, and returns a future that keeps reporting it. The future sends
+    /// a report whenever the condition changes, and repeats the report regularly while the condition is not empty.
     #[doc(hidden)]
     pub async fn start_reporting(
         &self,

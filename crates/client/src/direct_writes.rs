@@ -1,6 +1,7 @@
-//! Sends blocks and shards to DataServers without gRPC. [`minfs_proto::direct_writes`] has the format.
+//! Sends blocks and shards to DataServers without gRPC. [`minfs_proto::direct_writes`] defines the wire format.
 //!
-//! Clients use it, and so do DataServers that forward a block. The callers have the time limits of a write, and its retries.
+//! Clients use this module, and so do DataServers that forward a block. The caller is responsible for the timeouts and
+//! retries of a write.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, ErrorKind, IoSlice};
@@ -21,10 +22,10 @@ use tonic::Status;
 /// Limit for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Connections without requests are used again for this long. The server keeps them longer.
+/// How long an idle connection may still be reused. The server keeps idle connections open for longer than this.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// The most pieces of one write to the socket.
+/// The maximum number of buffers in one vectored write to the socket.
 const PIECES: usize = 4;
 
 /// The connections that wait for their next request, by address.
@@ -35,7 +36,7 @@ type Idle = HashMap<String, Vec<(Watched, Instant)>>;
 pub struct DirectWrites {
     tls: Tls,
     idle: Arc<Mutex<Idle>>,
-    /// These did not know direct writes a moment ago.
+    /// The DataServers that recently turned out not to support direct writes.
     old: OldServers,
 }
 
@@ -48,7 +49,7 @@ pub struct DirectWrite<'w> {
 }
 
 impl DirectWrites {
-    /// Opens no connection yet.
+    /// Creates an empty connection pool. Connections are opened on demand.
     pub fn new(tls: Tls) -> Self {
         DirectWrites {
             tls,
@@ -61,7 +62,7 @@ impl DirectWrites {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A waiting connection that the server has not closed.
+    /// Takes an idle connection to `addr` from the pool, skipping connections that the server has closed.
     fn waiting(&self, addr: &str) -> Option<Watched> {
         let mut idle = self.idle();
         idle.retain(|_, streams| {
@@ -73,10 +74,10 @@ impl DirectWrites {
             .find_map(|(mut stream, _)| stream.read_u8().now_or_never().is_none().then_some(stream))
     }
 
-    /// A connection to the DataServer at `addr`. `None`: it takes blocks only through gRPC.
+    /// Returns a connection to the DataServer at `addr`, or `None` if that DataServer accepts blocks only through gRPC.
     ///
     /// # Errors
-    /// `UNAVAILABLE`: it cannot be reached.
+    /// Returns `UNAVAILABLE` if the DataServer cannot be reached.
     pub async fn connect<'w>(&'w self, addr: &'w str) -> Result<Option<DirectWrite<'w>>, Status> {
         if self.old.contains(addr) {
             return Ok(None);
@@ -106,18 +107,19 @@ impl DirectWrites {
         }))
     }
 
-    /// Makes the next write to `addr` try a direct one again. A server that was killed looks like an old one for a moment.
+    /// Forgets that `addr` seemed not to support direct writes, so that the next write tries again. A server that was
+    /// just killed can be mistaken for a server of an old release.
     pub fn forget(&self, addr: &str) {
         self.old.remove(addr);
     }
 }
 
 impl DirectWrite<'_> {
-    /// Sends a block that `metadata` declares, and waits for the answer. The block is complete when `pieces` end; an error among
-    /// them cancels the write. `moved` notes each sign of progress.
+    /// Sends the block that `metadata` describes, and waits for the response. The block is complete when the stream
+    /// `pieces` ends; an error in the stream cancels the write. Every sign of progress is recorded in `moved`.
     ///
     /// # Errors
-    /// What the call `WriteBlock` would return, or the error of `pieces`.
+    /// Returns the status that the gRPC call `WriteBlock` would return, or the error that `pieces` yielded.
     pub async fn send(
         mut self,
         metadata: &WriteBlockMetadata,
@@ -135,7 +137,7 @@ impl DirectWrite<'_> {
                     // The server may have said why it has closed the connection.
                     Err(error) => return Err(answer.await.err().unwrap_or_else(|| broken(error))),
                 },
-                // Only a failure comes so early.
+                // A response that arrives before the whole block was sent can only be a failure.
                 early = &mut answer => return early.map(|response| WriteBlockResponse { success: false, ..response }),
             }
         };
@@ -150,7 +152,8 @@ fn broken(error: io::Error) -> Status {
     Status::unavailable(error.to_string())
 }
 
-/// The outer error is that of `pieces`.
+/// Sends the header, the data and the commit marker of a block. The outer error comes from `pieces`, and the inner
+/// error from the socket.
 async fn send_request(
     writer: &mut (impl AsyncWrite + Unpin),
     metadata: &WriteBlockMetadata,
@@ -159,7 +162,7 @@ async fn send_request(
 ) -> Result<io::Result<()>, Status> {
     let mut queue = VecDeque::from([Bytes::from(head(metadata))]);
     loop {
-        // What is ready goes out together, and nothing waits for what is not.
+        // Collect the pieces that are ready into one write, but flush the queue before waiting for another piece.
         let ready = (queue.len() < PIECES).then(|| pieces.next().now_or_never());
         let piece = match ready.flatten() {
             Some(piece) => piece,
@@ -176,7 +179,7 @@ async fn send_request(
     }
 }
 
-/// Empties the queue.
+/// Writes all buffers in `queue` to the socket, and flushes it.
 async fn write_all(
     writer: &mut (impl AsyncWrite + Unpin),
     queue: &mut VecDeque<Bytes>,

@@ -48,7 +48,7 @@ impl Source {
 #[derive(Deserialize)]
 struct Registration {
     addr: String,
-    /// If `addr` is only for old clients.
+    /// The address for current clients. It is present if `addr` serves only old clients.
     new_addr: Option<String>,
     #[serde(default)]
     is_leader: bool,

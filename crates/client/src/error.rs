@@ -28,7 +28,7 @@ pub enum Error {
     /// parent, too few DataServers, …
     #[error("{0}")]
     FailedPrecondition(String),
-    /// The user may not do this, or the servers do not know who asks.
+    /// The user lacks the right for this request, or the servers could not authenticate the user.
     #[error("{0}")]
     Denied(String),
     /// No server accepted the request within the timeout. Nothing happened; a retry is safe.
@@ -58,7 +58,7 @@ impl From<Refusal> for Error {
 }
 
 impl Error {
-    /// Converts a final answer of a server.
+    /// Converts a gRPC status that will not be retried into an `Error`.
     pub(super) fn answer(status: &Status) -> Self {
         let message = match status.message() {
             "" => status.code().description(),
@@ -111,13 +111,13 @@ impl Error {
             .and_then(|(code, message)| Reason::of(code, message))
     }
 
-    /// What the refusal says besides its reason.
+    /// Returns the detailed cause of a refusal, if its message identifies one.
     pub(crate) fn refusal_cause(&self) -> Option<Cause<'_>> {
         self.refusal()
             .and_then(|(code, message)| Cause::of_text(code, message))
     }
 
-    /// The code and the wording that identify a refusal.
+    /// Returns the status code and the message if this error is a refusal by the servers.
     fn refusal(&self) -> Option<(Code, &str)> {
         match self {
             Error::NotFound(message) => Some((Code::NotFound, message)),

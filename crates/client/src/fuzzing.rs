@@ -10,7 +10,7 @@ type Target = fn(&[u8]);
 /// All targets, by name.
 pub const TARGETS: [(&str, Target); 1] = [("local_name", local_name)];
 
-/// Escaping and its reverse are inverse to each other, in both directions.
+/// Checks that `escape` and `unescape` are inverses of each other, in both directions.
 fn local_name(data: &[u8]) {
     let local = OsStr::from_bytes(data);
     let escaped = escape(local);

@@ -1,11 +1,15 @@
-//! Gathers questions: those that come while a call is under way go out together in the next call.
+//! Batches requests: those that arrive while a call is in flight are sent together in the next call. The code calls
+//! each batched request a *question*.
 //!
-//! A single question is sent at once, so nobody waits for a timer. The busier the servers are, the more questions share a
-//! call. Another call begins only when those that wait fill it: two half full ones would cost the servers nearly twice as
-//! much.
+//! A lone question is sent immediately, without a timer. The slower the servers respond, the larger the batches become.
+//! An additional concurrent call starts only when the waiting questions fill it, because two half-full calls would cost
+//! the servers nearly twice as much as one full call.
 //!
-//! Invariants: each question is sent once, and gets its own answer. A caller that stops waiting does not disturb the others;
-//! if its question was not sent yet, it is left out. A call ends when nobody waits for it any more.
+//! Invariants:
+//!
+//! - Each question is sent once, and gets its own answer.
+//! - A caller that stops waiting does not affect other callers. Its question is dropped if it has not been sent yet.
+//! - A call is cancelled when all its callers have stopped waiting.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,19 +18,20 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
-/// What fits into a call, and how many calls are under way at once.
+/// The size limits of a batch, and the maximum number of concurrent calls.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     pub(crate) calls: usize,
-    /// Questions of one call.
+    /// The maximum number of questions in one call.
     pub(crate) questions: usize,
-    /// Bytes of one call. A single larger question gets a call of its own.
+    /// The maximum number of bytes in one call. A single larger question is sent in a call of its own.
     pub(crate) bytes: usize,
-    /// After this time, further calls stop waiting for a slow one. `None`: they wait until it ends.
+    /// How long the next batch waits for a slow call before it is sent anyway. With `None`, it waits until that call
+    /// ends.
     pub(crate) patience: Option<Duration>,
 }
 
-/// Questions of the type `Q` to one place, and their answers of the type `A`.
+/// Batches questions of type `Q` for one destination, and hands each answer of type `A` to its caller.
 #[derive(Debug)]
 pub(crate) struct Gather<Q, A> {
     limits: Limits,
@@ -66,9 +71,9 @@ impl<Q: Send + 'static, A: Send + 'static> Gather<Q, A> {
         }
     }
 
-    /// Returns the answer to `question`, which takes `bytes` in a call. `send` makes a call: it gets several questions, and
-    /// returns their answers in the same order. `None`: the call ended without an answer, because its runtime stops or it
-    /// panicked.
+    /// Adds `question`, whose size is `bytes`, to the next batch, and returns its answer. `send` makes the call for a
+    /// batch, and must return the answers in the order of the questions. Returns `None` if the call panics or its
+    /// runtime shuts down.
     pub(crate) async fn ask<F>(&self, question: Q, bytes: usize, send: F) -> Option<A>
     where
         F: Fn(Vec<Q>) -> BoxFuture<'static, Vec<A>> + Send + 'static,
@@ -86,7 +91,8 @@ impl<Q: Send + 'static, A: Send + 'static> Gather<Q, A> {
             begins
         };
         if begins {
-            // A task of its own, so that the call goes on when this caller stops waiting.
+            // Make the call in a separate task, so that it continues for the other callers if this caller stops
+            // waiting.
             let calls = Calls {
                 state: self.state.clone(),
                 ended: false,
@@ -97,7 +103,8 @@ impl<Q: Send + 'static, A: Send + 'static> Gather<Q, A> {
                 let _ = all_asked.await;
                 calls.await;
             });
-            // The caller's task may have more questions. Another thread would begin the call without them.
+            // Yield before releasing the new task, because the caller's task may be about to add more questions.
+            // Otherwise another thread could start the call without them.
             tokio::task::yield_now().await;
             drop(asked);
         }
@@ -147,14 +154,15 @@ async fn answer_all<A>(call: BoxFuture<'static, Vec<A>>, mut callers: Vec<onesho
     }
 }
 
-/// Counts as a call under way until no question waits.
+/// Occupies one of the slots for concurrent calls, until no question is left to send.
 struct Calls<Q, A> {
     state: Arc<Mutex<State<Q, A>>>,
     ended: bool,
 }
 
 impl<Q, A> Calls<Q, A> {
-    /// Lets others ask that are ready to run, on this thread or on another one. Then their questions share the next call.
+    /// Yields until other runnable tasks, on any thread, stop adding questions, so that their questions join the next
+    /// batch.
     async fn others_asked(&self) {
         let waiting = || lock(&self.state).waiting.len();
         let mut before = waiting();
@@ -168,7 +176,8 @@ impl<Q, A> Calls<Q, A> {
         }
     }
 
-    /// The questions of the next call. If there are none, or not enough for another call, this does not count any more.
+    /// Takes the next batch from the queue. Returns an empty batch and releases this call slot if no question is
+    /// waiting, or if another call is running and the batch would not be full.
     fn next(&mut self, limits: Limits) -> Vec<(Q, oneshot::Sender<A>)> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         let mut state = lock(&self.state);
@@ -199,7 +208,8 @@ impl<Q, A> Drop for Calls<Q, A> {
         }
         let mut state = lock(&self.state);
         state.calls -= 1;
-        // `send` panicked, or the runtime stops. Nobody else would answer these.
+        // `send` panicked, or the runtime is shutting down. If no other call is left to answer the waiting questions,
+        // drop them so that their callers wake up.
         if state.calls == 0 {
             state.waiting.clear();
         }

@@ -1,4 +1,5 @@
-//! The grants of a user as a file has them: `{ /photos: write }`. And the changes that give a user those.
+//! A user's grants in the form that configuration files use, such as `{ /photos: write }`, and the changes that give an
+//! existing user exactly these grants.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +9,12 @@ use minfs_proto::limits::MAX_GRANTS;
 use minfs_proto::path::CleanPath;
 use serde::{Deserialize, Serialize};
 
-/// Rights by clean paths.
+/// A map from normalized absolute paths to the right that applies at and below each path.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<String, String>", into = "BTreeMap<String, String>")]
 pub struct Grants(BTreeMap<String, Right>);
 
-/// What people call a right.
+/// Returns the name of a right as users write it: `read`, `write` or `administer`.
 pub fn word(right: Right) -> &'static str {
     match right {
         Right::Read => "read",
@@ -56,7 +57,7 @@ impl From<Grants> for BTreeMap<String, String> {
     }
 }
 
-/// At each path the highest right counts.
+/// Merges several sets of grants, keeping the highest right for each path.
 impl<'g> FromIterator<&'g Grants> for Grants {
     fn from_iter<T: IntoIterator<Item = &'g Grants>>(all: T) -> Self {
         let mut sum = BTreeMap::new();
@@ -69,12 +70,12 @@ impl<'g> FromIterator<&'g Grants> for Grants {
 }
 
 impl Grants {
-    /// All rights everywhere. As a limit, it leaves a user all that it has.
+    /// Returns grants that allow everything on every path. Used as a scope, they do not restrict a user at all.
     pub fn everything() -> Grants {
         Grants([("/".to_owned(), Right::Administer)].into())
     }
 
-    /// Whether it gives nothing.
+    /// Returns whether there are no grants.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -104,7 +105,7 @@ impl Grants {
         new.into_iter().map(Change::Grant)
     }
 
-    /// The changes that take its grants at other paths away.
+    /// Returns the changes that revoke the grants of `user` at all paths that are not in this set.
     pub fn revokes<'a>(&'a self, user: &'a User) -> impl Iterator<Item = Change> + 'a {
         let others = user
             .grants

@@ -1,8 +1,9 @@
-//! Tells a DataServer that hangs from one that is slow. Writers of blocks use it: the client, and DataServers that forward.
+//! Distinguishes a hanging DataServer from a slow DataServer. The client uses this module, and so do DataServers that
+//! forward blocks.
 //!
-//! The duration of a transfer does not show the difference. So a writer that waits sends gRPC health checks, on a
-//! connection without block data. A DataServer hangs if it does not answer in time, or says `NOT_SERVING`. Every other
-//! answer counts as a sign of life, also the error of a DataServer that knows no health checks.
+//! The duration of a transfer does not show the difference. So a waiting writer sends gRPC health checks on a separate
+//! connection that carries no block data. A DataServer hangs if it does not answer in time, or answers `NOT_SERVING`.
+//! Any other answer shows that it is alive, even the error from a DataServer that does not implement health checks.
 //!
 //! Invariant: the result is only a hint. Callers use it to choose between DataServers, never to fail a write.
 
@@ -24,16 +25,17 @@ pub const PROCESS: &str = "";
 /// The health service of the disk. It is `NOT_SERVING` while the disk has flushed nothing for [`SILENCE`] and a write waits.
 pub const DISK: &str = "minfs.disk";
 
-/// The time before the first health check, and between two of them. Most writes end before.
+/// The delay before the first health check, and between further checks. Most writes finish before the first check.
 pub const INTERVAL: Duration = Duration::from_millis(250);
-/// How long an answer may take.
+/// How long a DataServer may take to answer a health check.
 pub const SILENCE: Duration = Duration::from_millis(750);
-/// How long a DataServer that hangs is watched. The leader places no blocks on it by then.
+/// How long the detector keeps checking a hanging DataServer. By the end of this time, the leader has stopped placing
+/// blocks on it.
 const WATCHED: Duration = Duration::from_secs(60);
-/// The most DataServers that are remembered.
+/// The maximum number of DataServers whose state is remembered.
 const MAX_SERVERS: usize = 4096;
 
-/// Knows which DataServers hang. Clones share that.
+/// Tracks which DataServers hang. Clones share their state.
 #[derive(Debug, Clone)]
 pub struct HangDetector {
     channels: Channels,
@@ -44,7 +46,8 @@ pub struct HangDetector {
 #[derive(Debug, Default)]
 struct Server {
     hangs: AtomicBool,
-    /// When it answered last. The lock is held during a check, so that concurrent writes share it.
+    /// When the DataServer last answered. The lock is held during a health check, so that concurrent writes share one
+    /// check.
     answered: tokio::sync::Mutex<Option<Instant>>,
 }
 
@@ -105,8 +108,9 @@ impl HangDetector {
         false
     }
 
-    /// Returns when some of these DataServers hang, and fewer than `needed` of the others can be reached. Returns all that do not
-    /// work. If all hang, the fault is probably here.
+    /// Completes when at least one of these DataServers hangs and fewer than `needed` are working, and returns the
+    /// addresses that are not working. Does not complete while all of them hang, because the fault is then probably on
+    /// the client's side.
     pub(crate) async fn until_too_few(&self, addresses: &[String], needed: usize) -> Vec<String> {
         loop {
             sleep(SILENCE).await;
@@ -135,7 +139,9 @@ impl HangDetector {
         server.hangs.store(false, Ordering::Relaxed);
     }
 
-    /// One health check. A connection that fails is no hang: the write fails, too. Nor is an answer that waits behind data.
+    /// Sends one health check, and returns `false` if the DataServer hangs. A failed connection does not count as a
+    /// hang, because the write fails by itself. Neither does a late answer while data is still flowing to that
+    /// DataServer.
     async fn ask(&self, addr: &str) -> bool {
         let link = Link::to(addr);
         match timeout(SILENCE, self.is_serving(addr)).await {
@@ -144,7 +150,7 @@ impl HangDetector {
         }
     }
 
-    /// How long a DataServer takes to pass a health check. `None`: it does not.
+    /// Measures how long a DataServer takes to pass a health check. Returns `None` if the check fails or times out.
     pub(crate) async fn time_of_answer(&self, addr: &str) -> Option<Duration> {
         let began = Instant::now();
         timeout(SILENCE * 4, self.is_serving(addr))
@@ -153,7 +159,7 @@ impl HangDetector {
             .then(|| began.elapsed())
     }
 
-    /// `None`: it cannot be reached.
+    /// Returns whether the DataServer reports itself as healthy, or `None` if it cannot be reached.
     async fn is_serving(&self, addr: &str) -> Option<bool> {
         let (mut health, service) = (
             HealthClient::new(self.channels.get(addr).ok()?),

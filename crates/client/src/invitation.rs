@@ -1,8 +1,9 @@
-//! Invitations: one text with all that a person needs on another machine. It has the addresses of a site, its CA, and a token.
+//! Invitations: a single text with everything that a person needs to connect another machine, namely the site's
+//! addresses, its CA certificate and a token.
 //!
-//! `minfs user invite` and the console make one with [`Client::entrance`] and [`Client::invite`]. `minfs connect` reads it with
-//! [`parse`]. People send it by mail or chat, which wrap, indent and quote its lines. So it is one word with a mark at each end, and
-//! a checksum tells whether it has arrived whole.
+//! `minfs user invite` and the console create invitations with [`Client::entrance`] and [`Client::invite`].
+//! `minfs connect` reads them with [`parse`]. Mail and chat programs wrap, indent and quote lines. An invitation is
+//! therefore one word with a marker at each end, and includes a checksum to detect damage.
 
 use std::io::ErrorKind;
 
@@ -20,10 +21,10 @@ use crate::{Client, Error, Result};
 /// How the text of an invitation begins.
 pub const BEGINNING: &str = "minfs-invitation:";
 
-/// How it ends.
+/// The character that ends the text of an invitation.
 pub const END: char = '.';
 
-/// The text of an invitation. It is a secret.
+/// Encodes an invitation as text. The text contains a token, so keep it secret.
 pub fn text(invitation: &Invitation) -> String {
     let mut bytes = invitation.encode_to_vec();
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
@@ -33,7 +34,8 @@ pub fn text(invitation: &Invitation) -> String {
 /// Reads the first invitation in a text.
 ///
 /// # Errors
-/// [`Error::InvalidArgument`]: there is none, or it is damaged. The message has nothing of the text.
+/// Returns [`Error::InvalidArgument`] if the text contains no invitation, or a damaged one. The message never quotes
+/// the secret text.
 pub fn parse(text: &str) -> Result<Invitation> {
     let wrong = |why: &str| Error::InvalidArgument(why.to_owned());
     let word = String::from_iter(text.chars().filter(|c| !c.is_whitespace() && *c != '>'));
@@ -53,14 +55,16 @@ pub fn parse(text: &str) -> Result<Invitation> {
 }
 
 impl Client {
-    /// How other machines reach this site.
+    /// Returns the addresses and the CA certificate with which other machines can connect to this site.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`]: the site has no TLS. [`Error::Unavailable`] and [`Error::Denied`]: no MetaServer answers.
+    /// Returns [`Error::FailedPrecondition`] if the site does not use TLS, and [`Error::Unavailable`] or
+    /// [`Error::Denied`] if no MetaServer returns its status.
     pub fn entrance(&self) -> BoxFuture<'_, Result<Entrance>> {
         Box::pin(async move {
             let (statuses, tls) = (Statuses::of_members(self, None).await, &self.options().tls);
-            // In a cluster, each DataServer could report an entrance, and lead people to another site.
+            // Trust reported connection details only from a standalone server. In a cluster, any DataServer could
+            // report false addresses, and so direct people to another site.
             let is_single = tls.mode() == Mode::Off || tls.has_relay();
             let reported = statuses
                 .answered()
@@ -70,7 +74,7 @@ impl Client {
             }
             let Some(dir) = tls.dir().filter(|_| tls.mode() != Mode::Off) else {
                 if let (None, Some(first)) = (statuses.answered().next(), self.addresses().first()) {
-                    // It says why.
+                    // No server answered. Ask one again to get an error that explains why.
                     self.node_status(first, self.timeout()).await?;
                 }
                 let why = "other machines cannot connect to this site with TLS: start `minfs server` with --network, or secure the cluster";
@@ -101,10 +105,11 @@ impl Client {
         })
     }
 
-    /// Makes a token for `user`, and an invitation with it. Also returns the id of the token's key: deleting it ends the access.
+    /// Creates a token for `user`, and an invitation that contains it. Also returns the id of the access key behind the
+    /// token; deleting that key revokes the invitation.
     ///
     /// # Errors
-    /// Those of [`Self::add_token`].
+    /// Fails if the user does not exist, has too many keys, or the caller may not create keys for that user.
     pub async fn invite(&self, user: &str, entrance: Entrance) -> Result<(Invitation, String)> {
         let (token, key) = self.add_token(user).await?;
         let (entrance, token) = (Some(entrance), token.to_string());

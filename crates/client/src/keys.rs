@@ -1,4 +1,8 @@
-//! Access keys, for the programs that act for users: the S3 gateway and the console.
+//! Looks up the secret and the user of an access key. The S3 gateway and the console use this module to authenticate
+//! the users on whose behalf they act.
+//!
+//! Begin with the trait [`Keys`], and with [`ClusterKeys`], which asks the MetaServers. The submodules `temporary` and
+//! `membership` implement temporary keys and the records of single sign-on.
 
 mod membership;
 mod temporary;
@@ -22,9 +26,10 @@ use crate::{Client, Error};
 /// An access key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
-    /// What requests are signed with.
+    /// The secret with which requests are signed.
     pub secret: String,
-    /// The user who makes the requests. The MetaServers check what this user may do, and the history of files names it.
+    /// The user that the key belongs to. The MetaServers check this user's rights, and the history records this user as
+    /// the author of changes.
     pub user: String,
 }
 
@@ -39,9 +44,10 @@ impl std::fmt::Debug for Key {
 /// An access key, and which of its user's rights it has.
 #[derive(Debug, Clone)]
 pub struct ScopedKey {
-    /// Its secret and its user.
+    /// The key's secret and user.
     pub key: Key,
-    /// For [`Client::within`]. `None`: it has all of them.
+    /// The grants that restrict the key, to be passed to [`Client::within`]. With `None`, the key has all rights of its
+    /// user.
     pub scope: Option<Arc<Grants>>,
 }
 
@@ -59,12 +65,12 @@ impl std::ops::Deref for ScopedKey {
     }
 }
 
-/// All access keys. Each request asks for its key, so an implementation remembers what is expensive to find.
+/// A source of access keys. Every request looks up its key, so an implementation should cache expensive lookups.
 pub trait Keys: Send + Sync {
-    /// Finds a key that has all rights of its user. `None`: there is no such key.
+    /// Looks up a key that has all rights of its user. Returns `None` if the key is unknown or restricted.
     fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, crate::Result<Option<Key>>>;
 
-    /// Finds any key, also one of single sign-on that has only some rights of its user.
+    /// Looks up any key, including a single sign-on key that has only some of its user's rights.
     fn find_scoped<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, crate::Result<Option<ScopedKey>>> {
         self.find(access_key)
             .map(|found| Ok(found?.map(ScopedKey::from)))
@@ -82,15 +88,15 @@ pub struct OneKey {
 /// The environment variables with an access key and its secret.
 pub const VARIABLES: [&str; 2] = ["MINFS_ACCESS_KEY", "MINFS_SECRET_KEY"];
 
-/// The same as MinIO names them.
+/// The environment variables that MinIO uses for an access key and its secret.
 pub const MINIO_VARIABLES: [&str; 2] = ["MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"];
 
-/// An access key as its owner has it.
+/// The credentials that the owner of an access key holds: the key's id and its secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AccessKey {
-    /// Its name.
+    /// The access key id.
     pub id: String,
-    /// What requests are signed with.
+    /// The secret with which requests are signed.
     pub secret: String,
 }
 
@@ -103,10 +109,11 @@ impl std::fmt::Debug for AccessKey {
 }
 
 impl AccessKey {
-    /// The key in two environment variables. With `_FILE` at its end, a variable names a file with the value.
+    /// Reads a key from the environment variables named `id` and `secret`, or returns `None` if neither is set. Each
+    /// value may instead be in a file whose path is in the same variable name with the suffix `_FILE`.
     ///
     /// # Errors
-    /// Only one of them is set, or a file cannot be read.
+    /// Fails if only one of the two variables is set, or if a file is empty or unreadable.
     pub fn from_variables([id, secret]: [&str; 2]) -> Result<Option<Self>, String> {
         match (variable(id)?, variable(secret)?) {
             (Some(id), Some(secret)) => Ok(Some(Self { id, secret })),
@@ -115,10 +122,10 @@ impl AccessKey {
         }
     }
 
-    /// The first key in a credentials file of AWS's programs, or a text that has only the id and the secret.
+    /// Parses the first key in an AWS credentials file, or a text that consists of only the id and the secret.
     ///
     /// # Errors
-    /// The message says what is missing.
+    /// Fails if the id or the secret is missing. The message names the missing setting.
     pub fn from_text(text: &str) -> Result<Self, String> {
         let value = |name: &str| {
             let mut settings = text.lines().filter_map(|line| line.split_once('='));
@@ -151,7 +158,7 @@ fn variable(name: &str) -> Result<Option<String>, String> {
 }
 
 impl OneKey {
-    /// The requests are those of `user`.
+    /// Creates a key whose requests run as `user`.
     pub fn new(access_key: &str, secret: &str, user: &str) -> Self {
         Self {
             access_key: access_key.to_owned(),
@@ -162,8 +169,8 @@ impl OneKey {
         }
     }
 
-    /// The key in the environment variables [`VARIABLES`], for a user who is called like the access key. `None` if one of
-    /// them is missing or empty.
+    /// Reads the key from the environment variables [`VARIABLES`], and uses the key's id as the user name. Returns
+    /// `None` if either variable is missing or empty.
     pub fn from_environment() -> Option<Self> {
         let AccessKey { id, secret } = AccessKey::from_variables(VARIABLES).ok()??;
         Some(Self::new(&id, &secret, &id))
@@ -177,35 +184,37 @@ impl Keys for OneKey {
     }
 }
 
-/// The keys of the cluster's users, which `minfs user key` makes, their temporary keys, and one more if there is one. MetaServers give secrets to
-/// gateways with a certificate, and to those in their own process.
+/// Looks up the keys of the cluster's users (created by `minfs user key`), their temporary keys, and any locally
+/// configured keys. The MetaServers reveal secrets only to gateways that have a certificate or run in the same process.
 pub struct ClusterKeys {
     client: Client,
     own: Vec<OneKey>,
     known: Mutex<HashMap<String, (Instant, Key)>>,
-    /// By the names of users.
+    /// The cached single sign-on records, by user name.
     people: Mutex<HashMap<String, KnownPerson>>,
-    /// See [`Self::with_lifetimes`].
+    /// How long keys stay valid after a sign-in, by prefix of the user name. Set by [`Self::with_lifetimes`].
     lifetimes: Vec<(String, Duration)>,
 }
 
-/// When the membership of a user was read, and what was found. `None`: the user is no person.
+/// When a user's single sign-on record was read, and the record. The record is `None` for a user that does not use
+/// single sign-on.
 type KnownPerson = (Instant, Option<Arc<Membership>>);
 
-/// How long the lasting keys and links of a person work after her last sign-in, unless the operator says otherwise.
+/// The default time for which a person's long-lived keys and links stay valid after that person's last single sign-on.
 pub const KEYS_LAST: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// How long a deleted key may still be used. What its user may do is checked with each request.
+/// How long a key is cached, and so how long it may still work after its deletion. The user's rights are still checked
+/// on every request.
 const KNOWN_FOR: Duration = Duration::from_secs(1);
 
-/// The most keys that are remembered.
+/// The maximum number of cached keys.
 const MAX_KNOWN: usize = 10_000;
 
 impl ClusterKeys {
-    /// Asks the MetaServers of `client` for all keys but `first`.
+    /// Creates a lookup that knows the key `first` locally, and asks the MetaServers of `client` for all other keys.
     pub fn new(client: &Client, first: Option<OneKey>) -> Self {
         Self {
-            // Only who acts for others gets keys.
+            // The MetaServers reveal keys only to a client that acts on behalf of users.
             client: client.acting_for("s3"),
             own: first.into_iter().collect(),
             known: Mutex::default(),
@@ -214,14 +223,15 @@ impl ClusterKeys {
         }
     }
 
-    /// The same with more keys that the MetaServers do not know.
+    /// Adds locally configured keys, which the MetaServers do not know.
     pub fn and(mut self, keys: impl IntoIterator<Item = OneKey>) -> Self {
         self.own.extend(keys);
         self
     }
 
-    /// Sets how long keys work after the last sign-in, for the people whose names begin with each prefix. That also holds for their
-    /// keys of the release 0.5.0, which otherwise do not end.
+    /// Sets how long keys stay valid after their owner's last single sign-on. Each entry gives the lifetime for the
+    /// user names with one prefix. The lifetime also applies to keys created by release 0.5.0, which otherwise never
+    /// expire.
     #[must_use]
     pub fn with_lifetimes(self, lifetimes: Vec<(String, Duration)>) -> Self {
         Self { lifetimes, ..self }
@@ -252,7 +262,8 @@ impl ClusterKeys {
             is_lasting && now_seconds() > person.signed_in.saturating_add(lifetime.as_secs())
         };
         let Some(rules) = rules else {
-            // This key has all rights of its user. That of a person ends only if the operator has set a time.
+            // This key has all rights of its user. If the user comes from single sign-on, the key expires only if the
+            // operator has set a lifetime.
             let has_ended = match set_for(&key.user).filter(|_| is_lasting) {
                 Some(lifetime) => (self.person(&key.user, 0).await?).is_some_and(|it| is_over(&it, lifetime)),
                 None => false,
@@ -265,14 +276,16 @@ impl ClusterKeys {
         let shared = rules.tags.first().and_then(|tag| record.people.get(tag));
         let (person, name) = shared.map_or((&*record, &key.user), |it| (it, &it.identity));
         let scope = person.grants_of(rules.tags.iter().map(String::as_str));
-        // A temporary key of a person's own user stays known without grants, so that S3 can tell her why it is refused.
+        // If a person with an unshared user has lost all grants, still return the temporary key. S3 can then explain
+        // why the request is denied.
         let has_ended = scope.is_empty() && (is_lasting || !record.people.is_empty())
             || is_over(person, set_for(name).unwrap_or(KEYS_LAST));
         let scope = Some(Arc::new(scope));
         Ok((!has_ended).then_some(ScopedKey { key, scope }))
     }
 
-    /// The membership of a user, not older than `version`. `None`: it is no person, and no people share it.
+    /// Returns a user's single sign-on record, bypassing the cache if the cached record is older than `version`.
+    /// Returns `None` if single sign-on did not create the user and nobody signs in as that user.
     async fn person(&self, name: &str, version: u32) -> crate::Result<Option<Arc<Membership>>> {
         let people = || self.people.lock().unwrap_or_else(PoisonError::into_inner);
         let known = people()
@@ -288,10 +301,11 @@ impl ClusterKeys {
             .filter(|(user, stored)| is_person(user) || !stored.people.is_empty());
         let person = found.map(|(user, mut membership)| {
             if !is_person(&user) {
-                // The own keys of a shared user do not end.
+                // The keys that belong to a shared user itself never expire.
                 membership.signed_in = u64::MAX;
             } else if membership.signed_in == 0 {
-                // The release 0.5.0 has recorded no sign-ins. She was signed in when she made her newest key.
+                // Release 0.5.0 did not record sign-ins. Use the creation time of the person's newest key, since
+                // creating it required a sign-in.
                 let made = user
                     .keys
                     .iter()
@@ -316,7 +330,7 @@ impl ClusterKeys {
         }
         let GetKeyResponse { user, secret } = match self.client.key(access_key).await {
             Ok(found) => found,
-            // An open cluster gives its keys to nobody.
+            // A cluster without authentication denies all key lookups.
             Err(Error::NotFound(_) | Error::Denied(_)) => return Ok(None),
             Err(failure) => return Err(failure),
         };
@@ -332,7 +346,7 @@ impl ClusterKeys {
 
 impl Keys for ClusterKeys {
     fn find<'k>(&'k self, access_key: &'k str) -> BoxFuture<'k, crate::Result<Option<Key>>> {
-        // Whoever asks this way would give the key all rights of its user.
+        // Hide restricted keys: a caller of `find` sees no scope, and would give such a key all rights of its user.
         let whole = |found: ScopedKey| found.scope.is_none().then_some(found.key);
         self.find_scoped(access_key)
             .map(move |found| Ok(found?.and_then(whole)))

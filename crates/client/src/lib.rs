@@ -37,8 +37,8 @@
 //!
 //! # Errors
 //!
-//! Every operation retries by itself until [`Options::timeout`] has passed. An [`Error`] then says what a caller
-//! can do:
+//! Every operation retries temporary failures until [`Options::timeout`] has passed. If an operation fails, the variant
+//! of its [`Error`] tells the caller what to do:
 //!
 //! | error | meaning | what to do |
 //! |---|---|---|
@@ -49,33 +49,53 @@
 //! | [`Error::Server`] | a server has a fault | read the server's log |
 //! | [`Error::Address`] | an address is not `host:port` | correct the address |
 //!
-//! [`Error::reason`] says why a request was refused: not a directory, not empty, a quota, a condition, and so on. Do not
-//! match the text of an error.
+//! Any request can fail because the user lacks a right, the cluster is unavailable or a server has a fault. The
+//! "Errors" section of a method does not always repeat these cases.
 //!
-//! Transfers return a [`TransferError`](files::TransferError), which adds local errors and damaged data.
+//! [`Error::reason`] tells more precisely why a request was refused, for example because a directory is not empty or a
+//! quota is exceeded. Match on the reason, and not on the text of the error.
+//!
+//! Transfers return a [`TransferError`](files::TransferError), which also covers local I/O errors and damaged data.
+//!
+//! # Where to begin
+//!
+//! | task | entry point |
+//! |---|---|
+//! | connect to a cluster | [`Client::connect`] |
+//! | read attributes and directories | [`Client::stat`], [`Client::list`] |
+//! | make several changes atomically | [`Client::change_all`] |
+//! | upload and download files | [`files::Files::put`], [`files::Files::get`] |
+//! | read and write at offsets | [`files::Opened`], [`files::Writer`] |
+//! | read an earlier state | [`Client::at`], [`Client::create_snapshot`] |
+//! | copy or restore a directory tree | [`tree`] |
+//! | follow changes as they happen | [`Client::watch`] |
 //!
 //! # Modules
 //!
+//! The `minfs` command, the S3 gateway, the mount and the console all reach the cluster through this crate. To read its
+//! source, begin with `client`, `retry` and `changes`.
+//!
 //! - `client`: [`Client`], its options and connections
-//! - `namespace`, `pages`, `changes`: reads and changes of files and directories
-//! - [`tree`]: copies and restores trees inside the cluster
-//! - `moment`, `stand_ins`: the time that is read, and later versions that stand in for those of that time
-//! - `session`: changes that happen exactly once, locks and pins: what a mount needs
-//! - `watch`: the changes below a directory, as they happen
-//! - [`names`]: local names that are not UTF-8
-//! - `cluster`: operations on the servers
-//! - `backups`: the whole state, and blocks by their numbers
-//! - [`view`]: the servers, their health and what `fsck` advises, as plain data
-//! - `users`: users, their rights and keys. [`grants`]: rights as a file has them
-//! - [`invitation`]: the text with which a person connects another machine
-//! - [`keys`]: finds the user of an access key, for programs that act for users
+//! - `namespace`, `pages`, `changes`: reading and changing files and directories
+//! - [`tree`]: copying and restoring directory trees inside the cluster
+//! - `moment`, `stand_ins`: point-in-time reads, and the later versions that are shown in place of expired versions
+//! - `session`: exactly-once changes, locks and pins for mounts
+//! - `watch`: following the changes below a directory
+//! - [`names`]: encoding local file names that are not UTF-8
+//! - `cluster`: administration of the servers
+//! - `backups`: reading all metadata, and locating blocks by their ids
+//! - [`view`]: the servers, their health and the advice of `fsck`, as plain data
+//! - `users`: managing users, their rights and their access keys
+//! - [`grants`]: rights in the form in which a configuration file lists them
+//! - [`invitation`]: the text with which a person connects another machine to the cluster
+//! - [`keys`]: finding the user of an access key, for programs that act on behalf of users
 //! - [`files`]: reading and writing the content of files
-//! - `endpoints`: the addresses of the MetaServers, given or read from etcd
+//! - `endpoints`: the addresses of the MetaServers, given by the caller or read from etcd
 //! - `servers`: one connection per MetaServer
-//! - `retry`: which server is tried next, and when to stop
-//! - `gather`: several questions in one call
-//! - `hangs`: tells a DataServer that hangs from a slow one
-//! - `legacy_server`: reads from the first MinFS server (Go)
+//! - `retry`: which server is tried next, and when to give up
+//! - `gather`: batching concurrent requests into one call
+//! - `hangs`: distinguishing a hanging DataServer from a slow DataServer
+//! - `legacy_server`: reading from the earlier MinFS server, which was written in Go
 
 mod backups;
 mod changes;
@@ -128,7 +148,7 @@ pub use minfs_proto::v1::operation_result::Result as Outcome;
 pub use minfs_proto::v1::{
     AttributeChange, ByteRange, ChangedPath, Kind, Node, Quota, Reason, Replace, Target, Version,
 };
-/// Proves who the user is, see [`Options::token`].
+/// The credential that authenticates a user, and the limits that it can carry. See [`Options::token`].
 pub use minfs_security::{Token, TokenLimit};
 
 pub use self::backups::{StatePieces, StateStream};

@@ -1,4 +1,4 @@
-//! What a file will contain: bytes, attributes, and which version they may replace.
+//! Describes the input of an upload: its bytes, its attributes, and the file version that it may replace.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
@@ -15,27 +15,28 @@ use super::local_path::LocalPath;
 use super::unchanged::Unchanged;
 use super::{TransferError, hex, joined};
 
-/// A file of up to so many bytes is read when it is opened: another change of threads would take longer.
+/// A local file of up to this many bytes is read as soon as it is opened. A second switch to a blocking thread would
+/// cost more than the read.
 const READ_AT_ONCE: u64 = 64 << 10;
 
-/// Bytes from anywhere.
+/// A blocking reader that supplies the bytes of an upload.
 pub type Source = Box<dyn Read + Send>;
 
 /// The new content of a file.
 pub struct Content {
-    /// The bytes.
+    /// The reader that supplies the bytes.
     pub source: Source,
-    /// Whether the source never blocks. Then a small file is read without a change of threads.
+    /// Whether reading `source` never blocks. If so, a small file is read without switching to a blocking thread.
     pub is_in_memory: bool,
-    /// How many bytes the source returns. `None`: it returns them until it ends, as a pipe does.
+    /// The number of bytes that `source` returns, or `None` if the length is unknown, as for a pipe.
     pub size: Option<u64>,
-    /// The name in error messages.
+    /// The name by which error messages refer to the source.
     pub name: PathBuf,
     /// The expected MD5 digest in hex, if it is known.
     pub md5: Option<String>,
-    /// The attributes of the new version. Those that are absent stay as they were.
+    /// The attributes of the new version. Attributes that are not set keep their current values.
     pub attributes: AttributeChange,
-    /// Which version may be replaced; `None`: any.
+    /// The version that the file must have for the upload to succeed. With `None`, any version is replaced.
     pub condition: Option<Condition>,
 }
 
@@ -48,7 +49,8 @@ impl std::fmt::Debug for Content {
 }
 
 impl Content {
-    /// The bytes of `source`, without attributes. Error messages call it `name`.
+    /// Creates content that is read from `source` and sets no attributes. `name` identifies the source in error
+    /// messages.
     pub fn new(source: Source, size: Option<u64>, name: impl Into<PathBuf>) -> Self {
         Self {
             source,
@@ -65,15 +67,17 @@ impl Content {
     /// read to its end, the source returns an error.
     ///
     /// # Errors
-    /// [`TransferError::Local`], also when `path` is not a regular file.
+    /// Returns [`TransferError::Local`] if `path` cannot be opened or is not a regular file.
     pub async fn open(path: &Path) -> Result<Self, TransferError> {
         Self::open_local(&LocalPath::new(path), false).await
     }
 
-    /// The same for a file in a tree. With `owner`, its user and its group are kept, too.
+    /// Opens a file inside a local directory tree for upload. The upload keeps the file's permissions and modification
+    /// time, and with `owner` also its user and group.
     ///
     /// # Errors
-    /// Those of [`Self::open`], also for a symbolic link below the root of `local`.
+    /// Returns [`TransferError::Local`] if the file cannot be opened or is not a regular file, or if the path contains
+    /// a symbolic link below the root of `local`.
     pub async fn open_local(local: &LocalPath, owner: bool) -> Result<Self, TransferError> {
         #[cfg(target_os = "linux")]
         if let Some((bytes, metadata)) = read_cached(local) {
@@ -89,7 +93,7 @@ impl Content {
             let mut content = Self::of_file(source, &local, &metadata, owner);
             let size = metadata.len();
             if size <= READ_AT_ONCE {
-                // One more byte shows that the file has grown.
+                // Try to read one extra byte, to detect a file that has grown.
                 let mut bytes = Vec::with_capacity(size as usize + 1);
                 content.source.take(size + 1).read_to_end(&mut bytes)?;
                 (content.source, content.is_in_memory) = (Box::new(io::Cursor::new(bytes)), true);
@@ -119,7 +123,8 @@ fn open_regular(local: &LocalPath) -> io::Result<(File, Metadata)> {
         kind if kind.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
         _ => Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")),
     };
-    // The other end of a named pipe would notice that it is opened. In a tree, the listing has shown the type.
+    // Check the type before opening, because opening a named pipe affects the process at its other end. For a file
+    // inside a tree, the directory listing has already shown the type.
     if local.is_root() {
         regular(std::fs::metadata(local.path())?)?;
     }
@@ -136,8 +141,8 @@ fn read_cached(local: &LocalPath) -> Option<(Vec<u8>, Metadata)> {
 
     use super::unchanged::is_unchanged;
 
-    // Check first what it is. The other end of a named pipe would notice that it is opened. A file system without a device may ask a
-    // server.
+    // Check the type before opening, because opening a named pipe affects the process at its other end. Also skip file
+    // systems without a block device, which may block on a network request.
     let there = statx(
         local.open_cached(OFlags::PATH)?,
         "",
@@ -166,20 +171,21 @@ fn read_cached(local: &LocalPath) -> Option<(Vec<u8>, Metadata)> {
     is_whole.then_some((bytes, metadata))
 }
 
-/// The MD5 digest of a local file, in hex, as the cluster has it.
+/// Computes the MD5 digest of a local file, in the hexadecimal form that the cluster stores.
 ///
 /// # Errors
-/// [`TransferError::Local`].
+/// Returns [`TransferError::Local`] if the file cannot be read.
 pub async fn md5_of(path: &Path) -> Result<String, TransferError> {
     let name = path.to_path_buf();
     let read = spawn_blocking(move || digest(File::open(name)?));
     joined(read.await).map_err(TransferError::local(path))
 }
 
-/// The same for a regular file in a tree.
+/// Computes the hexadecimal MD5 digest of a regular file inside a local directory tree.
 ///
 /// # Errors
-/// Those of [`Content::open_local`].
+/// Returns [`TransferError::Local`] if the file cannot be read or is not a regular file, or if the path contains a
+/// symbolic link below the root of `local`.
 pub async fn md5_of_local(local: &LocalPath) -> Result<String, TransferError> {
     let (path, local) = (local.path(), local.clone());
     let read = spawn_blocking(move || digest(open_regular(&local)?.0));
@@ -196,7 +202,8 @@ fn digest(mut file: File) -> io::Result<String> {
     }
 }
 
-/// The mode for a copy of the local file or directory that has `mode`. The copy gets no POSIX ACL, see [`without_acl`].
+/// Returns the permission bits for a copy of the local file or directory `path`, whose own bits are `mode`. The copy
+/// gets no POSIX ACL, so the bits are narrowed until nobody gains access: see [`without_acl`].
 pub fn plain_mode_of(path: &Path, mode: u32) -> u32 {
     let mut acl = [0; 1024];
     match rustix::fs::getxattr(path, ACCESS_ACL, &mut acl) {
@@ -220,7 +227,7 @@ pub fn attributes_of(metadata: &Metadata) -> AttributeChange {
     }
 }
 
-/// The time of Unix milliseconds, as local files have it.
+/// Converts Unix milliseconds to a `SystemTime`.
 pub fn time_of(unix_ms: i64) -> SystemTime {
     let distance = Duration::from_millis(unix_ms.unsigned_abs());
     let time = match unix_ms < 0 {

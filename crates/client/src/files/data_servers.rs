@@ -1,7 +1,7 @@
 //! Connections to DataServers, and the time limits of an attempt to read or write one block.
 //!
-//! Invariant: every attempt ends. A DataServer has failed when it transfers no data for a while, or less than
-//! any link carries.
+//! Invariant: every attempt ends. A DataServer counts as failed if it transfers no data for a while, or if its transfer
+//! rate is lower than that of any realistic network link.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -34,15 +34,17 @@ use crate::retry::describe;
 /// Limit for opening a connection.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// See [`DataServers::unless_silent`].
+/// How long a read may be silent before another source is tried, if no other read is receiving data. See
+/// [`DataServers::unless_silent`].
 const SILENT_ALONE: Duration = Duration::from_secs(1);
 const SILENT_BESIDE_OTHERS: Duration = Duration::from_secs(6);
 /// HTTP/2 flow control windows in bytes: one block of 4 MiB per stream, four of them per connection.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// A DataServer that is slower over a whole block only pretends to work. It asks the same of its clients.
+/// The lowest acceptable average rate for a whole block; a slower DataServer counts as failed. DataServers require the
+/// same rate of their clients.
 const MIN_BYTES_PER_SECOND: u64 = 4 << 10;
-/// A DataServer that has failed is tried last until it passes a health check. Those are so far apart.
+/// The interval between health checks of a failed DataServer. The DataServer is tried last until it passes a check.
 const CHECK_FAILED: Duration = Duration::from_secs(30);
 
 /// Why one DataServer did not deliver a block.
@@ -67,7 +69,7 @@ impl ReadFailure {
         ReadFailure::Unavailable(error.to_string())
     }
 
-    /// Whether another attempt would fail, too.
+    /// Returns whether the replica is missing or corrupt, so that retrying at the same DataServer is pointless.
     pub(super) fn is_loss(&self) -> bool {
         matches!(self, ReadFailure::NotFound | ReadFailure::Corrupt(_))
     }
@@ -78,7 +80,7 @@ struct Connection {
     channel: Channel,
     small_blocks: SmallBlocks,
     direct_reads: Arc<DirectReads>,
-    /// When it has failed, or was last checked since.
+    /// If the DataServer is marked as failed, the time of the failure or of the latest health check since then.
     failed: Option<Instant>,
 }
 
@@ -87,19 +89,20 @@ struct Connection {
 pub(super) struct DataServers {
     connections: Mutex<HashMap<String, Connection>>,
     pub(super) direct_writes: DirectWrites,
-    /// These take one block a call.
+    /// The DataServers that do not support batched calls, and need one call per block.
     pub(super) old: OldServers,
-    /// Limits the calls with one small block each. Small files have no other limit.
+    /// Limits the number of concurrent calls that carry a single small block. Small files have no other limit.
     single_calls: Semaphore,
-    /// Asks only whether the process answers. A DataServer whose disk hangs forwards the block all the same.
+    /// Detects DataServer processes that do not answer. It ignores their disks, because a DataServer with a hanging
+    /// disk still forwards blocks.
     pub(super) hangs: HangDetector,
     nearest: Arc<Nearest>,
-    /// For large blocks on their way to DataServers, and from them.
+    /// Limits the bytes of large blocks in flight to DataServers. `reads` does so for the opposite direction.
     pub(super) writes: Window,
     pub(super) reads: Window,
-    /// Notes the bytes of all direct reads.
+    /// Records when any direct read last received data.
     pub(super) received: Movement,
-    /// Secures the connections, and renews tickets.
+    /// The client that provides the TLS settings and renews tickets.
     pub(super) client: Client,
     pub(super) stall: Duration,
 }
@@ -121,8 +124,9 @@ impl DataServers {
         }
     }
 
-    /// The result of a read, or `None` when another source should be asked, because none of its `signs` moves. While other reads
-    /// get bytes, they may have filled a slow link, and a further read would only add to that. So it waits longer then.
+    /// Waits for `read`. Returns `None` if none of `signs` shows progress for a while, so that the caller can try
+    /// another source. The wait is longer while other reads are receiving data: they may be saturating a slow link, and
+    /// an extra read would make that worse.
     pub(super) async fn unless_silent<T>(
         &self,
         signs: &[&Movement],
@@ -147,7 +151,7 @@ impl DataServers {
         self.with_connection(addr, |connection| BlocksClient::new(connection.channel.clone()))
     }
 
-    /// The calls with several small blocks. `None`: `addr` does not know them.
+    /// Returns the batcher for small blocks at `addr`, or `None` if that DataServer does not support batched calls.
     pub(super) fn small_blocks(&self, addr: &str) -> Result<Option<SmallBlocks>, InvalidAddress> {
         if self.old.contains(addr) {
             return Ok(None);
@@ -155,7 +159,7 @@ impl DataServers {
         self.with_connection(addr, |connection| Some(connection.small_blocks.clone()))
     }
 
-    /// Waits until a block of `length` bytes may have a call of its own.
+    /// Waits for a permit to transfer a small block in an unbatched call. Returns `None` immediately for a large block.
     pub(super) async fn single_call(&self, length: u64) -> Option<SemaphorePermit<'_>> {
         match length <= MAX_BLOCK_BYTES as u64 {
             true => self.single_calls.acquire().await.ok(),
@@ -190,15 +194,16 @@ impl DataServers {
 
     /// Records a failure of `addr`. From now on it is tried last.
     pub(super) fn mark_failed(&self, addr: &str) {
-        // A direct write has made no entry.
+        // Create the entry if it is missing, as it is when only direct writes have used this DataServer.
         let _ = self.with_connection(addr, |_| ());
         if let Some(connection) = self.connections().get_mut(addr) {
             connection.failed = Some(Instant::now());
         }
     }
 
-    /// The replicas of a block in the order in which they are asked: the nearest first. Among equals, the first one has it in its
-    /// page cache after a write. The placement spreads first replicas evenly over the DataServers.
+    /// Returns the replicas of a block in the order to try them: the nearest first, and failed DataServers last.
+    /// Equally near replicas keep their order, because the first replica has a freshly written block in its page cache.
+    /// This still balances the load, since placement spreads first replicas evenly.
     pub(super) async fn replicas_to_read(self: &Arc<Self>, block: &Block) -> Vec<String> {
         let mut order = block.locations.clone();
         self.nearest.sort(&mut order).await;
@@ -219,8 +224,8 @@ impl DataServers {
         true
     }
 
-    /// Returns when a DataServer fails its health check while nothing comes from it. The nearest replica may be one that the leader
-    /// knows to be down.
+    /// Completes when the DataServer at `addr` sends no data and also fails a health check. Reads need this because
+    /// they prefer the nearest replica, even if the leader knows that it is down.
     pub(super) async fn until_hanging(&self, addr: &str, moved: &Movement) {
         loop {
             tokio::time::sleep(hangs::INTERVAL).await;
@@ -253,7 +258,7 @@ impl DataServers {
         });
     }
 
-    /// The direct reads from `addr`.
+    /// Returns the connection pool for direct reads from `addr`.
     pub(super) fn direct_reads(&self, addr: &str) -> Result<Arc<DirectReads>, InvalidAddress> {
         self.with_connection(addr, |connection| connection.direct_reads.clone())
     }
@@ -263,8 +268,9 @@ impl DataServers {
     }
 }
 
-/// Runs an attempt to transfer `length` bytes while one of the `signs` moves. It may be silent for two `stall` times: the receiver may
-/// need one to give up another replica.
+/// Runs an attempt to transfer `length` bytes, and fails it if it is too slow or none of `signs` shows progress for
+/// twice `stall`. The limit is doubled because the receiver may itself wait for `stall` before it gives up on another
+/// replica.
 pub(super) async fn while_moving<T>(
     stall: Duration,
     length: u64,

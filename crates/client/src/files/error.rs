@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use crate::{Error, Reason};
 
-/// How the message of a read ends if each DataServer has answered that it lacks the block, or has a damaged one.
+/// The suffix of a read error's message when every DataServer has reported its replica as missing or damaged.
 pub(super) const NO_REPLICA: &str = "; no replica is left";
 
-/// The same for a coded block.
+/// The suffix of a read error's message when an erasure-coded block has lost too many shards to be decoded.
 pub(super) const NO_SHARDS: &str = "; too few good shards are left";
 
 /// Why a transfer failed.
@@ -57,8 +57,8 @@ impl From<TransferError> for io::Error {
 }
 
 impl TransferError {
-    /// Why the transfer was refused, as [`Error::reason`] says it. [`TransferError::Changed`] is
-    /// [`Reason::ConditionFailed`].
+    /// Returns the precise reason if the servers refused the transfer (see [`Error::reason`]).
+    /// [`TransferError::Changed`] maps to [`Reason::ConditionFailed`].
     pub fn reason(&self) -> Option<Reason> {
         match self {
             TransferError::Meta(error) => error.reason(),
@@ -67,7 +67,8 @@ impl TransferError {
         }
     }
 
-    /// Whether servers are away, so that the same transfer can succeed later. If not, it was refused, or data is lost.
+    /// Returns whether the error is temporary: servers are unavailable, and the same transfer may succeed later.
+    /// Returns `false` for refusals, local errors and lost data.
     pub fn may_pass(&self) -> bool {
         match self {
             TransferError::Meta(Error::Unavailable(_) | Error::OutcomeUnknown(_)) => true,
@@ -86,7 +87,7 @@ impl TransferError {
         }
     }
 
-    /// The same with the name of the file that was read or written.
+    /// Prefixes the message of a `DataServers` error with the path of the file. Other errors are unchanged.
     pub(super) fn of_file(self, path: &str) -> Self {
         match self {
             TransferError::DataServers(message) => TransferError::DataServers(format!("{path}: {message}")),

@@ -1,4 +1,4 @@
-//! The checksums of a file's content, computed while the content passes by.
+//! Computes the checksums of a file's content incrementally, during a transfer.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -19,8 +19,10 @@ fn product(a: u32, mut b: u32) -> u32 {
     })
 }
 
-/// The CRC-32C of some data and what follows them, which has the CRC-32C `next` and `length` bytes. That is `before` times
-/// x^(8 length), plus `next`. The crate's `crc32c_combine` takes longer for it than the checksum of 64 KiB.
+/// Returns the CRC-32C of two concatenated byte strings. `before` and `next` are their checksums, and `length` is the
+/// length of the second string. As polynomials, the result is `before * x^(8 * length) + next`.
+///
+/// The library function `crc32c_combine` is not used, because it takes longer than checksumming 64 KiB.
 pub(super) fn combined(before: u32, next: u32, length: usize) -> u32 {
     /// x^8, x^16, x^32 and so on: one factor for each bit of a length.
     static FACTORS: LazyLock<Vec<u32>> = LazyLock::new(|| {
@@ -31,7 +33,7 @@ pub(super) fn combined(before: u32, next: u32, length: usize) -> u32 {
     bits.fold(before, |crc32c, bit| product(crc32c, FACTORS[bit as usize])) ^ next
 }
 
-/// The bytes of all holes, and their CRC-32C.
+/// A buffer of zeros that all holes share, and its CRC-32C.
 static ZEROS: LazyLock<(Bytes, u32)> = LazyLock::new(|| {
     let zeros = Bytes::from(vec![0; 16 * CHUNK]);
     let crc32c = crc32c::crc32c(&zeros);
@@ -52,7 +54,8 @@ pub(super) struct BlockData {
 }
 
 impl BlockData {
-    /// Whole chunks of a block, if each has its checksum. The last one may be shorter.
+    /// Verifies each chunk of `data` against `checksums`, and returns `None` on a mismatch. `data` must consist of
+    /// whole chunks, except that the last chunk may be shorter.
     pub(super) fn verified(data: Bytes, mut checksums: impl Iterator<Item = u32>) -> Option<BlockData> {
         let crc32c = data.chunks(CHUNK).try_fold(0, |before, chunk| {
             let expected = checksums
@@ -75,7 +78,7 @@ impl BlockData {
         self.chunks.push(chunk);
     }
 
-    /// Adds a hole. It allocates none of its bytes.
+    /// Appends `count` zeros without allocating memory for them.
     pub(super) fn push_zeros(&mut self, count: u64) {
         let (zeros, crc32c) = &*ZEROS;
         let length = zeros.len() as u64;
@@ -100,7 +103,8 @@ impl BlockData {
         }
     }
 
-    /// What it has of the bytes `wanted` of a block, in which it begins at `at`.
+    /// Returns the part of this data that lies within the range `wanted` of the block. `at` is the offset of this data
+    /// in the block.
     pub(super) fn part(self, mut at: u64, wanted: &Range<u64>) -> Self {
         if wanted.start <= at && at + self.length <= wanted.end {
             return self;
@@ -126,12 +130,12 @@ pub(super) struct ContentHash {
 }
 
 impl ContentHash {
-    /// The CRC-32C alone.
+    /// Creates a hasher that computes only the CRC-32C.
     pub(super) fn crc32c_only() -> Self {
         ContentHash { crc32c: 0, md5: None }
     }
 
-    /// Both.
+    /// Creates a hasher that computes both the CRC-32C and the MD5.
     pub(super) fn with_md5() -> Self {
         ContentHash {
             crc32c: 0,

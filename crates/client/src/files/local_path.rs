@@ -17,14 +17,17 @@ use rustix::io::Errno;
 
 use super::content::time_of;
 
-/// Opens a directory to use the names in it. On Linux that needs no permission to list it.
+/// The flags for opening a directory only to look up names in it. On Linux this needs no permission to list the
+/// directory.
 #[cfg(target_os = "linux")]
 const SEARCH: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 #[cfg(not(target_os = "linux"))]
 const SEARCH: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// A local path in two parts. The root is what a user has named: links in it are followed. The rest was found in a tree:
-/// links in it are never followed. The functions that open something may block.
+/// A local path that cannot escape from a directory tree through symbolic links.
+///
+/// The path has two parts. The root is the path that the user gave, and links in it are followed. The rest consists of
+/// names found below the root, and links there are never followed. Methods that open a file may block.
 #[derive(Debug, Clone)]
 pub struct LocalPath {
     root: Arc<Root>,
@@ -33,13 +36,13 @@ pub struct LocalPath {
 
 #[derive(Debug)]
 struct Root {
-    /// Empty: the current directory.
+    /// The path of the root. An empty path means the current directory.
     path: PathBuf,
     held: Option<OwnedFd>,
 }
 
 impl LocalPath {
-    /// What `path` leads to.
+    /// Creates a path whose root is `path`. All symbolic links in `path` are followed.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let (path, held) = (path.into(), None);
         Self {
@@ -48,7 +51,8 @@ impl LocalPath {
         }
     }
 
-    /// What is at `path` itself: a link at its end is not followed.
+    /// Creates a path to the directory entry `path` itself: if its last component is a symbolic link, the link is not
+    /// followed.
     pub fn entry(path: &Path) -> Self {
         match (path.parent(), path.file_name()) {
             (Some(parent), Some(name)) => Self::new(parent).join(name),
@@ -56,10 +60,11 @@ impl LocalPath {
         }
     }
 
-    /// The same path with its root open. It stays in this directory if the path of the root comes to mean another one.
+    /// Opens the root directory and keeps it open. The result then keeps referring to that directory, even if the
+    /// directory is renamed or replaced.
     ///
     /// # Errors
-    /// The root is not a directory, or cannot be opened.
+    /// Fails if the root is not a directory or cannot be opened.
     pub fn held(self) -> io::Result<Self> {
         let root = Root {
             held: Some(self.open_root()?),
@@ -85,16 +90,17 @@ impl LocalPath {
         }
     }
 
-    /// Whether it is the root itself.
+    /// Returns whether this path is the root itself, with no names below it.
     pub fn is_root(&self) -> bool {
         self.below.as_os_str().is_empty()
     }
 
-    /// The directory that has this entry, and its name there. For the root: the root and `.`. The caller must not follow a
-    /// link of that name.
+    /// Opens the parent directory, and returns it with the entry's name. For the root, returns the root and `.`. If the
+    /// name is a symbolic link, the caller must not follow it.
     ///
     /// # Errors
-    /// Those of the operating system, also for a link on the way. [`io::ErrorKind::InvalidInput`]: a name leads out of the root.
+    /// Fails if a directory on the way cannot be opened, or is a symbolic link below the root. Returns
+    /// [`io::ErrorKind::InvalidInput`] if a name such as `..` would leave the root.
     pub fn open_parent(&self) -> io::Result<(OwnedFd, &OsStr)> {
         let names = self.below.components().map(|part| match part {
             Component::Normal(name) => Ok(name),
@@ -109,10 +115,11 @@ impl LocalPath {
         Ok((directory, last))
     }
 
-    /// Opens the entry for reading. It does not wait for the writer of a pipe.
+    /// Opens the entry for reading. If the entry is a named pipe, the call does not wait for a writer.
     ///
     /// # Errors
-    /// Those of [`Self::open_parent`], also if the entry is a link.
+    /// Fails if the entry cannot be opened, if any component below the root is a symbolic link, or if a name would
+    /// leave the root.
     pub fn open(&self) -> io::Result<File> {
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         if self.is_root() {
@@ -126,7 +133,7 @@ impl LocalPath {
         }
     }
 
-    /// Opens the entry only if the kernel has all names in memory. That never blocks.
+    /// Opens the entry only if the kernel has cached every component of its path, so that the call never blocks.
     #[cfg(target_os = "linux")]
     pub(super) fn open_cached(&self, flags: OFlags) -> Option<File> {
         use rustix::fs::{ResolveFlags, openat2};
@@ -151,7 +158,7 @@ impl LocalPath {
         }
     }
 
-    /// The root, as a path from an open directory.
+    /// Returns the directory descriptor and the path that identify the root to `openat`.
     fn start(&self) -> (BorrowedFd<'_>, &Path) {
         match &self.root.held {
             Some(held) => (held.as_fd(), Path::new(".")),
@@ -161,11 +168,11 @@ impl LocalPath {
     }
 }
 
-/// Gives an open file or directory the time, the owner and the mode that `attributes` has. Blocks.
+/// Applies the modification time, owner and mode in `attributes` to an open local file or directory. This call blocks.
 ///
 /// # Errors
-/// Those of the operating system. If the owner cannot be set, the rest is, except the bits setuid and setgid: they would
-/// give the rights of the wrong user.
+/// Returns the operating system's error. If only the owner cannot be set, the other attributes are still applied,
+/// except for the setuid and setgid bits, which would grant the rights of the wrong user.
 pub fn set_attributes(file: &File, attributes: &AttributeChange) -> io::Result<()> {
     let AttributeChange { mode, uid, gid, .. } = *attributes;
     if let Some(mtime_ms) = attributes.mtime_ms {
@@ -175,7 +182,7 @@ pub fn set_attributes(file: &File, attributes: &AttributeChange) -> io::Result<(
         Some(_) => set_owner(file, uid, gid),
         None => Ok(()),
     };
-    // After the owner, because a change of the owner clears setuid and setgid.
+    // Set the mode after the owner, because changing the owner clears setuid and setgid.
     if let Some(mode) = mode {
         let kept = if owned.is_ok() { 0o7777 } else { 0o1777 };
         file.set_permissions(Permissions::from_mode(mode & kept))?;
@@ -188,7 +195,7 @@ fn set_owner(file: &File, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> 
     let (uid, gid) = (uid.unwrap_or(has.uid()), gid.unwrap_or(has.gid()));
     let changed = match (uid, gid) {
         same if same == (has.uid(), has.gid()) => Ok(()),
-        // To the system this number means "no change".
+        // `fchown` would read the id `u32::MAX` as "no change", and report success.
         (u32::MAX, _) | (_, u32::MAX) => Err(Errno::INVAL.into()),
         _ => fchown(file, Some(uid), Some(gid)),
     };

@@ -1,10 +1,10 @@
-//! Computes the MD5 of several uploads together.
+//! Computes the MD5 digests of several uploads together, with vector instructions.
 //!
-//! Each step of MD5 needs the one before, so one stream cannot use vector instructions. Eight streams side by side can, and together
-//! they take little more time than one. A worker therefore has [`LANES`] lanes, and hashes a slice of each in turn. Between two slices
-//! it takes the jobs that have come.
+//! Each step of MD5 depends on the previous step, so a single stream cannot be vectorized. Eight independent streams
+//! can, and together they take little longer than one. A worker thread therefore hashes up to [`LANES`] jobs side by
+//! side, one slice of each at a time. After each slice it picks up newly arrived jobs.
 //!
-//! Invariant: no job waits for another one to arrive or to end.
+//! Invariant: a job never waits for another job to arrive or to finish.
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
@@ -12,13 +12,14 @@ use bytes::{Buf, Bytes};
 use md5_many::{Md5Many, Md5State};
 use tokio::sync::oneshot;
 
-/// The streams of one vector instruction of AVX2.
+/// The number of MD5 streams that one AVX2 instruction processes.
 const LANES: usize = 8;
 
-/// The bytes of each lane between two looks for new jobs.
+/// How many bytes of each job a worker hashes before it checks for new jobs.
 const SLICE: usize = 64 << 10;
 
-/// A lane alone is a third faster. So jobs share a worker only when so many workers run.
+/// The number of workers (half the CPUs) from which new jobs share a worker. Below this number each job gets its own
+/// worker, because a job that is hashed alone is a third faster.
 static SPARE_PROCESSORS: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, |count| count.get().div_ceil(2)));
 
@@ -28,12 +29,12 @@ struct Job {
     done: oneshot::Sender<Md5State>,
 }
 
-/// The work of this process.
+/// The hashing jobs and workers of the whole process.
 struct Work {
     /// The jobs that running workers take after their present slice.
     waiting: Vec<Job>,
     workers: usize,
-    /// All jobs that have not ended.
+    /// The number of unfinished jobs, both waiting and running.
     jobs: usize,
 }
 
@@ -62,7 +63,8 @@ pub(super) fn update(state: Md5State, data: Bytes) -> oneshot::Receiver<Md5State
     result
 }
 
-/// Does its work when it is dropped. So it does that also if its runtime stops first: jobs of other runtimes may wait for it.
+/// Hashes its jobs in `drop`. The work therefore happens even if the runtime shuts down and discards the task, which
+/// matters because jobs from other runtimes may be waiting for this worker.
 struct Worker(Vec<Job>);
 
 impl Drop for Worker {
@@ -73,7 +75,7 @@ impl Drop for Worker {
             let mut work = work();
             for job in jobs.extract_if(.., |job| job.data.is_empty()) {
                 work.jobs -= 1;
-                // Its upload may have failed.
+                // The receiver may be gone because its upload has failed.
                 let _ = job.done.send(job.state);
             }
             let taken = work.waiting.len().min(LANES - jobs.len());

@@ -1,23 +1,29 @@
-//! The content of files: reading it from DataServers and writing it to them.
+//! Reads the content of files from DataServers, and writes it to them.
 //!
-//! [`Files`] asks the MetaServers for the blocks of a file and transfers several blocks at once.
+//! Begin with [`Files`], which asks the MetaServers for the blocks of a file and transfers several blocks at once.
+//! [`Files::put`] and [`Files::get`] transfer whole files, [`Opened`] reads byte ranges, and [`Writer`] writes at
+//! offsets. The command line, the S3 gateway, the mount and the console all use these types.
 //!
 //! Invariants:
 //!
 //! - A file becomes visible, locally or in the cluster, only when it is complete.
-//! - At most `jobs` blocks are in memory at a time, beside up to 256 KiB for each file in transfer.
-//! - `data_servers`: one connection per DataServer. `nearest`: which replica is read. `window`: how much is under way
-//! - `rounds`, `small_blocks`, `requests`: what the transfers of many small files share: calls to DataServers and MetaServers
-//! - `content`: what a file will contain
-//! - `unchanged`: notices that a local file changes while it is read
-//! - `local_path`: local paths that stay inside a directory
-//! - `read`: the one reader, [`Opened`]
-//! - `write`: the one writer, [`Writer`]
-//! - `blocks`: chooses the transport of a block, and retries on other replicas
-//! - `hash`: the checksums of content
-//! - `open_writes`: gives up what does not become a file
-//! - `temporary`: a local file that appears only when it is complete
-//! - `error`: the errors of a transfer
+//! - At most [`TransferOptions::jobs`] blocks are in memory at a time, plus up to 256 KiB for each file in transfer.
+//!
+//! The private modules:
+//!
+//! - `read`, `write`: implement [`Opened`] and [`Writer`]
+//! - `blocks`: transfers one block, and retries on other replicas
+//! - `data_servers`: keeps one connection per DataServer
+//! - `nearest`: chooses the replica to read
+//! - `window`: limits the bytes in flight
+//! - `rounds`, `small_blocks`, `requests`: batch the calls of many small files
+//! - `content`: describes the bytes and attributes of an upload
+//! - `unchanged`: detects that a local file changes while it is read
+//! - `local_path`: keeps local paths inside a directory
+//! - `hash`: computes the checksums of content
+//! - `open_writes`: frees the allocations of failed or cancelled writes
+//! - `temporary`: writes a local file that appears only when it is complete
+//! - `error`: defines the errors of a transfer
 
 mod blocks;
 mod content;
@@ -64,12 +70,13 @@ use super::Client;
 /// Limits of a transfer.
 #[derive(Debug, Clone)]
 pub struct TransferOptions {
-    /// The most blocks in transfer at once, for all files together. Whole files of up to 256 KiB do not count. Default: 8.
+    /// The maximum number of blocks in transfer at once, across all files. Whole files of up to 256 KiB do not count.
+    /// Default: 8.
     pub jobs: usize,
-    /// Blocks with more bytes count more than once. So `jobs` times this is the most memory for blocks, if no block is
-    /// larger. Default: 32 MiB.
+    /// The memory budget of one job, in bytes. A larger block counts as several jobs. Blocks therefore use at most
+    /// `jobs * job_bytes` bytes of memory, unless a single block is larger than that. Default: 32 MiB.
     pub job_bytes: u64,
-    /// A DataServer has failed when it transfers no data for this time. Default: 20 s.
+    /// How long a DataServer may transfer no data before it counts as failed. Default: 20 s.
     pub stall: Duration,
     /// The pause before the first retry of a block on all its DataServers. It doubles before the second
     /// retry. Default: 500 ms.
@@ -103,17 +110,18 @@ pub struct Files {
     data_servers: Arc<DataServers>,
     options: TransferOptions,
     permits: Arc<Semaphore>,
-    /// See [`Files::with_share`]: these permits, and their number.
+    /// The semaphore for the lower limit that [`Files::with_share`] sets, and its total number of permits.
     share: Option<(Arc<Semaphore>, usize)>,
-    /// The bytes of the first allocation for content whose size is not known.
+    /// The size in bytes of the first allocation for content of unknown length.
     part: u64,
-    /// See [`Files::with_rate`].
+    /// The rate limiter that [`Files::with_rate`] sets.
     pace: Option<Arc<pace::Pace>>,
-    /// See [`Files::without_digests`].
+    /// Whether a download computes the MD5 digest even if the cluster stores none. Cleared by
+    /// [`Files::without_digests`].
     returns_digests: bool,
 }
 
-/// Lets a block be in memory.
+/// A reservation of memory for one block. Dropping the permit releases the reservation.
 #[derive(Debug)]
 struct Permit {
     _of_share: Option<OwnedSemaphorePermit>,
@@ -121,7 +129,7 @@ struct Permit {
 }
 
 impl Files {
-    /// Creates the transfer side of `client`. Sends nothing yet.
+    /// Creates a `Files` that transfers file content for `client`. No request is sent yet.
     pub fn new(client: Client, options: TransferOptions) -> Self {
         let jobs = options.jobs.clamp(1, Semaphore::MAX_PERMITS);
         Self {
@@ -137,8 +145,8 @@ impl Files {
         }
     }
 
-    /// The same, but [`Fetched::md5`] is empty for a file whose MD5 the cluster does not have. To compute it would take most of a
-    /// download's CPU time. The content is verified all the same.
+    /// Returns a `Files` whose downloads leave [`Fetched::md5`] empty if the cluster stores no MD5 for the file.
+    /// Computing the digest would take most of a download's CPU time. The content is still verified.
     pub fn without_digests(&self) -> Self {
         Self {
             returns_digests: false,
@@ -151,18 +159,19 @@ impl Files {
         &self.client
     }
 
-    /// The same connections and limits with another client, for example one for another user or another moment.
+    /// Returns a `Files` that shares these connections and limits but uses `client`, for example to act as another user
+    /// or to read at another moment.
     pub fn with_client(&self, client: Client) -> Self {
         Self {
             client,
-            // Requests that are sent together are those of one user, at one moment.
+            // Use separate batches, because all requests in a batch must have the same user and read the same moment.
             requests: Arc::new(Requests::new()),
             ..self.clone()
         }
     }
 
-    /// The same client and DataServers with permits of its own: for reads whose content is written at the same time. With
-    /// shared permits, they could wait for each other.
+    /// Returns a `Files` that shares this client and these connections, but has its own memory budget. Use it for a
+    /// read that feeds a concurrent write: with a shared budget, the read and the write could deadlock.
     pub fn with_own_permits(&self) -> Self {
         Self {
             permits: Arc::new(Semaphore::new(self.options.jobs)),
@@ -171,7 +180,8 @@ impl Files {
         }
     }
 
-    /// The same, but this value and its clones take only `jobs` of [`TransferOptions::jobs`]. So the rest is left for others.
+    /// Returns a `Files` that, together with its clones, uses at most `jobs` of the [`TransferOptions::jobs`]. The
+    /// remaining jobs stay available for other transfers.
     pub fn with_share(&self, jobs: usize) -> Self {
         let jobs = jobs.clamp(1, self.options.jobs);
         Self {
@@ -180,7 +190,8 @@ impl Files {
         }
     }
 
-    /// Whether blocks take all memory that the options or the share allow, so that further ones wait.
+    /// Returns whether the memory budget for blocks (or this value's share of it) is used up, so that further blocks
+    /// have to wait.
     pub fn is_short_of_memory(&self) -> bool {
         let mut share = self.share.iter();
         self.permits.available_permits() == 0 || share.any(|(permits, _)| permits.available_permits() == 0)

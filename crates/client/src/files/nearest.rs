@@ -20,13 +20,14 @@ use crate::hangs::{self, HangDetector};
 
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// Zones and times are asked for again after this time.
+/// How long the zones and response times of DataServers are cached.
 const FRESH: Duration = Duration::from_secs(60);
 
-/// A DataServer is farther than the fastest one if it needs twice its time, and this.
+/// The allowance for measurement noise. A DataServer counts as more distant than the fastest DataServer only if its
+/// response time exceeds twice the best time plus this allowance.
 const JITTER: Duration = Duration::from_millis(3);
 
-/// The most DataServers that are remembered.
+/// The maximum number of DataServers in the caches.
 const MAX_SERVERS: usize = 4096;
 
 #[derive(Debug)]
@@ -39,11 +40,11 @@ pub(super) struct Nearest {
 
 #[derive(Debug, Default)]
 struct Known {
-    /// When each DataServer was last asked, and how long it has needed.
+    /// For each DataServer, when it was last probed, and its response time if it answered.
     times: HashMap<String, (Instant, Option<Duration>)>,
     /// When the zones were last asked for.
     asked: Option<Instant>,
-    /// The DataServers in the reader's zone. `None` until the first question has ended.
+    /// The DataServers in the reader's zone, or `None` until the first query for zones has finished.
     neighbours: Option<Vec<String>>,
 }
 
@@ -110,7 +111,8 @@ impl Nearest {
         self.checks.time_of_answer(addr).await.is_some()
     }
 
-    /// Asks for what is unknown or old. Returns the time since the newest question about these DataServers.
+    /// Starts background queries for response times and zones that are unknown or stale. Returns the age of the most
+    /// recent probe of any of these DataServers.
     fn survey(self: &Arc<Self>, addresses: &[String]) -> Duration {
         let (now, mut newest) = (Instant::now(), Duration::MAX);
         self.known.send_if_modified(|known| {
@@ -135,7 +137,8 @@ impl Nearest {
         newest
     }
 
-    /// The first check also opens the connection, and one may wait behind other data. So the fastest of a few counts.
+    /// Measures a DataServer's response time as the best of three health checks. A single check would mislead, because
+    /// the first also opens the connection, and any check may be delayed by other traffic.
     async fn measure(self: Arc<Self>, addr: String) {
         let mut best = None;
         for _ in 0..3 {
@@ -209,7 +212,8 @@ fn addresses_after<'a>(addresses: &'a mut [String], first: &[String]) -> &'a mut
     &mut addresses[first.len()..]
 }
 
-/// Whether packets to this address would come from it. Sends none.
+/// Returns whether `address` belongs to this machine, by checking whether the kernel would use it as the source address
+/// for packets to it. No packet is sent.
 fn is_own(address: SocketAddr) -> bool {
     let any: IpAddr = match address {
         SocketAddr::V4(_) => [0; 4].into(),

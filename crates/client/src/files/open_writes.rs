@@ -1,4 +1,5 @@
-//! Gives up writes that do not become a file. They count for quotas, and the servers would free them only after an hour.
+//! Abandons the allocations of failed or cancelled writes. Otherwise they would count against quotas until the servers
+//! free them an hour later.
 
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,16 +13,17 @@ use crate::{Client, Operation};
 /// How long a failed write waits for the servers to free its blocks.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Each request under way that gives up a write holds a receiver.
+/// Tracks the `Abandon` requests in flight: each of them holds a receiver of this channel.
 static UNDER_WAY: LazyLock<watch::Sender<()>> = LazyLock::new(watch::Sender::default);
 
-/// Waits until the writes of failed and cancelled transfers are given up, for two seconds at most. A program calls this before it
-/// ends its runtime. Otherwise these writes count for their quotas until the servers abandon them.
+/// Waits up to two seconds until the servers have freed the blocks of failed and cancelled uploads. Call this before
+/// shutting down the runtime. Otherwise those blocks count against quotas until the servers time them out.
 pub async fn writes_given_up() {
     let _ = tokio::time::timeout(TIMEOUT, UNDER_WAY.closed()).await;
 }
 
-/// The result of a transfer, when its quota is free for another attempt.
+/// Returns `result`. After an error, first waits until the transfer's blocks are freed, so that they do not count
+/// against the quota of a retry.
 pub(super) async fn settled<T, E>(result: Result<T, E>) -> Result<T, E> {
     if result.is_err() {
         writes_given_up().await;
@@ -29,7 +31,7 @@ pub(super) async fn settled<T, E>(result: Result<T, E>) -> Result<T, E> {
     result
 }
 
-/// An allocation that is given up when this is dropped, unless a file has got it.
+/// A guard that abandons an allocation when it is dropped, unless `keep` was called.
 #[derive(Debug)]
 pub(super) struct OpenWrite(Mutex<Option<(Client, Abandon)>>);
 
@@ -43,7 +45,7 @@ impl OpenWrite {
         OpenWrite(Mutex::new(can_be_abandoned.then(|| (client.clone(), abandon))))
     }
 
-    /// A file has the blocks.
+    /// Disarms the guard, because the blocks have become part of a file.
     pub(super) fn keep(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }

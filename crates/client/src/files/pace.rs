@@ -8,19 +8,21 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Files;
 
-/// How much time that went unused may be made up for. Timers are not exact, and small files must wait for their answers.
+/// How much unused time the limiter may catch up on later. Some slack is needed because timers are inexact, and small
+/// files spend time waiting for responses.
 const SLACK: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Pace {
     bytes_per_second: NonZeroU64,
-    /// Until when the bytes so far have used the limit.
+    /// The time at which all bytes admitted so far would be transferred at the configured rate.
     used_until: Mutex<Instant>,
 }
 
 impl Files {
-    /// The same, but downloads and the uploads of a [`Content`](super::Content) together move at most so many bytes of content in
-    /// a second. Each block waits for its turn, and then moves at full speed.
+    /// Returns a `Files` that limits its downloads and its uploads of a [`Content`](super::Content) to a combined
+    /// `bytes_per_second`. The limit is an average: each block is delayed as needed, and then transferred at full
+    /// speed.
     pub fn with_rate(&self, bytes_per_second: NonZeroU64) -> Self {
         let pace = Pace {
             bytes_per_second,
@@ -33,7 +35,7 @@ impl Files {
     }
 }
 
-/// Waits until `bytes` more may move.
+/// Waits until the rate limit allows `bytes` more bytes to be transferred.
 pub(super) async fn wait(pace: Option<&Pace>, bytes: u64) {
     let Some(pace) = pace else { return };
     let turn = {

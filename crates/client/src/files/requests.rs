@@ -1,7 +1,7 @@
-//! Requests to the MetaServers for many files at once. Files that wait at the same time share a request.
+//! Batches the MetaServer requests of concurrent file transfers.
 //!
-//! Each caller gets the answer, the error and the time that a request of its own would get. In particular
-//! [`Error::Unavailable`] means that nothing happened.
+//! Batching is invisible to callers: each gets the result, the error and the timeout that a separate request would
+//! have. In particular, [`Error::Unavailable`] still means that nothing happened.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -20,30 +20,34 @@ use crate::namespace::{Extent, Wanted};
 use crate::{Client, Error, Operation, Outcome, Result};
 use minfs_security::link::Movement;
 
-/// A request may have 1 MiB. Larger ones delay each other.
+/// The limits of a batch. The servers accept up to 1 MiB, but batches stay well below that, because large requests
+/// delay each other.
 const LIMITS: Limits = Limits {
     calls: 2,
     questions: 200,
     bytes: 256 << 10,
-    // It may wait for the lease of a dead mount, which files in other directories need not.
+    // Do not wait long for a slow batch. It may be blocked by the lease of a dead mount, which should not delay files
+    // in other directories.
     patience: Some(Duration::from_millis(250)),
 };
 
-/// Requests with so many bytes of content wait for their window. More than a slow link carries would use up their time at the server.
+/// Requests of at least this many bytes are throttled by a `Window`. Sending more of them than a slow link can carry
+/// would make them time out at the server.
 const LARGE: usize = 32 << 10;
 
-/// The servers may have a reason that passes: then they take contents again.
+/// How long the client avoids inline content after the servers have refused it. The cause may be temporary, so the
+/// client tries again after this time.
 const UNTIL_TAKEN: Duration = Duration::from_secs(1);
 
-/// A question, and until when its caller waits.
+/// A request, and the deadline of its caller.
 type Timed<Q> = (Q, Instant);
 
-/// The questions of all files of a client.
+/// The request batchers that all transfers of one client share.
 #[derive(Debug)]
 pub(super) struct Requests {
     /// The small files that are written together.
     pub(super) rounds: Rounds,
-    /// When the servers refused content that DataServers took then.
+    /// When the MetaServers last refused inline content that was then stored on DataServers instead.
     contents_refused: Mutex<Option<Instant>>,
     contents: Arc<Window>,
     changes: Gather<Timed<Vec<Operation>>, Result<Outcome>>,
@@ -61,13 +65,14 @@ impl Requests {
         }
     }
 
-    /// Whether the servers may take small files with their content: they did not refuse it a moment ago.
+    /// Returns whether to try sending small files inline, which is the case unless the MetaServers refused inline
+    /// content very recently.
     pub(super) fn contents_are_taken(&self) -> bool {
         let refused = *self.refused();
         refused.is_none_or(|refused| refused.elapsed() >= UNTIL_TAKEN)
     }
 
-    /// The servers do not take contents now.
+    /// Records that the MetaServers have just refused inline content.
     pub(super) fn contents_were_refused(&self) {
         *self.refused() = Some(Instant::now());
     }
@@ -78,7 +83,8 @@ impl Requests {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// [`Client::allocate_behind`].
+    /// Allocates blocks like [`Client::allocate_behind`], but in a batched request. Also returns a guard that abandons
+    /// the allocation when it is dropped.
     pub(super) async fn allocate(
         &self,
         client: &Client,
@@ -95,7 +101,8 @@ impl Requests {
         Ok((allocated, open))
     }
 
-    /// Carries out a few changes, each by itself, with no other change between them. Returns the result of the last.
+    /// Carries out `operations` with no other change in between, and returns the result of the last operation. Each
+    /// operation succeeds or fails independently.
     pub(super) async fn change(&self, client: &Client, operations: Vec<Operation>) -> Result<Outcome> {
         let bytes = operations.iter().map(Operation::encoded_len).sum();
         let window = self.contents.clone();
@@ -104,7 +111,8 @@ impl Requests {
         answer.unwrap_or_else(|| Err(Error::OutcomeUnknown("the request was given up".to_owned())))
     }
 
-    /// [`Client::locate`], but of a large file only the first page of blocks, or of those that have the range.
+    /// Locates a file like [`Client::locate`], but in a batched request. Returns only the first page of the blocks of
+    /// the file, or of the wanted range.
     pub(super) async fn locate(&self, client: &Client, wanted: Wanted) -> Result<LocateResponse> {
         let (bytes, target) = (wanted.target.path.len(), checked(wanted.target)?);
         let wanted = Wanted { target, ..wanted };
@@ -113,7 +121,7 @@ impl Requests {
     }
 }
 
-/// Sends several questions in one request. Returns an answer to each, or why the request as a whole failed.
+/// A function that sends a batch in one request. It returns a result for each item, or the error of the whole request.
 trait Send<Q, A>: Fn(Client, Vec<Q>) -> Answers<A> + Clone + std::marker::Send + Sync + 'static {}
 
 impl<Q, A, F: Fn(Client, Vec<Q>) -> Answers<A> + Clone + std::marker::Send + Sync + 'static> Send<Q, A>
@@ -143,7 +151,8 @@ fn change_each(
     async move {
         let missing = || Err(missing_content("Change"));
         match client.send(groups.concat(), false).await {
-            // One is malformed, or cannot be carried out now. The servers refused all, and nothing has happened.
+            // The servers refused the whole batch because of one operation, and changed nothing. Send each group
+            // separately, so that only the caller at fault gets the error.
             Err(mistake) if mistake.is_user_mistake() && groups.len() > 1 => {
                 let each = groups.into_iter().map(|group| client.send(group, false));
                 let each = join_all(each).await.into_iter();
@@ -186,14 +195,14 @@ where
     gather.ask((question, until), bytes, send).await
 }
 
-/// Sends the questions until they are answered. While no server accepts them, those that have waited longest get
-/// [`Error::Unavailable`], and the others are sent again.
+/// Sends a batch until it is answered, respecting each item's own deadline. While no server accepts the batch, items
+/// that are running out of time fail with [`Error::Unavailable`], and the rest are sent again.
 async fn answer_in_time<Q: Clone, A>(
     client: Client,
     questions: Vec<Timed<Q>>,
     send: impl Send<Q, A>,
 ) -> Vec<Result<A>> {
-    // A request that begins with less time could end with an unknown outcome.
+    // Do not send an item that has less than `least` time left: it could time out with an unknown outcome.
     let least = client.timeout() * 2 / 5;
     let mut error = Error::Unavailable("the MetaServers did not answer earlier requests".to_owned());
     let mut answers: Vec<Option<Result<A>>> = questions.iter().map(|_| None).collect();

@@ -1,10 +1,33 @@
-//! Small files are written in rounds: those that come while a round is under way begin together in the next one.
+//! Groups concurrent writes of small files into *rounds*, whose files all start at the same time.
 //!
-//! The files of a round share the request for their blocks. So they get the same DataServers, and share a call and a flush there.
-//! Files that begin one by one get different DataServers, and need many small calls (`docs/decisions/0028-rounds.md`).
+//! Writing a small file takes three steps: allocate a block, send it to DataServers, and finalize the file. Each step
+//! batches the files that are waiting for it. But files that start one by one are allocated in different requests, and
+//! get different DataServers. They then need many small calls and disk flushes.
 //!
-//! Invariants: a file that follows no other one begins at once. A round delays the next one by [`MAX_DELAY`] at most. No result waits for the end of
-//! its round. A write ends when its caller stops waiting.
+//! So a file that arrives while a round is running waits for the next round. The files of a round share the allocation
+//! request, get the same DataServers, and share one call and one flush there. For example, with a program that uploads
+//! four files at a time:
+//!
+//! ```text
+//! a arrives                  nothing is running, so round 1 starts with a
+//! b, c and d arrive          they wait, because round 1 is running
+//! a is finished              wait up to MAX_GAP for the file that follows a
+//! e arrives                  round 2 starts with b, c, d and e
+//! b, c, d, e are finished    wait for up to four following files
+//! f, g, h and i arrive       round 3 starts
+//! ```
+//!
+//! Without the short wait after round 1, `e` would miss round 2, and the program's uploads would stay split into two
+//! groups. A round starts early if its files already fill one call to a DataServer.
+//!
+//! Rounds trade a little latency for throughput. These invariants limit the cost:
+//!
+//! - A file that arrives while the client is idle starts immediately.
+//! - A round delays the next round by at most [`MAX_DELAY`].
+//! - Each caller gets its result as soon as its own file is written, without waiting for the rest of the round.
+//! - A write is cancelled when its caller stops waiting.
+//!
+//! `docs/decisions/0028-rounds.md` records this decision.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,26 +48,28 @@ use crate::gather::{Gather, Limits};
 /// The next round begins after this time, also if a server does not answer.
 const MAX_DELAY: Duration = Duration::from_millis(50);
 
-/// A program usually begins its next file when one is written. The next round waits for these files while they follow each other
-/// within this time.
+/// How long the next round waits for each further file after a round has finished. Programs usually start a new file as
+/// soon as the previous file is written.
 const MAX_GAP: Duration = Duration::from_millis(1);
 
-/// How long the digests of a round give way to other threads. Those of other programs may never rest.
+/// For how long the thread that computes a round's digests keeps yielding the CPU. A limit is needed because other
+/// programs may keep the CPU busy forever.
 const MAX_YIELD: Duration = Duration::from_millis(8);
 
 /// A round is busy if at least this number of its files need a block on DataServers.
 const BUSY: usize = 8;
 
-/// The small files of one client.
+/// Schedules the small-file writes of one client in rounds.
 #[derive(Debug)]
 pub(super) struct Rounds {
-    /// To the task that begins the rounds. Each caller has one write in the channel at most.
+    /// The channel to the task that starts the rounds. It can be unbounded, because each caller has at most one write
+    /// in it.
     writes: OnceLock<mpsc::UnboundedSender<Write>>,
     is_busy: Arc<AtomicBool>,
     digests: Gather<Bytes, String>,
 }
 
-/// One file.
+/// The write of one file that is waiting for its round.
 struct Write {
     work: BoxFuture<'static, ()>,
     bytes: usize,
@@ -65,13 +90,14 @@ impl Rounds {
         }
     }
 
-    /// Whether the smallest files should join the rounds, too. Requests of their own would cost more than their blocks.
+    /// Returns whether the current round is so large that even files small enough to be sent inline should join the
+    /// rounds. Separate requests for those files would cost more than storing them as blocks.
     pub(super) fn are_busy(&self) -> bool {
         self.is_busy.load(Ordering::Relaxed)
     }
 
-    /// Runs `write`, which sends `bytes`, in the next round. `needs_block`: the file is too large for the MetaServers. `None`: the runtime
-    /// stops, or the round panicked.
+    /// Runs `write`, which sends `bytes` bytes, in the next round. `needs_block` is set if the file cannot be stored
+    /// inline in the MetaServers. Returns `None` if the runtime shuts down or the round panics.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         bytes: usize,
@@ -101,7 +127,8 @@ impl Rounds {
         result.await.ok()
     }
 
-    /// The MD5 digest in hex. Another thread computes those of a round while the servers work. `None`: the runtime stops.
+    /// Computes the hexadecimal MD5 digest of `data`. A blocking thread computes the digests of a round while the
+    /// servers store the blocks. Returns `None` if the runtime shuts down.
     pub(super) async fn md5(&self, data: Bytes) -> Option<String> {
         let compute = |all: Vec<Bytes>| {
             spawn_blocking(move || digests(&all))
@@ -113,7 +140,8 @@ impl Rounds {
     }
 }
 
-/// The MD5 digests in hex. They are needed only at the end of the round, so other threads get the processor first.
+/// Computes the hexadecimal MD5 digest of each buffer. Yields the CPU between buffers, because the digests are not
+/// needed until the end of the round.
 fn digests(all: &[Bytes]) -> Vec<String> {
     let begun = Instant::now();
     let mut digests = Vec::with_capacity(all.len());
@@ -149,7 +177,8 @@ async fn begin_rounds(mut coming: mpsc::UnboundedReceiver<Write>, is_busy: Arc<A
         let gather = async {
             while !is_full(&round) {
                 tokio::select! {
-                    // Files that follow those of this round must be counted below.
+                    // Check for the end of the round first, so that files that were started in response to it count
+                    // towards `expected` in the loop below.
                     biased;
                     _ = &mut running => break,
                     Some(write) = coming.recv() => round.push(write),
@@ -167,10 +196,10 @@ async fn begin_rounds(mut coming: mpsc::UnboundedReceiver<Write>, is_busy: Arc<A
     }
 }
 
-/// Whether these files fill a call to a DataServer. Then they wait for nothing.
+/// Returns whether `round` fills one call to a DataServer. A full round starts without waiting.
 fn is_full(round: &[Write]) -> bool {
     let bytes: usize = round.iter().map(|write| write.bytes).sum();
-    // The next file is probably like the others, and must fit, too.
+    // Count the round as full if one more file of average size would not fit.
     round.len() >= MAX_BLOCKS || bytes + bytes / round.len().max(1) > MAX_BYTES
 }
 

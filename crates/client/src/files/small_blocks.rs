@@ -1,4 +1,4 @@
-//! Several small blocks in one call to a DataServer. Blocks of different files that wait at the same time share a call.
+//! Batches concurrent reads and writes of small blocks, also from different files, into single calls to a DataServer.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::data_servers::{ReadFailure, read_failure, while_moving, wrong_length}
 use super::hash::BlockData;
 use crate::gather::{Gather, Limits};
 
-/// One call that writes and one that reads are under way at a time, for each DataServer.
+/// The limits of a batch. Each DataServer has at most one write call and one read call in flight.
 const LIMITS: Limits = Limits {
     calls: 1,
     questions: MAX_BLOCKS,
@@ -30,7 +30,7 @@ type Written = Result<WriteBlockResponse, Status>;
 type Wanted = (Block, Range<u64>);
 type Read = Result<BlockData, ReadFailure>;
 
-/// The calls to one DataServer. An answer is `None` if the DataServer does not know this service.
+/// The batchers for one DataServer. The methods return `None` if the DataServer does not support batched calls.
 #[derive(Debug, Clone)]
 pub(super) struct SmallBlocks {
     server: BlocksClient<Channel>,
@@ -49,7 +49,7 @@ impl SmallBlocks {
         }
     }
 
-    /// Writes a block. `stall`: see [`while_moving`].
+    /// Writes a block as part of a batch. `stall` sets the timeouts, as [`while_moving`] describes.
     pub(super) async fn write(&self, block: NewBlock, stall: Duration) -> Option<Written> {
         let (server, link, bytes) = (self.server.clone(), self.link.clone(), block.data.len());
         let send = move |blocks| write(server.clone(), link.clone(), blocks, stall).boxed();
@@ -62,7 +62,7 @@ impl SmallBlocks {
         let (server, link) = (self.server.clone(), self.link.clone());
         let send = move |blocks| read(server.clone(), link.clone(), blocks, stall).boxed();
         let bytes = usize::try_from(block.size).unwrap_or(usize::MAX);
-        // Its locations are not needed.
+        // Copy only the fields that the request needs, without the block's locations.
         let block = Block {
             id: block.id,
             size: block.size,

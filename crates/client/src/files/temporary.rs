@@ -1,6 +1,7 @@
 //! A local file that appears only when it is complete: it is written under a temporary name and then renamed.
 //!
-//! Invariants: only its owner can read it until then, and all steps happen in one open directory.
+//! Invariants: only the file's owner can read it before the rename, and all steps use the same open directory
+//! descriptor.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -22,8 +23,9 @@ const PRIVATE: Mode = Mode::RUSR.union(Mode::WUSR);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Preserve {
-    /// The modification time. A new file gets the permissions, without setuid, setgid and sticky. A file that replaces
-    /// another one gets the permissions of that one, and its owner if this process may set it.
+    /// Keeps the modification time. A new local file also gets the remote permissions, without the setuid, setgid and
+    /// sticky bits. If an existing local file is replaced, its permissions are kept, and so is its owner if this
+    /// process may set it.
     Time,
     /// The modification time and the whole mode.
     Mode,
@@ -31,26 +33,29 @@ pub enum Preserve {
     Owner,
 }
 
-/// A file in the directory of its target. It is gone if it is dropped before [`TemporaryFile::persist`].
+/// A temporary file in the same directory as its final name. Dropping it before [`TemporaryFile::persist`] deletes the
+/// file.
 #[derive(Debug)]
 pub(super) struct TemporaryFile {
     file: File,
     directory: OwnedFd,
-    /// `None`: the file has no name. The system removes it when the process ends.
+    /// The temporary name, or `None` for an unnamed file, which the kernel removes by itself even if the process
+    /// crashes.
     name: Option<OsString>,
     /// The final name.
     target: OsString,
-    /// The file that it replaces.
+    /// The metadata of the existing file that will be replaced, if there is one.
     replaced: Option<Stat>,
 }
 
 impl TemporaryFile {
-    /// Creates an empty file beside `target`: without a name if `target` does not exist and the file system knows such files,
-    /// else as `.<name>.minfs-<random>`. If the root of `target` is a symbolic link, it is followed, as `cp` does.
+    /// Creates an empty file in the directory of `target`. The file is unnamed (`O_TMPFILE`) if `target` does not exist
+    /// and the file system supports that. Otherwise it is named `.<name>.minfs-<random>`. If the root of `target` is a
+    /// symbolic link, the link is followed, as `cp` does.
     ///
     /// # Errors
-    /// Those of the operating system; [`io::ErrorKind::IsADirectory`] and [`io::ErrorKind::InvalidInput`]
-    /// when `target` exists and is neither a regular file nor a link.
+    /// Returns the operating system's error if the file cannot be created. Returns [`io::ErrorKind::IsADirectory`] or
+    /// [`io::ErrorKind::InvalidInput`] if `target` exists and is neither a regular file nor a link.
     pub(super) fn beside(target: &LocalPath) -> io::Result<Self> {
         let entry = resolved(target)?;
         let (directory, target) = entry.open_parent()?;
@@ -81,7 +86,7 @@ impl TemporaryFile {
         })
     }
 
-    /// To write the content.
+    /// Returns a handle for writing the file's content.
     pub(super) fn file(&self) -> io::Result<File> {
         self.file.try_clone()
     }
@@ -90,7 +95,8 @@ impl TemporaryFile {
     /// a crash of the machine the file may be incomplete.
     ///
     /// # Errors
-    /// Those of the operating system. The temporary file is removed then, unless only its owner could not be set.
+    /// Returns the operating system's error, and removes the temporary file. If the only failure is that the owner
+    /// cannot be set, the file still gets its final name.
     pub(super) fn persist(mut self, node: &Node, preserve: Preserve) -> io::Result<()> {
         let mode = minfs_proto::modes::plain_mode(node.mode, &node.extended);
         let (mode, owner) = match (preserve, self.replaced) {
@@ -108,7 +114,7 @@ impl TemporaryFile {
         };
         let complete = set_attributes(&self.file, &attributes);
         if complete.is_err() {
-            // The owner may be the only cause.
+            // Perhaps only setting the owner failed, so try again without the owner.
             (attributes.uid, attributes.gid, attributes.mode) = (None, None, Some(mode & 0o1777));
             set_attributes(&self.file, &attributes)?;
         }
@@ -122,7 +128,8 @@ impl TemporaryFile {
     fn give_final_name(&mut self) -> io::Result<()> {
         if self.name.is_none() {
             match give_name(&self.file, &self.directory, &self.target) {
-                // Somebody else has created it meanwhile. It is replaced.
+                // Another process has created the target in the meantime. `linkat` cannot replace it, so use a
+                // temporary name and a rename.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                     let name = temporary_name(&self.target);
                     give_name(&self.file, &self.directory, &name)?;
@@ -149,7 +156,8 @@ impl Drop for TemporaryFile {
     }
 }
 
-/// The entry that `target` stands for.
+/// Returns the directory entry that a download to `target` writes. If the user named a symbolic link directly, the link
+/// is resolved.
 fn resolved(target: &LocalPath) -> io::Result<LocalPath> {
     if !target.is_root() {
         return Ok(target.clone());
@@ -176,20 +184,21 @@ fn permissions_of(file: &Stat) -> u32 {
     u32::from(file.st_mode) & 0o777
 }
 
-/// `.<name>.minfs-<random>`.
+/// Returns a temporary name of the form `.<name>.minfs-<random>`.
 fn temporary_name(target: &OsStr) -> OsString {
     let name = target.to_string_lossy();
     let name = &name[..name.floor_char_boundary(NAME_KEPT)];
     format!(".{name}.minfs-{:016x}", rand::random::<u64>()).into()
 }
 
-/// A file that has no name. To name it later takes half of the time of a change of names.
+/// Creates an unnamed file with `O_TMPFILE`, if the system supports it. Linking such a file later takes half as long as
+/// a rename.
 #[cfg(target_os = "linux")]
 fn without_name(directory: &OwnedFd) -> Option<File> {
     use std::path::Path;
     use std::sync::LazyLock;
 
-    // `give_name` needs it.
+    // `give_name` links the file through `/proc/self/fd`.
     static HAS_PROC: LazyLock<bool> = LazyLock::new(|| Path::new("/proc/self/fd").exists());
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     let file = HAS_PROC.then(|| openat(directory, ".", flags, PRIVATE))?;

@@ -1,8 +1,8 @@
-//! Notices that a local file changes while it is read. Then the bytes may be a mix that the file never had.
+//! Detects that a local file changes while it is read. The bytes read could otherwise be a mix of old and new content.
 //!
-//! A write changes the file's ctime, which no program can set back. But writes through a memory mapping, and writes within one
-//! tick of the file system's clock, may leave it as it is. They follow an earlier write closely, so a file that was written a
-//! moment ago is read a second time and compared.
+//! A write normally updates the file's ctime, which no program can set back. Writes through a memory mapping, and
+//! writes within one tick of the file system's clock, may leave the ctime unchanged. Both can only happen soon after an
+//! earlier write, so a recently written file is read a second time and compared.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek};
@@ -11,19 +11,20 @@ use std::time::Duration;
 
 use super::content::time_of;
 
-/// Linux writes a mapped page back after about 30 s. The next write to it changes the times again.
+/// A file that was changed within this time is read twice. Linux flushes a mapped page after about 30 s, and the next
+/// write to that page then updates the file's times again.
 const RECENT: Duration = Duration::from_secs(60);
 
-/// Reads a regular file from its beginning. In place of its end it returns an error if the file has changed.
+/// A reader for a regular file that returns an error instead of end-of-file if the file changed while it was read.
 pub(super) struct Unchanged {
     file: File,
     opened: Metadata,
-    /// The CRC-32C of what was read, while the second reading is still to come.
+    /// The CRC-32C of the bytes read so far, or `None` if the file needs no second read.
     crc32c: Option<u32>,
 }
 
 impl Unchanged {
-    /// `opened`: the metadata of `file` before the first read.
+    /// Wraps `file`. `opened` must be the file's metadata from before the first read.
     pub(super) fn new(file: File, opened: Metadata) -> Self {
         let age = time_of(opened.ctime().saturating_mul(1000)).elapsed();
         let crc32c = age.map_or(true, |age| age < RECENT).then_some(0);
@@ -64,7 +65,8 @@ impl Read for Unchanged {
     }
 }
 
-/// Whether the metadata shows no write. A file that another one replaced has a new ctime, but its content is whole.
+/// Returns whether the metadata shows that the file was not written. A new ctime is ignored if the file was unlinked,
+/// because replacing a file changes its ctime but not its content.
 pub(super) fn is_unchanged(before: &Metadata, after: &Metadata) -> bool {
     let content = |it: &Metadata| (it.len(), it.mtime(), it.mtime_nsec());
     let ctime = |it: &Metadata| (it.ctime(), it.ctime_nsec());

@@ -1,9 +1,12 @@
-//! Lets the bytes under way in one direction follow the measured rate.
+//! Limits the bytes in flight in one direction according to the measured transfer rate.
 //!
-//! More blocks than a link needs only share it. Then each takes long, the first byte comes late, and an interruption loses them all.
-//! So a window has a few bytes, and what has arrived in the last seconds. On a fast network it has all jobs after two blocks.
+//! Once a link is saturated, more parallel blocks only share its bandwidth. Each block then takes longer, the first
+//! bytes arrive later, and an interruption loses all of the blocks. The window is therefore a small minimum plus the
+//! bytes that were transferred in the last few seconds. On a fast network, it grows to allow all jobs after the first
+//! two blocks.
 //!
-//! Invariant: only transfers that move count. So a DataServer that hangs delays no transfer to another one for long.
+//! Invariant: only transfers that make progress count against the window. A hanging DataServer therefore cannot delay
+//! transfers to other DataServers for long.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,13 +15,14 @@ use minfs_security::link::Movement;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-/// The least window for blocks, in bytes: two, so that one fills the pauses of the other.
+/// The minimum window for blocks, in bytes. It admits two blocks of 4 MiB, so that one uses the link while the other
+/// pauses.
 pub(super) const TWO_BLOCKS: u64 = 7 << 20;
 
-/// The time in which what has arrived fades to about a third.
+/// The time constant of the exponential decay: after this time, transferred bytes count for about a third.
 const MEMORY: Duration = Duration::from_secs(2);
 
-/// A transfer that is silent for this time does not count.
+/// A transfer that makes no progress for this long stops counting against the window.
 const STUCK: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
@@ -33,9 +37,9 @@ pub(super) struct Window {
 #[derive(Debug, Default)]
 struct State {
     next: u64,
-    /// The number, the bytes and the signs of life of each transfer.
+    /// The id, the size in bytes and the progress trackers of each transfer in flight.
     under_way: Vec<(u64, u64, [Movement; 2])>,
-    /// The bytes that have arrived, as they had faded at this time.
+    /// The exponentially decaying sum of transferred bytes, and the time at which it was last updated.
     arrived: Option<(f64, Instant)>,
 }
 
@@ -52,7 +56,7 @@ impl State {
     }
 }
 
-/// The place of a transfer in the window.
+/// A transfer's slot in the window. Dropping it frees the slot.
 pub(super) struct Turn<'w> {
     window: &'w Window,
     number: u64,
@@ -63,7 +67,7 @@ pub(super) struct Turn<'w> {
 }
 
 impl Window {
-    /// A transfer may begin while fewer than `least` bytes are under way.
+    /// Creates a window that always admits a transfer while fewer than `least` bytes are in flight.
     pub(super) fn new(least: u64) -> Self {
         Window {
             least,
@@ -75,7 +79,8 @@ impl Window {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until so many more `bytes` may be under way. The transfer also counts as moving while its `link` does.
+    /// Waits until the window has room, and registers a transfer of `bytes` bytes. Progress on `link` also counts as
+    /// progress of this transfer.
     pub(super) async fn enter(&self, bytes: u64, link: Movement) -> Turn<'_> {
         let _first = self.queue.lock().await;
         while !self.state().has_room(self.least) {
@@ -97,9 +102,9 @@ impl Window {
 }
 
 impl Turn<'_> {
-    /// All its bytes have moved.
+    /// Records that the transfer has completed, which widens the window.
     pub(super) fn end(self) {
-        // Of a long transfer, only a part has arrived in the last seconds.
+        // For a long transfer, count only the share of its bytes that arrived in the last few seconds.
         let recent = self.bytes as f64 / self.began.elapsed().div_duration_f64(MEMORY).max(1.0);
         let mut state = self.window.state();
         state.arrived = Some((state.arrived() + recent, Instant::now()));

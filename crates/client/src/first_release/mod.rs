@@ -1,7 +1,8 @@
-//! The client with the signatures of the first release (7fa99fd), which programs know as `minfs::client`.
+//! The client API of the first release (7fa99fd), which existing programs import as `minfs::client`. Begin with
+//! `Client`.
 //!
-//! Each item only translates to the present client. What is unchanged is re-exported. Nothing is ever added here: programs
-//! build these structs with literals, and match these enums exhaustively.
+//! Each item is a thin wrapper around the current client, and unchanged items are re-exported. Never add a field or
+//! variant here: programs build these structs with literals, and match these enums exhaustively.
 #![allow(missing_docs, deprecated)]
 
 pub mod files;
@@ -26,7 +27,7 @@ use crate::retry::OperationKind;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// See [`crate::Error`].
+/// The first release's version of [`crate::Error`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
@@ -91,7 +92,7 @@ impl Error {
     }
 }
 
-/// See [`crate::Source`].
+/// The first release's version of [`crate::Source`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     Servers(Vec<String>),
@@ -112,7 +113,7 @@ fn addresses(list: &str) -> Result<Vec<String>> {
     minfs_proto::address::parse_list(list).map_err(|invalid| Error::Address(invalid.0))
 }
 
-/// See [`crate::Options`].
+/// The first release's version of [`crate::Options`].
 #[derive(Debug, Clone)]
 pub struct Options {
     pub timeout: Duration,
@@ -136,7 +137,8 @@ impl Default for Options {
     }
 }
 
-/// A [`crate::Client`], whose other methods it has, too. For a secured cluster, make that one and convert it.
+/// A wrapper around [`crate::Client`] with the method signatures of the first release. Newer methods are available
+/// through `Deref`. For a secured cluster, create a [`crate::Client`] and convert it with `From`.
 #[derive(Debug, Clone)]
 pub struct Client(crate::Client);
 
@@ -154,7 +156,7 @@ impl Deref for Client {
     }
 }
 
-/// Methods that differ from the present ones only in their error.
+/// Defines wrappers for the methods that differ from the current client only in their error type.
 macro_rules! same {
     ($($name:ident($($argument:ident: $type:ty),*) -> $answer:ty;)*) => {$(
         pub async fn $name(&self, $($argument: $type),*) -> Result<$answer> {
@@ -241,12 +243,12 @@ impl Client {
         self.blocks(OperationKind::Read, path, 0, false).await
     }
 
-    /// New blocks for a file, which [`Self::finalize`] makes its content.
+    /// Allocates new blocks for a file. [`Self::finalize`] makes them the file's content.
     pub async fn allocate(&self, path: &str, size: i64) -> Result<GetBlockLocationsResponse> {
         self.blocks(OperationKind::Write, path, size, false).await
     }
 
-    /// New blocks for a file that nobody sees before [`Self::finalize_staged`].
+    /// Allocates new blocks for a file that stays invisible until [`Self::finalize_staged`].
     pub async fn stage(&self, path: &str, size: i64) -> Result<GetBlockLocationsResponse> {
         self.blocks(OperationKind::Write, path, size, true).await
     }

@@ -1,10 +1,12 @@
-//! What the identity provider has last said about a person: which rules of single sign-on admit her, and when she signed in.
+//! Stores a person's *membership*: which single sign-on rules matched the latest tokens from the identity provider, and
+//! when the person last signed in.
 //!
-//! Each gateway must know that, and it must go when the user is deleted. So it is stored as the secret of a hidden key of the user.
-//! A key cannot be changed. A new version is therefore a new key with the next number in its id, and of two sign-ins that write at
-//! the same time, only one can add that key.
+//! Every gateway needs this record, and it must disappear when the user is deleted. So it is stored as the secret of a
+//! hidden access key of the user. Keys are immutable, so each new version is a new key with the next number in its id.
+//! If two sign-ins write at the same time, only one of them can add that key.
 //!
-//! A rule can also let people act as an existing user. The record of such a *shared* user has a membership for each of them.
+//! A rule can also let people act as an existing user. The record of such a *shared* user contains a membership for
+//! each of those people.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -20,47 +22,54 @@ use serde::{Deserialize, Serialize};
 use crate::grants::Grants;
 use crate::{Client, Error, NewKey, Result};
 
-/// The first groups of a person: `nogroup` for its files, and a mark. This is part of what is stored.
+/// The first two group ids of a user that single sign-on has created: `nogroup`, which owns the user's files, and a
+/// marker. These values are stored, so they must not change.
 pub const PERSON_GROUPS: [u32; 2] = [65_534, u32::from_be_bytes(*b"oidc")];
 
-/// The digits of a version, in the ids of keys.
+/// The number of digits with which key ids encode the version of a membership.
 pub(super) const VERSION_DIGITS: usize = 8;
 
-/// Whether a sign-in has made this user.
+/// Returns whether single sign-on created this user.
 pub fn is_person(user: &User) -> bool {
     user.groups.starts_with(&PERSON_GROUPS)
 }
 
-/// The rules of one person. The names of the fields are part of what is stored.
+/// The single sign-on record of one person: the rules that match, and the last sign-in. The field names are stored as
+/// JSON, so they must not change.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Membership {
-    /// 0: none is stored, as for a person of the release 0.5.0.
+    /// The version of the stored record. It is 0 if no record is stored, as for a person who last signed in under
+    /// release 0.5.0.
     #[serde(skip)]
     pub version: u32,
-    /// Who the person is at the provider. Inside the record of a shared user, it is the beginning that her own user's name would have.
+    /// The person's identity at the provider. Inside the record of a shared user, this is instead the prefix that the
+    /// person's own user name would have.
     pub identity: String,
-    /// When a rule has admitted her last, in Unix seconds.
+    /// When a rule last admitted the person, in Unix seconds.
     pub signed_in: u64,
-    /// By their tags. A tag stands for a rule together with the kind of token that was tested against it.
+    /// The latest result of each rule, by tag. A tag identifies a rule together with the kind of token that was tested
+    /// against it.
     pub rules: BTreeMap<String, Verdict>,
-    /// The people who act as this user, by a tag of their identity. It is the first tag of their sessions.
+    /// The people who act as this shared user, keyed by a tag derived from their identity. That tag is also the first
+    /// tag in their temporary keys.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub people: BTreeMap<String, Membership>,
-    /// Random. Otherwise somebody could guess the secret of the hidden key.
+    /// A random value. The record is the secret of a hidden key, and could be guessed without it.
     #[serde(skip_serializing_if = "String::is_empty")]
     nonce: String,
 }
 
-/// What the newest token has said about one rule.
+/// The result of testing a person's newest token against one single sign-on rule.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Verdict {
     /// When that token was issued, in Unix seconds.
     pub at: u64,
-    /// When a token has last taken the rule away from her, in Unix seconds. 0: never.
+    /// When a token last showed that the rule had stopped matching the person, in Unix seconds, or 0 if that never
+    /// happened.
     #[serde(default)]
     pub lost: u64,
-    /// The grants of the rule. `None`: it does not admit her.
+    /// The grants that the rule gives, or `None` if the rule does not match the person.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grants: Option<Grants>,
 }
@@ -73,7 +82,8 @@ pub fn now_seconds() -> u64 {
         .as_secs()
 }
 
-/// The ids of keys are unique in the cluster, so they have a hash of the user's name.
+/// Returns the id prefix of a user's hidden membership keys. It contains a hash of the user name, because key ids must
+/// be unique in the cluster.
 fn prefix_of(user: &User) -> String {
     let hash = digest(&SHA256, user.name.as_bytes());
     format!("{MEMBERSHIP_KEY}{}", minfs_security::hex(&hash.as_ref()[..10]))
@@ -87,10 +97,11 @@ fn versions_of(user: &User) -> impl Iterator<Item = (u32, &str)> {
 }
 
 impl Membership {
-    /// The user of this name, with the newest version. `client` must be a gateway that acts for itself.
+    /// Returns the user `name` and the newest version of its membership, or `None` if the user does not exist. `client`
+    /// must be a gateway that acts under its own identity.
     ///
     /// # Errors
-    /// The cluster does not answer.
+    /// Fails if the cluster is unavailable or denies the request.
     pub async fn read(client: &Client, name: &str) -> Result<Option<(User, Membership)>> {
         let mut missed = None;
         loop {
@@ -101,7 +112,8 @@ impl Membership {
                 return Ok(Some((user, Membership::default())));
             };
             let secret = match client.key(id).await {
-                // A newer version has replaced it. If the same one is missed again, the site has lost its `secrets.key`.
+                // A newer version has probably just replaced this key, so read again. If the same version is missing
+                // twice, the site has lost its `secrets.key`.
                 Err(Error::NotFound(_)) if missed.replace(version) != Some(version) => continue,
                 Err(Error::NotFound(_)) => String::new(),
                 found => found?.secret,
@@ -120,17 +132,18 @@ impl Membership {
         }
     }
 
-    /// Stores it as the version after the one that was read with `user`. If another sign-in was faster, nothing happens. So the
-    /// caller reads it again.
+    /// Stores this membership as the next version, and deletes the older versions. If a concurrent sign-in has already
+    /// stored that version, this membership is silently discarded, so the caller must read the record again.
     ///
     /// # Errors
-    /// The cluster does not answer, or the user has too many keys.
+    /// Fails if the cluster is unavailable or the user has too many keys.
     pub async fn write(mut self, client: &Client, user: &User) -> Result<()> {
         self.nonce = NewKey::draw().secret;
         let json = loop {
             let json =
                 serde_json::to_vec(&self).map_err(|error| Error::InvalidArgument(error.to_string()))?;
-            // If a shared user has too many people, the one who has been away longest must sign in again.
+            // If the record of a shared user is too large, drop the person with the oldest sign-in, who must then sign
+            // in again.
             let oldest = self.people.iter().min_by_key(|(_, person)| person.signed_in);
             match oldest.map(|(tag, _)| tag.clone()) {
                 Some(tag) if json.len() > MAX_MEMBERSHIP_BYTES / 4 * 3 => drop(self.people.remove(&tag)),
@@ -157,13 +170,13 @@ impl Membership {
         Ok(())
     }
 
-    /// What the rules with these tags give her now.
+    /// Returns the grants that the person currently has from the rules with these `tags`.
     pub fn grants_of<'t>(&self, tags: impl IntoIterator<Item = &'t str>) -> Grants {
         let held = |tag| self.rules.get(tag)?.grants.as_ref();
         tags.into_iter().filter_map(held).collect()
     }
 
-    /// What all rules together give her.
+    /// Returns the grants that the person currently has from all rules together.
     pub fn all_grants(&self) -> Grants {
         self.grants_of(self.rules.keys().map(String::as_str))
     }

@@ -1,10 +1,15 @@
-//! The only codec: makes the shards of a block, and the block of its shards. Reed-Solomon over GF(2^8) with ISA-L's Cauchy matrix.
+//! The erasure codec: splits a block into shards, and reconstructs the block from shards. It uses Reed-Solomon over
+//! GF(2^8) with ISA-L's Cauchy matrix, and is the only such codec in MinFS.
 //!
-//! A shard holds data or parity. All shards of a block end with the same trailer. It has the CRC-32C of each part
-//! without its padding, the block's length, and [`VERSION`] with the scheme. The codec has no hand in the trailer.
+//! A shard holds data or parity. All shards of a block end with the same trailer, which contains the CRC-32C of each
+//! data part without its padding, the block's length, [`VERSION`] and the scheme. The trailer is computed without the
+//! Reed-Solomon code, so it is an independent check of decoded data.
 //!
-//! Invariants: parity is returned only if the data can be decoded from it. Code without vector instructions also checks a sample
-//! of it. Decoded bytes are returned only if they match the trailer.
+//! Invariants:
+//!
+//! - Parity is returned only after the data was successfully decoded from it, and after an implementation without
+//!   vector instructions has verified a sample of it.
+//! - Decoded bytes are returned only if they match the checksums in the trailer.
 
 use std::ops::Range;
 
@@ -16,7 +21,8 @@ use crate::files::hash::{BlockData, combined};
 
 const VERSION: u8 = 1;
 
-/// So many bytes of each shard are checked without vector instructions. To check all would double a write's CPU time.
+/// The number of bytes per shard that are verified again without vector instructions. Verifying every byte would double
+/// a write's CPU time.
 const SAMPLE: usize = 2 << 10;
 
 /// A shard that was just made.
@@ -24,12 +30,12 @@ pub(in crate::files) struct NewShard {
     /// Data or parity.
     pub part: Bytes,
     pub trailer: Bytes,
-    /// Of both together.
+    /// The CRC-32C of `part` followed by `trailer`.
     pub crc32c: u32,
 }
 
 impl NewShard {
-    /// All its bytes.
+    /// Returns the shard as it is stored: `part` followed by `trailer`.
     pub fn bytes(&self) -> Bytes {
         [&self.part[..], &self.trailer].concat().into()
     }
@@ -44,7 +50,7 @@ fn coders(scheme: Scheme) -> Option<(Coder, Coder)> {
     ))
 }
 
-/// How many bytes of the block the data shard `index` has.
+/// Returns how many bytes of the block are in data shard `index`, not counting padding.
 fn unpadded(scheme: Scheme, size: u64, index: usize) -> usize {
     let part = scheme.part_bytes(size);
     size.saturating_sub(index as u64 * part).min(part) as usize
@@ -57,7 +63,8 @@ fn trailer(scheme: Scheme, size: u64, checksums: impl Iterator<Item = u32>) -> V
     trailer
 }
 
-/// All shards of a block that is not empty, and had the checksum `crc32c` when it arrived. `None`: a check has failed.
+/// Encodes a non-empty block into all its shards. `crc32c` is the checksum that the block had when it arrived. Returns
+/// `None` if the block does not match that checksum, or if the parity fails its self-check.
 pub(in crate::files) fn encode_all(scheme: Scheme, block: &Bytes, crc32c: u32) -> Option<Vec<NewShard>> {
     encode_all_with(&coders(scheme)?, scheme, block, crc32c)
 }
@@ -70,7 +77,7 @@ fn encode_all_with(
 ) -> Option<Vec<NewShard>> {
     let (size, data) = (block.len() as u64, scheme.data());
     let length = scheme.part_bytes(size) as usize;
-    // Of each part: the checksum without its padding, and with it.
+    // For each part, `checksums` gets the CRC-32C without the padding, and `padded` the CRC-32C with the padding.
     let (mut parts, mut checksums, mut padded, mut whole) = (Vec::new(), Vec::new(), Vec::new(), 0);
     for index in 0..data {
         let start = block.len().min(index * length);
@@ -90,11 +97,13 @@ fn encode_all_with(
     let mut parity = rooms(length);
     fast.encode(&slices(&parts, 0..length), &mut mutable(&mut parity))
         .ok()?;
-    // These checksums come before the check. So the DataServers also refuse parity that changes after it.
+    // Checksum the parity before verifying it. If it is corrupted in memory after the verification, the DataServers
+    // then reject it.
     padded.extend(parity.iter().map(|part| crc32c::crc32c(part)));
     parts.extend(parity.into_iter().map(Bytes::from));
 
-    // Without as many data shards as there is parity, decoding needs every byte of the parity.
+    // Verify the parity by decoding. Leave out as many data shards as there are parity shards, so that every parity
+    // byte is used.
     let (mut known, mut again) = (
         Vec::from_iter(parts.iter().map(|part| Some(&part[..]))),
         rooms(length),
@@ -132,7 +141,8 @@ fn mutable(parts: &mut [Vec<u8>]) -> Vec<&mut [u8]> {
     parts.iter_mut().map(Vec::as_mut_slice).collect()
 }
 
-/// The block of `size` bytes that these shards have, by index. `None`: too few of them agree.
+/// Reconstructs a block of `size` bytes from `shards`, which is indexed by shard number. Returns `None` if too few
+/// shards are intact and consistent with each other.
 pub(in crate::files) fn decode(scheme: Scheme, size: u64, shards: &[Option<Bytes>]) -> Option<BlockData> {
     let (coder, part) = (coders(scheme)?.0, scheme.part_bytes(size) as usize);
     let is_whole = |shard: &&Bytes| shard.len() as u64 == scheme.shard_bytes(size);

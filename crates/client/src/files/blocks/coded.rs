@@ -1,6 +1,7 @@
-//! Reads a range of an erasure-coded block: straight from its data shards, or by decoding the whole block if one of them fails.
+//! Reads a range of an erasure-coded block. The bytes normally come straight from the data shards. If a data shard
+//! cannot be read, the whole block is decoded from the other shards.
 //!
-//! Invariant: no read of a shard waits for a permit.
+//! Invariant: the read of a single shard never waits for a memory permit.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -22,17 +23,18 @@ use crate::files::error::NO_SHARDS;
 use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
 
-/// A coded block whose description is sound.
+/// An erasure-coded block whose scheme, size and list of shard locations have been validated.
 pub(in crate::files) struct Stripe {
     files: Arc<Files>,
     block: Block,
     pub(in crate::files) scheme: Scheme,
-    /// By index. Empty: no DataServer has this shard.
+    /// The DataServer address of each shard, by shard index. An empty string means that no DataServer has the shard.
     pub(in crate::files) locations: Vec<String>,
 }
 
 impl Stripe {
-    /// `None`: the block has replicas, or its DataServers must assemble it, because this release does not know its scheme.
+    /// Validates the shard layout of `block`. Returns `None` if the block is replicated, or if this release does not
+    /// know its scheme, in which case a DataServer must assemble the block.
     pub(in crate::files) fn of(files: &Arc<Files>, block: &Block) -> Option<Stripe> {
         let shards = block.shards.as_ref().filter(|_| block.content.is_empty())?;
         let scheme = Scheme::from_number(shards.scheme)?;
@@ -52,7 +54,7 @@ impl Stripe {
             id: self.scheme.shard(BlockId(self.block.id), index).0,
             size: self.scheme.shard_bytes(self.block.size),
             ticket: self.block.ticket.clone(),
-            // A new ticket needs the file.
+            // Renewing an expired ticket requires the file that the block belongs to.
             file: self.block.file.clone(),
             at: self.block.at,
             inode: self.block.inode,
@@ -61,7 +63,8 @@ impl Stripe {
         StoredRead::new(self.files.clone(), shard, wanted).within_memory()
     }
 
-    /// A whole shard. With `has_others`, it does not wait for a DataServer that hangs.
+    /// Reads a whole shard. If `has_others` says that other shards could replace it, gives up early when the DataServer
+    /// hangs.
     pub(in crate::files) async fn shard(&self, index: usize, has_others: bool) -> Result<Bytes, ReadFailure> {
         self.shard_noting(index, has_others, Movement::default()).await
     }
@@ -85,7 +88,8 @@ impl Stripe {
         Ok(shard.into())
     }
 
-    /// The whole block, verified by the trailers of its shards. `suspects` are asked last.
+    /// Reads enough shards to decode the whole block, and verifies the result against the shards' trailers. The shards
+    /// with the indexes in `suspects` are requested last.
     pub(in crate::files) async fn decode(&self, suspects: &[usize]) -> Result<BlockData, TransferError> {
         let (width, needed, servers) = (self.scheme.width(), self.scheme.data(), &self.files.data_servers);
         let (mut shards, mut failures) = (vec![None; width], Vec::new());
@@ -104,7 +108,8 @@ impl Stripe {
             let (moved, mut silences) = (Movement::default(), 0);
             failures.clear();
             loop {
-                // With enough shards that do not decode, one of them is wrong.
+                // Request at least one more shard: if enough shards have arrived but decoding failed, one of them is
+                // corrupt.
                 let lacking = needed.saturating_sub(shards.iter().flatten().count()).max(1);
                 for index in order
                     .by_ref()
@@ -115,7 +120,7 @@ impl Stripe {
                             .map(move |shard| (index, shard)),
                     );
                 }
-                // While all reads are silent, one more shard is asked for each time.
+                // Each time that all running reads stay silent for too long, request one additional shard.
                 let Some(next) = servers.unless_silent(&[&moved], reads.next()).await else {
                     silences += 1;
                     continue;
@@ -165,12 +170,12 @@ impl Stripe {
     }
 }
 
-/// A range of a coded block that is being read.
+/// A read in progress of a byte range in an erasure-coded block.
 pub(super) struct CodedRead {
     pub(super) stripe: Stripe,
     /// The reads of the data shards that have the rest of the range, in order.
     parts: VecDeque<(usize, StoredRead)>,
-    /// The shards that have failed. With any, the block is decoded.
+    /// The indexes of the shards that could not be read. If there are any, the whole block must be decoded.
     pub(super) failed: Vec<usize>,
 }
 
@@ -191,7 +196,7 @@ impl CodedRead {
         }
     }
 
-    /// Lets all DataServers read their disks at once.
+    /// Sends the requests for all needed shards, so that their DataServers read from disk in parallel.
     pub(super) fn request(&mut self) -> BoxFuture<'_, ()> {
         let (locations, parts) = (&self.stripe.locations, self.parts.iter_mut());
         let servers = &self.stripe.files.data_servers;
@@ -207,7 +212,8 @@ impl CodedRead {
         Box::pin(async move { failed.extend(requests.await.into_iter().flatten()) })
     }
 
-    /// Sends the requests, and says whether the later shards are on their way. If not, one of them may be lost.
+    /// Sends the requests, and returns whether the DataServers have started to send every shard after the first. If
+    /// they have not, one of those shards may be lost.
     pub(super) async fn can_stream(&mut self) -> bool {
         if self.parts.len() > 1 {
             self.request().await;
@@ -215,7 +221,8 @@ impl CodedRead {
         self.parts.iter().skip(1).all(|(_, read)| read.is_direct())
     }
 
-    /// The next bytes; with `takes_all`, all that are left. `None`: the block must be decoded.
+    /// Returns the next bytes of the range, or all remaining bytes if `takes_all` is set. Returns `None` if a shard has
+    /// failed, so that the block must be decoded.
     pub(super) fn next(&mut self, takes_all: bool) -> BoxFuture<'_, Option<BlockData>> {
         Box::pin(async move {
             self.failed.is_empty().then_some(())?;

@@ -1,7 +1,8 @@
-//! Reads blocks and ranges of them without gRPC. That takes half of the time. [`minfs_proto::direct_reads`] has the format.
+//! Reads blocks and byte ranges from a DataServer without gRPC, which halves the time of a read.
+//! [`minfs_proto::direct_reads`] defines the wire format.
 //!
-//! If something goes wrong here, the client reads the block through gRPC. So the errors are those of gRPC, and the DataServer
-//! notices that a block is damaged.
+//! If a direct read fails, the client reads the block again through gRPC. That call returns a precise error, and lets
+//! the DataServer notice a damaged block.
 
 use std::io;
 use std::ops::Range;
@@ -21,24 +22,24 @@ use tokio::time::timeout;
 use crate::files::data_servers::{CONNECT_TIMEOUT, time_limit};
 use crate::files::hash::BlockData;
 
-/// How much is read at a time, in bytes: so much stays in the processor's cache until it is checked.
+/// The number of bytes to read at a time. This amount stays in the CPU cache until its checksums are verified.
 const PART: usize = 4 * CHUNK;
 
-/// Connections without requests are used again for this long. The server keeps them longer.
+/// How long an idle connection may still be reused. The server keeps idle connections open for longer than this.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// The direct reads from one DataServer.
+/// The connection pool for direct reads from one DataServer.
 #[derive(Debug, Default)]
 pub(in crate::files) struct DirectReads {
     /// The connections that wait for the next request.
     idle: Mutex<Vec<(Stream, Instant)>>,
-    /// The kinds of requests that it did not know a moment ago.
+    /// The kinds of request ("block" or "range") that this DataServer recently did not understand.
     unknown: OldServers,
 }
 
 /// Why a block was not read.
 pub(super) enum NotRead {
-    /// gRPC will say why, or succeed.
+    /// The caller should retry through gRPC, which either succeeds or returns a precise error.
     AskAgain,
     /// The DataServer cannot be reached, or stopped sending. gRPC would fail, too.
     Unavailable(String),
@@ -55,7 +56,8 @@ impl DirectReads {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks for the bytes `wanted` of a block, or for their chunks. Each step fails if no data come for the time `stall`.
+    /// Requests the bytes `wanted` of a block. A large range is widened to whole chunks. Each step fails if no data
+    /// arrives for the duration `stall`.
     pub(super) async fn begin(
         self: Arc<Self>,
         tls: &Tls,
@@ -113,22 +115,24 @@ impl DirectReads {
     }
 }
 
-/// A block that a DataServer sends. What nobody has asked for yet waits in the connection, and takes no memory here.
+/// A direct read in progress. Bytes that the caller has not requested yet stay in the socket, and use no memory in this
+/// process.
 pub(super) struct DirectRead {
     connections: Arc<DirectReads>,
-    /// `None` after the last part.
+    /// The connection, or `None` once the last part has been read.
     stream: Option<Stream>,
-    /// Those of the chunks that are left.
+    /// The checksums of the chunks that have not been read yet.
     checksums: Bytes,
     /// The bytes of the block that are left.
     range: Range<u64>,
     stall: Duration,
-    /// How long it may still wait for the DataServer. The pauses of the caller do not count.
+    /// The remaining time that this read may spend waiting for the DataServer. Time between calls of `next` does not
+    /// count.
     time_left: Duration,
 }
 
 impl DirectRead {
-    /// Where the next part begins in the block, and the part, verified.
+    /// Reads and verifies the next part. Returns the part's offset in the block, and its data.
     pub(super) async fn next(&mut self, signs: [&Movement; 2]) -> Result<(u64, BlockData), NotRead> {
         let stream = self.stream.as_mut().ok_or(NotRead::AskAgain)?;
         let (at, length) = (

@@ -1,9 +1,15 @@
-//! The block layer: moves one block, or a range of it, between this process and its replicas.
+//! The block layer: transfers one block, or a range of it, between this process and the DataServers.
 //!
-//! - `read`: chooses the transport of a read, and has the retry over replicas
-//! - `patched`: reads a patched block from its extents
-//! - `coded`: reads an erasure-coded block from its shards. `rebuild`: makes a shard. `codec`: the arithmetic of both
-//! - `write`: chooses the transport of a write, and has its quorum. `write_shards`: writes an erasure-coded block
+//! The file reader and the file writer call this layer for each block. Begin with `BlockRead` for reads, and with
+//! `Files::write_block` for writes.
+//!
+//! - `read`: chooses the transport of a read, and retries on other replicas
+//! - `patched`: reads a patched block, which consists of byte ranges (extents) of other blocks
+//! - `coded`: reads an erasure-coded block from its shards
+//! - `rebuild`: recreates a shard or replica for a DataServer
+//! - `codec`: encodes and decodes shards
+//! - `write`: chooses the transport of a write, and waits for a quorum of replicas
+//! - `write_shards`: writes an erasure-coded block
 //! - `direct`: reads without gRPC
 
 mod codec;
@@ -32,17 +38,19 @@ pub use self::rebuild::Delivery;
 pub(super) use self::write::{NotStored, Payload};
 use super::{Files, TransferError, pace};
 
-/// A range of any block that is being read. [`StoredRead`] explains the methods.
+/// A read in progress of a byte range in a stored or patched block. The methods behave like the methods of
+/// [`StoredRead`].
 pub(super) enum BlockRead {
     Stored(Box<StoredRead>),
     Patched(Box<PatchedRead>),
 }
 
 impl Files {
-    /// Reads a whole stored block whose place is known. Returns its chunks and its CRC-32C. The caller limits the memory.
+    /// Reads a whole stored block that has already been located, and returns its chunks and its CRC-32C. The caller is
+    /// responsible for limiting memory use.
     ///
     /// # Errors
-    /// [`TransferError::DataServers`]: no replica can be read.
+    /// Returns [`TransferError::DataServers`] if no replica can be read.
     pub fn load(
         self: Arc<Self>,
         block: Block,
@@ -59,8 +67,9 @@ impl Files {
         })
     }
 
-    /// Whether the bytes of `block` are its extents and zeros. The numbers of the first server mean nothing, and its lost blocks
-    /// are no holes.
+    /// Returns whether `block` is a patched block that the client must assemble from extents and zeros. This is never
+    /// true for the legacy Go server: its block ids do not encode the kind of block, and a lost block must not be read
+    /// as zeros.
     pub(super) fn has_extents(&self, block: &Block) -> bool {
         let is_patched = BlockId(block.id).is_patched() && !self.client.options().legacy_server;
         is_patched && block.locations.is_empty() && block.content.is_empty()
@@ -75,7 +84,8 @@ impl BlockRead {
         }
     }
 
-    /// Of a patched block it has only the extents that are read.
+    /// Returns the block that is being read. For a patched block, the result lists only the extents within the
+    /// requested range.
     pub(super) fn block(&self) -> &Block {
         match self {
             Self::Stored(read) => &read.block,
@@ -114,7 +124,7 @@ impl BlockRead {
     pub(super) async fn rest(&mut self) -> Result<Piece, TransferError> {
         match self {
             Self::Stored(read) => read.rest().await,
-            // With a permit, one piece has all.
+            // Once memory is reserved, `next` returns the whole remaining range as one piece.
             Self::Patched(read) => {
                 read.reserve().await?;
                 read.next().await
@@ -123,7 +133,7 @@ impl BlockRead {
     }
 }
 
-/// The stored blocks of the extents of `block`. One may come several times.
+/// Returns the stored blocks that the extents of `block` point to. The same stored block may appear several times.
 pub(super) fn stored_blocks(block: &Block) -> impl Iterator<Item = &Block> {
     block.extents.iter().filter_map(|extent| extent.stored.as_ref())
 }

@@ -1,9 +1,10 @@
-//! Reads a range of a patched block: its extents from their stored blocks, and zeros between them.
+//! Reads a range of a patched block. Such a block consists of extents, which are byte ranges of stored blocks, with
+//! zeros between them.
 //!
-//! With a permit, all of the range is fetched at once. Without one, a long extent is streamed like a stored block, and short ones
-//! are fetched together, up to [`MAX_BLOCK_BYTES`] at a time. Zeros take no memory.
+//! If the read holds a memory permit, it fetches the whole range at once. Otherwise it streams each long extent like a
+//! stored block, and fetches short extents together, up to [`MAX_BLOCK_BYTES`] at a time. Zeros use no memory.
 //!
-//! Invariant: no read of a stored block waits for a permit while this read has one.
+//! Invariant: while this read holds a memory permit, its reads of stored blocks never wait for another permit.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,24 +18,25 @@ use super::read::{Piece, StoredRead};
 use crate::files::hash::BlockData;
 use crate::files::{Files, Permit, TransferError};
 
-/// How many fetches of one block have a connection each. Those of small stored blocks share calls, and do not count.
+/// The maximum number of connections that one patched block uses at once. Fetches of small stored blocks are batched,
+/// and do not count.
 const CONNECTIONS: usize = 4;
 
 /// A range of a patched block that is being read.
 pub(in crate::files) struct PatchedRead {
     files: Arc<Files>,
-    /// With only the extents that the range touches.
+    /// The patched block, reduced to the extents that overlap the requested range.
     pub(super) block: Block,
     is_sound: bool,
     /// The bytes that were not delivered yet.
     wanted: Range<u64>,
-    /// For all of `wanted`.
+    /// The memory permit that covers all of `wanted`, if one was reserved.
     permit: Option<Permit>,
-    /// The long extent at the beginning of `wanted`.
+    /// The read that streams a long extent at the start of `wanted`, if there is one.
     streamed: Option<StoredRead>,
 }
 
-/// Bytes of a stored block, and where they begin in the patched one.
+/// A byte range of a stored block, and the offset `at` where that range appears in the patched block.
 #[derive(Debug, Clone, PartialEq)]
 struct Slice<'b> {
     at: u64,
@@ -99,7 +101,7 @@ impl PatchedRead {
         Ok(piece)
     }
 
-    /// Sets `streamed`, if the next bytes are those of a long extent.
+    /// Starts a streaming read in `streamed` if the next wanted bytes belong to a long extent.
     fn begin_long_extent(&mut self) {
         if self.is_sound && self.permit.is_none() && self.streamed.is_none() {
             let first = slices(&self.block, &self.wanted).next();
@@ -109,7 +111,7 @@ impl PatchedRead {
         }
     }
 
-    /// The next bytes that may be in memory at once.
+    /// Returns the next range to assemble, limited to what may be in memory at once.
     fn window(&self) -> Range<u64> {
         let mut sum = 0;
         let mut beyond = slices(&self.block, &self.wanted).filter(|slice| {
@@ -148,7 +150,7 @@ impl PatchedRead {
     }
 
     fn read(&self, stored: &Block, bytes: Range<u64>) -> StoredRead {
-        // A new ticket needs the file.
+        // Renewing an expired ticket requires the file that the block belongs to.
         let stored = Block {
             file: self.block.file.clone(),
             at: self.block.at,
@@ -181,7 +183,8 @@ fn is_sound(block: &Block) -> bool {
     end.is_some_and(|end| end <= block.size)
 }
 
-/// What stored blocks have of the bytes `range` of a sound block, in order.
+/// Returns, in order, the slices of stored blocks that supply the bytes `range` of a patched block. The block must have
+/// passed `is_sound`.
 fn slices<'b>(block: &'b Block, range: &Range<u64>) -> impl Iterator<Item = Slice<'b>> + use<'b> {
     let range = range.clone();
     block.extents.iter().filter_map(move |extent| {
@@ -196,12 +199,13 @@ fn slices<'b>(block: &'b Block, range: &Range<u64>) -> impl Iterator<Item = Slic
     })
 }
 
-/// What to read for these slices, sorted by [`Slice::place`]. Neighbours in a stored block are read together with the bytes between
-/// them, if that at most doubles the bytes, or if the stored block is read whole anyway.
+/// Plans the reads for `slices`, sorted by [`Slice::place`]. Nearby slices of one stored block are merged into a single
+/// read that includes the gap between them. They are merged only if that at most doubles the bytes read, or if the
+/// stored block is read whole anyway.
 fn fetches<'b>(slices: &[Slice<'b>]) -> Vec<Slice<'b>> {
     let mut fetches = slices.to_vec();
     fetches.sort_by_key(Slice::place);
-    // By how many bytes those that are wanted exceed those between them, so far.
+    // The budget for reading gaps: the wanted bytes so far, minus the gap bytes that were already included.
     let mut spare = fetches.first().map_or(0, |first| length(&first.bytes));
     fetches.dedup_by(|next, last| {
         let gap = next.bytes.start.saturating_sub(last.bytes.end);

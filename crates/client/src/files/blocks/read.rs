@@ -1,13 +1,13 @@
-//! Reads a range of one stored block: chooses the transport, and goes on at another replica when one fails.
+//! Reads a range of one stored block. Chooses the transport, and continues at another replica when a replica fails.
 //!
 //! | what is read | transport |
 //! |---|---|
-//! | a block whose content a MetaServer has sent | none |
-//! | an erasure-coded block | those below, for each of its shards |
-//! | what a DataServer in this process has in the page cache | none |
-//! | a whole small block, or a block of one chunk | a call that several blocks share |
+//! | a block whose content came with the MetaServer's response | none |
+//! | an erasure-coded block | one of the transports below for each shard |
+//! | data that a DataServer in this process finds in the page cache | a function call |
+//! | a whole small block, or a block of one chunk | a gRPC call that carries several blocks |
 //! | anything else | a direct read, piece by piece |
-//! | what these cannot deliver | the gRPC stream, into memory |
+//! | data that the transports above fail to deliver | the gRPC stream, buffered in memory |
 //!
 //! Invariant: each byte is delivered once and in order, whichever replicas and transports it comes from.
 
@@ -32,14 +32,14 @@ use crate::files::hash::BlockData;
 use crate::files::window::Turn;
 use crate::files::{Files, Permit, TransferError};
 
-/// The number of attempts with all replicas of a block.
+/// How many times a read goes through the whole list of replicas before it fails.
 pub(super) const ROUNDS: u32 = 3;
 
 /// Bytes of a block in memory.
 #[derive(Default)]
 pub(in crate::files) struct Piece {
     pub(in crate::files) data: BlockData,
-    /// Up to [`MAX_BLOCK_BYTES`] need none.
+    /// The memory permit for `data`. A piece of up to [`MAX_BLOCK_BYTES`] needs no permit.
     pub(in crate::files) permit: Option<Permit>,
 }
 
@@ -49,28 +49,28 @@ pub(in crate::files) struct StoredRead {
     pub(in crate::files) block: Block,
     /// The bytes that were not delivered yet.
     wanted: Range<u64>,
-    /// For all of `wanted`.
+    /// The memory permit that covers all of `wanted`, if one was reserved.
     permit: Option<Permit>,
     /// The caller accounts for the memory, so no permit is needed.
     is_within_memory: bool,
-    /// Up to this size, a block that is read whole shares its call with others.
+    /// The size in bytes up to which a whole block is read in a batched call with other blocks.
     most_shared: usize,
-    /// The block at a DataServer in this process, while the page cache has it.
+    /// The open block at a DataServer in this process. It is used as long as the data is in the page cache.
     local: Option<Box<dyn LocalBlock>>,
-    /// What the first of `replicas` is sending.
+    /// The direct read in progress from the first address in `replicas`.
     direct: Option<DirectRead>,
-    /// Those that have not failed in this round, and what the others said.
+    /// The replicas that have not failed in this round. The errors of the other replicas are in `failures`.
     replicas: VecDeque<String>,
     failures: Vec<(String, ReadFailure)>,
-    /// 0: the replicas are not in order yet.
+    /// The number of the current pass through the replicas, from 1. It is 0 until `replicas` has been filled.
     round: u32,
     pub(super) moved: Movement,
-    /// It takes the place of the replicas.
+    /// The read of the shards, if the block is erasure-coded. `replicas` is then unused.
     coded: Option<Box<CodedRead>>,
 }
 
 impl StoredRead {
-    /// Sends nothing yet. `wanted` is inside the block, and not empty.
+    /// Prepares a read without sending anything. `wanted` must be a non-empty range inside the block.
     pub(in crate::files) fn new(files: Arc<Files>, block: Block, wanted: Range<u64>) -> Self {
         Self {
             coded: Stripe::of(&files, &block).map(|stripe| Box::new(CodedRead::new(stripe, &wanted))),
@@ -89,14 +89,14 @@ impl StoredRead {
         }
     }
 
-    /// The same for a caller that has reserved the memory.
+    /// Makes this read take no memory permit, because the caller has already reserved the memory.
     pub(super) fn within_memory(mut self) -> Self {
         self.is_within_memory = true;
         self
     }
 
-    /// Reads a layer of a patched block. The caller accounts for the memory. Above one chunk it reads directly, which costs the
-    /// DataServer fewer copies.
+    /// Configures this read for a stored block that is part of a patched block. The caller accounts for the memory. A
+    /// block larger than one chunk uses a direct read, for which the DataServer copies less data.
     pub(super) fn of_layer(mut self) -> Self {
         self.most_shared = CHUNK;
         self.within_memory()
@@ -107,7 +107,7 @@ impl StoredRead {
         self.wanted.end - self.wanted.start
     }
 
-    /// Waits until the rest may be in memory.
+    /// Waits for a memory permit that covers the remaining bytes.
     pub(in crate::files) async fn reserve(&mut self) -> Result<(), TransferError> {
         if self.permit.is_none() && !self.is_within_memory {
             self.permit = Some(self.files.permit(self.left()).await?);
@@ -115,7 +115,8 @@ impl StoredRead {
         Ok(())
     }
 
-    /// Sends the request of a direct read, so that the DataServer reads its disk. That takes no memory here.
+    /// Sends the request for a direct read in advance, so that the DataServer starts reading from disk. This uses no
+    /// memory in the client.
     pub(in crate::files) async fn request(&mut self) {
         if let Some(coded) = &mut self.coded {
             return coded.request().await;
@@ -124,7 +125,7 @@ impl StoredRead {
         if self.block.content.is_empty()
             && let Ok(addr) = self.replica().await
             && self.read_locally(&addr, 1).is_none()
-            // If the replica is silent, `next` asks two.
+            // Do not wait for a silent replica here: `next` will then try a second replica in parallel.
             && let Some(Err(failure)) = servers.unless_silent(&[], unless(self.hangs(&addr), self.begin_directly(&addr))).await
         {
             self.replica_failed(failure);
@@ -156,8 +157,9 @@ impl StoredRead {
         Box::pin(self.next())
     }
 
-    /// The next bytes from `addr`. If it is silent, the next replica is asked, too, and the faster one goes on. A DataServer can
-    /// answer its health checks while the read of one block hangs.
+    /// Reads the next bytes from `addr`. If `addr` stays silent, also requests them from the next replica, and
+    /// continues with whichever answers first. Health checks are not enough, because a DataServer can pass them while
+    /// the read of one block hangs.
     async fn next_from_either(&mut self, addr: &str) -> Result<BlockData, ReadFailure> {
         if self.replicas.len() < 2 {
             return self.next_from(addr).await;
@@ -170,7 +172,8 @@ impl StoredRead {
         let others = self.replicas.iter().skip(1).cloned().collect();
         let second = async move {
             silent.await;
-            // This read asks a third replica in the same way. It has only one round.
+            // If the second replica is silent too, this nested read tries a third. It goes through the replicas only
+            // once.
             let mut read = Box::new(StoredRead::new(files, block, wanted));
             (read.is_within_memory, read.replicas, read.round) = (has_memory, others, ROUNDS);
             match read.next_boxed().await {
@@ -195,7 +198,7 @@ impl StoredRead {
 
     /// Returns when `addr` has been silent for so long that another source should be asked.
     pub(super) fn until_silent(&self, addr: &str) -> impl Future<Output = ()> + use<> {
-        // A call that is shared with other blocks moves only as a whole.
+        // A batched call shows no progress per block, so watch the traffic from the whole DataServer as well.
         let (moved, shared) = (self.moved.clone(), self.is_small().then(|| addr.to_owned()));
         let servers = self.files.data_servers.clone();
         async move {
@@ -225,7 +228,7 @@ impl StoredRead {
         Ok(rest)
     }
 
-    /// The same from only this replica.
+    /// Reads all remaining bytes from the replica at `addr`, without trying other replicas.
     pub(in crate::files) async fn rest_from(mut self, addr: &str) -> Result<BlockData, ReadFailure> {
         let mut rest = BlockData::default();
         while self.left() > 0 {
@@ -234,10 +237,11 @@ impl StoredRead {
         Ok(rest)
     }
 
-    /// The next bytes of a coded block; with `takes_all`, all that are left.
+    /// Reads the next bytes of an erasure-coded block, or all remaining bytes if `takes_all` is set.
     fn next_coded(&mut self, mut takes_all: bool) -> BoxFuture<'_, Result<Piece, TransferError>> {
         Box::pin(async move {
-            // A block that is lost fails before its first byte, so that S3 can still answer with an error.
+            // If a later shard may be lost, read the whole range before returning any byte. The S3 gateway can then
+            // still answer with an error for an unreadable block.
             if let Some(coded) = self.coded.as_mut().filter(|_| !takes_all) {
                 takes_all = !coded.can_stream().await;
                 if takes_all && self.left() > MAX_BLOCK_BYTES as u64 {
@@ -260,7 +264,8 @@ impl StoredRead {
         })
     }
 
-    /// [`Self::request`] for a shard, which has one place.
+    /// Sends the request for a shard in advance, as [`Self::request`] does for a replica. `addr` is the shard's only
+    /// location.
     pub(super) async fn request_shard(&mut self, addr: &str) -> Result<(), ReadFailure> {
         if addr.is_empty() || std::mem::replace(&mut self.round, 1) == 1 {
             return Ok(());
@@ -275,7 +280,8 @@ impl StoredRead {
         self.direct.is_some()
     }
 
-    /// One attempt to read the next bytes of a shard. With `has_others`, it does not wait for a DataServer that hangs.
+    /// Makes one attempt to read the next bytes of a shard. If `has_others` says that other shards could replace it,
+    /// gives up early when the DataServer hangs.
     pub(super) async fn next_of_shard(
         &mut self,
         addr: &str,
@@ -288,13 +294,14 @@ impl StoredRead {
         read.inspect_err(|failure| self.note(addr, failure))
     }
 
-    /// The last piece takes the permit with it.
+    /// Wraps `data` in a `Piece`. The last piece of the range takes over the memory permit.
     fn piece(&mut self, data: BlockData) -> Piece {
         let permit = self.permit.take_if(|_| self.wanted.is_empty());
         Piece { data, permit }
     }
 
-    /// The replica to ask. When all have failed, another round begins after a pause, if one of them may come back.
+    /// Returns the address of the replica to try next. When all replicas have failed and at least one failure may be
+    /// temporary, pauses and starts another round through them.
     async fn replica(&mut self) -> Result<String, TransferError> {
         let may_pass = |(_, failure): &(_, _)| matches!(failure, ReadFailure::Unavailable(_));
         let is_again = self.replicas.is_empty() && self.round < ROUNDS && self.failures.iter().any(may_pass);
@@ -326,7 +333,8 @@ impl StoredRead {
         })
     }
 
-    /// Returns when this replica hangs, if there are others. In later rounds each one is waited for.
+    /// Completes when the replica at `addr` hangs and the read should switch to another. Never completes if this is the
+    /// only replica, or after the first round: the read then waits for its normal timeout.
     fn hangs(&self, addr: &str) -> impl Future<Output = ()> + use<> {
         self.hangs_with(addr, self.round == 1 && self.block.locations.len() > 1)
     }
@@ -373,10 +381,10 @@ impl StoredRead {
         })
     }
 
-    /// Chooses the transport.
+    /// Reads the next bytes from `addr` over the cheapest transport that works.
     async fn transfer(&mut self, addr: &str) -> Result<BlockData, ReadFailure> {
         if let Some(data) = self.read_locally(addr, MAX_BLOCK_BYTES as u64) {
-            // Nothing above has waited, and other tasks want their turn.
+            // A local read never awaits, so give other tasks a chance to run.
             tokio::task::consume_budget().await;
             return Ok(data);
         }
@@ -409,8 +417,8 @@ impl StoredRead {
         read.map_err(|_| ReadFailure::Unavailable(format!("not complete within {limit:?}")))?
     }
 
-    /// Up to `most` next bytes from a DataServer in this process. Once it has had to read its disk, it goes on with a direct read,
-    /// which reads ahead.
+    /// Reads up to `most` bytes from the page cache through a DataServer in this process. After the first cache miss,
+    /// the rest of the block uses a direct read instead, because a direct read reads ahead.
     fn read_locally(&mut self, addr: &str, most: u64) -> Option<BlockData> {
         let local = self
             .files
@@ -437,16 +445,16 @@ impl StoredRead {
     /// Whether the block is read in a call that it shares with others.
     fn is_small(&self) -> bool {
         let size = self.block.size;
-        // Readers of a shard leave out its trailer.
+        // A read of most of a shard counts as a whole read, because readers skip the shard's trailer.
         let is_whole =
             self.left() == size || 2 * self.left() > size && BlockId(self.block.id).shard().is_some();
         size <= CHUNK as u64 || size <= self.most_shared as u64 && is_whole
     }
 
-    /// The next piece of a direct read. `None`: gRPC must be asked.
+    /// Returns the next piece of a direct read, or `None` if the caller must fall back to gRPC.
     async fn read_directly(&mut self, addr: &str) -> Result<Option<BlockData>, ReadFailure> {
         loop {
-            // A DataServer closes the connection when the caller pauses for long. Then it is asked again.
+            // A DataServer closes the connection if the reader pauses for long. In that case, start a new direct read.
             let has_waited = self.direct.is_some();
             if !has_waited {
                 self.begin_directly(addr).await?;
@@ -469,7 +477,7 @@ impl StoredRead {
         }
     }
 
-    /// Sets `direct`, if this replica can send the bytes so.
+    /// Starts a direct read and stores it in `direct`, if the replica at `addr` can serve this block that way.
     async fn begin_directly(&mut self, addr: &str) -> Result<(), ReadFailure> {
         let (servers, block) = (&self.files.data_servers, &self.block);
         if self.is_small() || block.old_locations.iter().any(|old| old == addr) {
@@ -485,7 +493,8 @@ impl StoredRead {
         Ok(())
     }
 
-    /// All bytes that are left. An old DataServer ignores the range: its messages name no offset, and have the whole block.
+    /// Reads all remaining bytes through the gRPC stream. An old DataServer ignores the requested range and sends the
+    /// whole block, in messages without an offset.
     async fn read_with_grpc(&self, addr: &str) -> Result<BlockData, ReadFailure> {
         let (servers, Block { id, size, .. }) = (&self.files.data_servers, &self.block);
         let request = ReadBlockRequest {
@@ -499,7 +508,7 @@ impl StoredRead {
         let refused = |status| read_failure(&status);
         let answer = timeout(servers.stall, server.read_block(request)).await;
         let mut messages = answer.map_err(stalled)?.map_err(refused)?.into_inner();
-        // `due`: what the DataServer has not sent yet.
+        // `due` is the byte range that the DataServer still has to send.
         let (mut data, mut due) = (BlockData::default(), 0..*size);
         while let Some(message) = timeout(servers.stall, messages.message())
             .await

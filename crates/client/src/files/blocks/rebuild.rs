@@ -1,7 +1,7 @@
-//! Makes a shard or a replica of a block from the form that the block has now. DataServers call it.
+//! Creates a shard or a replica of a block from the block's existing shards or replicas. DataServers call this module.
 //!
-//! Invariant: the source is a block that matches the trailers of its shards, or one whose replicas are all equal. So each shard is
-//! right by itself, whenever and wherever it was made.
+//! Invariant: the source data is verified first. It must match the trailers of its shards, or all its replicas must be
+//! equal. Shards that were created at different times or on different servers therefore fit together.
 
 use std::sync::Arc;
 
@@ -22,15 +22,15 @@ use crate::files::{Files, TransferError};
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// Its number.
+    /// The id of the shard.
     pub shard: BlockId,
-    /// `host:port` of the DataServer that gets it.
+    /// The address (`host:port`) of the DataServer that receives the shard.
     pub addr: String,
-    /// The ticket to write it there.
+    /// The ticket that authorizes writing the shard to that DataServer.
     pub ticket: Bytes,
 }
 
-/// Runs on a thread of its own with a low priority, so that clients of the DataServer need not wait for the processor.
+/// Runs `work` on a separate low-priority thread, so that it does not take CPU time from the DataServer's clients.
 async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, TransferError> {
@@ -44,12 +44,12 @@ async fn in_background<T: Send + 'static>(
 }
 
 impl Files {
-    /// The bytes that a DataServer stores as `number`: that of a located `block`, or of one of its shards. The caller limits the
-    /// memory, which is up to three times the block.
+    /// Rebuilds the bytes that a DataServer should store under the id `number`, which is the id of the located `block`
+    /// or of one of its shards. This needs memory of up to three times the block's size, which the caller must limit.
     ///
     /// # Errors
-    /// [`TransferError::DataServers`]: the block, or one of its replicas, cannot be read. [`TransferError::Damaged`]: its replicas
-    /// differ, or the codec has failed its check.
+    /// Returns [`TransferError::DataServers`] if the block or one of its replicas cannot be read, and
+    /// [`TransferError::Damaged`] if the replicas differ or the encoded parity fails its self-check.
     pub fn rebuild(
         self: Arc<Self>,
         block: Block,
@@ -58,8 +58,9 @@ impl Files {
         self.rebuild_and_deliver(block, number, Vec::new())
     }
 
-    /// Like [`Self::rebuild`], and sends `others` of the same scheme to their DataServers. Their failures are only logged: the leader
-    /// orders what its reports lack.
+    /// Rebuilds a shard as [`Self::rebuild`] does, and also sends the shards `others` of the same block and scheme to
+    /// their DataServers. A failed delivery is only logged, because the leader orders any shard again that is missing
+    /// from the block reports.
     #[doc(hidden)]
     pub fn rebuild_and_deliver(
         self: Arc<Self>,
@@ -92,7 +93,7 @@ impl Files {
                 ))
             };
             let (made, servers) = (made.await?.ok_or_else(failed)?, &self.data_servers);
-            // One after the other, so that the requests of clients fit between them.
+            // Send the shards one at a time, so that client requests are served in between.
             for Delivery {
                 shard: number,
                 addr,
@@ -118,7 +119,8 @@ impl Files {
         })
     }
 
-    /// Reads one replica, and compares the checksums of all. Returns it with the CRC-32C that it had when it arrived.
+    /// Reads one replica, and checks that all replicas have the same checksums. Returns the content, and the CRC-32C
+    /// computed when it arrived.
     async fn agreed_content(self: &Arc<Self>, block: &Block) -> Result<(Vec<u8>, u32), TransferError> {
         let read = || StoredRead::new(self.clone(), block.clone(), 0..block.size).within_memory();
         let (id, BlockData { chunks, crc32c, .. }) = (block.id, read().rest().await?.data);
@@ -130,7 +132,7 @@ impl Files {
         for addr in &block.locations {
             let is_same = match self.checksums_at(addr, block).await {
                 Some(stored) => stored == checksums,
-                // An old DataServer tells them only with the bytes.
+                // An old DataServer cannot send the checksums alone, so read its whole replica.
                 None => match read().rest_from(addr).await {
                     Ok(replica) => replica.crc32c == crc32c,
                     Err(why) => {

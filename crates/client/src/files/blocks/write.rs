@@ -1,11 +1,11 @@
-//! Writes one block to its DataServers. This is the only place where the write of a block is tried again.
+//! Writes one block to its DataServers. This is the only module that retries the write of a block.
 //!
-//! A block counts as written when two DataServers have it (one, if the replication is 1). With fewer copies,
-//! the loss of one machine could lose an acknowledged file. The servers' upkeep creates the missing replicas
-//! later.
+//! A block counts as written when two DataServers have stored it, or one if the replication factor is 1. With fewer
+//! copies, the loss of one machine could lose an acknowledged file. The servers create the missing replicas later.
 //!
-//! The first round leaves out a DataServer that hangs, if enough others answer. Later rounds wait for all, so a DataServer that
-//! only seems to hang fails no write. A writer who can place the block elsewhere does not wait for that.
+//! A write makes up to three passes (rounds) through the DataServers. The first round skips a hanging DataServer if
+//! enough others answer. Later rounds wait for every DataServer, so a server that only seems to hang does not fail the
+//! write. A writer that can allocate the block on other DataServers gives up early instead of waiting.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ use crate::files::{Files, TransferError};
 use crate::hangs::{HangDetector, INTERVAL};
 use crate::retry::describe;
 
-/// The number of attempts with all DataServers of a block.
+/// How many times a write goes through all DataServers of a block before it fails.
 const ROUNDS: u32 = 3;
 
 /// One block before it is sent.
@@ -53,14 +53,15 @@ pub(in crate::files) struct NotStored {
     pub(in crate::files) error: TransferError,
     /// A DataServer has said that its disk is full, so waiting will probably not help.
     pub(in crate::files) is_full: bool,
-    /// The DataServers that have not stored it.
+    /// The addresses of the DataServers that did not store the block.
     pub(in crate::files) failed: Vec<String>,
-    /// It was given up because one of them hangs. Waiting may help.
+    /// Whether the write gave up early because a DataServer hangs. A retry that waits longer may succeed.
     pub(in crate::files) is_early: bool,
 }
 
 impl NotStored {
-    /// Gives the error of full DataServers the reason that the leader's refusal has.
+    /// Converts the failure to an error. Full disks get the same reason as when the leader refuses an allocation for
+    /// lack of space.
     pub(in crate::files) fn into_refusal(self) -> TransferError {
         match self.is_full {
             true => Error::from(refusals::disks_full(self.error)).into(),
@@ -87,17 +88,19 @@ impl From<NotStored> for TransferError {
 }
 
 impl Files {
-    /// Writes a block whose place is known to its DataServers. Returns how many of its replicas or shards are missing.
+    /// Writes `data` to the DataServers that `block` names. Returns how many of the block's replicas or shards are
+    /// still missing.
     ///
     /// # Errors
-    /// [`TransferError::DataServers`]: fewer stored it than must have it.
+    /// Returns [`TransferError::DataServers`] if fewer DataServers than the write quorum have stored the block.
     pub async fn store(&self, block: &Block, replication: u32, data: Bytes) -> Result<usize, TransferError> {
         Ok(self
             .write_block(block.clone(), replication, Payload::new(data))
             .await?)
     }
 
-    /// [`Self::store`] for a block whose checksum is known.
+    /// Writes a block whose checksum is already computed, as replicas or as shards. Returns how many of them are still
+    /// missing.
     pub(in crate::files) fn write_block(
         &self,
         block: Block,
@@ -115,7 +118,8 @@ impl Files {
         })
     }
 
-    /// [`Self::write_block`] for a writer that `may_move` the block. It then fails at once if a DataServer that hangs is needed.
+    /// Writes a block with [`Self::write_block`]. If `may_move` says that the caller can allocate the block elsewhere,
+    /// fails as soon as hanging DataServers make the quorum unreachable.
     pub(in crate::files) async fn try_block(
         &self,
         block: Block,
@@ -170,7 +174,8 @@ impl Files {
                 return Ok(replication - write.stored_on.len());
             }
         }
-        // The leader allocates a file that is larger than the free space.
+        // The leader allocates blocks even for a file that exceeds the free space, so the lack of space may first show
+        // here. Tell the user which snapshots hold space.
         if write.is_full
             && let Ok(listed) = self.client.snapshots().await
         {
@@ -221,11 +226,11 @@ impl BlockWrite<'_> {
         if is_first && waiting.iter().filter(|addr| !hangs.is_hanging(addr)).count() >= quorum {
             waiting.retain(|addr| !hangs.is_hanging(addr));
         }
-        // An old DataServer cannot forward to those that need encryption.
+        // Put old DataServers last, because they cannot forward a block to DataServers that require TLS.
         waiting.sort_by_key(|addr| self.block.old_locations.contains(addr));
         self.files.data_servers.failed_last(&mut waiting);
-        // The first DataServer gets the list of all that lack the block and forwards it. Each is tried as the
-        // first one once.
+        // Send the block to the first DataServer, which forwards it to the others in `waiting`. If that DataServer
+        // fails, the next one takes its role.
         let mut ask_each = false;
         while self.stored_on.len() < quorum && !ask_each && !waiting.is_empty() {
             let may_leave_out = is_first && waiting.len() > quorum;
@@ -236,7 +241,8 @@ impl BlockWrite<'_> {
             };
             match answer {
                 Some((true, _)) => self.stored_on.extend(waiting.drain(..)),
-                // The answer names no replica, or an unknown one.
+                // The write failed, but the response lists no failed replica, or lists an address that was not in the
+                // request.
                 Some((false, failed))
                     if failed.is_empty() || failed.iter().any(|addr| !waiting.contains(addr)) =>
                 {
@@ -291,8 +297,8 @@ impl BlockWrite<'_> {
     }
 }
 
-/// Returns when the first of these DataServers hangs while `quorum` others answer. If all are silent, the fault is probably
-/// here: a busy machine, or a full network.
+/// Completes when the first DataServer in `addresses` hangs while at least `quorum` of the others answer. If all of
+/// them are silent, the cause is probably on the client's side: a busy machine or a saturated network.
 async fn first_hangs(hangs: &HangDetector, addresses: &[String], quorum: usize) {
     loop {
         hangs.until_hanging(&addresses[0]).await;
@@ -325,7 +331,8 @@ impl DataServers {
         self.with_ticket(block, write).await
     }
 
-    /// Calls `write` with the ticket of `block`, and again with a new one if a DataServer has refused it for its age.
+    /// Calls `write` with the ticket of `block`. If the DataServer rejects the ticket as expired, renews it and calls
+    /// `write` once more.
     pub(super) async fn with_ticket<T, F: Future<Output = Result<T, Status>>>(
         &self,
         block: &Block,
@@ -341,8 +348,8 @@ impl DataServers {
         }
     }
 
-    /// Chooses the transport: a small block shares a call with others, and a large one is a direct write. An old DataServer
-    /// gets a stream of chunks.
+    /// Makes one attempt to send a block. A small block is batched with other blocks, a large block uses a direct
+    /// write, and an old DataServer gets a gRPC stream of chunks.
     async fn write_once(
         &self,
         addr: &str,
@@ -426,7 +433,7 @@ impl DataServers {
         let late = Status::deadline_exceeded;
         let answer = sent.map_err(|_| late(format!("not complete within {limit:?}")))?;
         let answer = answer.ok_or_else(|| late(self.stalled()))?;
-        // The next block moves while this one is flushed.
+        // Let the next block start sending while the DataServer flushes this block to disk.
         turn.end();
         let answer = match answer {
             Some(answer) => answer,
@@ -437,7 +444,7 @@ impl DataServers {
         answer.map(Response::into_inner)
     }
 
-    /// Sends `pieces` as one block or shard. `None`: the DataServer takes no direct writes.
+    /// Sends `pieces` as one block or shard. Returns `None` if the DataServer does not support direct writes.
     pub(super) async fn write_directly(
         &self,
         addr: &str,

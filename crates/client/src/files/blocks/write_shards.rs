@@ -1,9 +1,10 @@
-//! Writes one block as shards, each straight to its DataServer.
+//! Writes one erasure-coded block by sending each shard straight to its DataServer.
 //!
-//! Invariant: a block counts as written only when one shard more than a reader needs is flushed, or more if shards share hosts or
-//! zones. So it survives the loss of one of them from its first moment, as one with two replicas does. The servers' upkeep makes the missing shards.
+//! Invariant: a block counts as written only when at least one more shard is flushed than a reader needs. More are
+//! required if shards share hosts or zones. Like a block with two replicas, a new block therefore survives the loss of
+//! one DataServer, host or zone. The servers create the missing shards later.
 //!
-//! A write that falls short is not repeated here. Its writer asks for another place, with replicas.
+//! This module does not retry a write that misses the quorum. The caller allocates a new, replicated block instead.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -25,8 +26,9 @@ use crate::files::data_servers::DataServers;
 use crate::files::{Files, TransferError};
 use crate::retry::describe;
 
-/// Once a shard is flushed, the others are given up after so much silence, or after as long as the write has taken so far. So a
-/// DataServer or a disk that hangs holds up no write: the block does without its shard, or gets replicas elsewhere.
+/// How long to wait for silent DataServers once the first shard is flushed. If the write has already taken longer than
+/// this, it waits for that longer time. A hanging DataServer or disk therefore cannot block a write: the block is
+/// stored without that shard, or as replicas elsewhere.
 const STRAGGLERS: Duration = Duration::from_millis(1500);
 
 /// The pause before a DataServer that has too many writes is asked again.
@@ -66,7 +68,7 @@ impl Files {
                 |ticket| servers.write_shard(&locations[index], number, &shards[index], ticket, moved);
             loop {
                 match servers.with_ticket(block, write).await {
-                    // Replicas would load the DataServers more.
+                    // Wait for a busy DataServer, because falling back to replicas would add even more load.
                     Err(status) if is_busy(&status) && began.elapsed() < servers.stall => {
                         moved.note();
                         tokio::time::sleep(rand::random_range(BUSY_PAUSE)).await;
@@ -149,7 +151,8 @@ impl DataServers {
             Some(response) if response.success => Ok(()),
             Some(_) => Err(Status::internal("the DataServer did not store the shard")),
             None => {
-                // Shards have no other way, so to ask again costs less than to give them up for a minute.
+                // Shards can only be sent as direct writes. Trying again next time is cheaper than sending this
+                // DataServer no shards for a minute.
                 self.direct_writes.forget(addr);
                 Err(Status::unimplemented(
                     "the DataServer takes no shards from clients",

@@ -19,22 +19,23 @@ use crate::files::TransferError;
 
 const GROWTH: u64 = 4;
 
-/// The position of an [`Opened`], and what was asked for behind it.
+/// The read position of an [`Opened`], and the read-ahead state from that position on.
 #[derive(Default)]
 pub(super) struct Cursor {
     position: u64,
-    /// The bytes from `position` on.
+    /// The bytes that have been received but not returned yet. They start at `position`.
     buffer: Bytes,
-    /// The bytes behind them. The lock is never taken: it makes this `Sync`.
+    /// The stream of the bytes that follow `buffer`. The mutex is never locked; it only makes the cursor `Sync`.
     stream: Option<Mutex<BoxStream<'static, Result<Bytes, TransferError>>>>,
-    /// How many bytes were asked for last.
+    /// The size of the most recent request, in bytes.
     window: u64,
     /// The checksum of the file up to the end of `buffer`, if all of that was read in order.
     crc32c: Option<u32>,
 }
 
 impl Opened {
-    /// Fills the buffer, which is empty. The file has more bytes, and the caller wants `wanted` of them.
+    /// Refills the buffer if it is empty. `wanted` is the number of bytes that the caller wants to read. The position
+    /// must be before the end of the file.
     fn poll_fill(&mut self, context: &mut Context<'_>, wanted: u64) -> Poll<Result<(), TransferError>> {
         let position = self.cursor.position;
         while self.cursor.buffer.is_empty() {
@@ -88,7 +89,7 @@ impl AsyncRead for Opened {
     }
 }
 
-/// A seek sends nothing. Behind the end of the file, reads return no bytes.
+/// Seeking sends no request. After a seek past the end of the file, reads return no bytes.
 impl AsyncSeek for Opened {
     fn start_seek(mut self: Pin<&mut Self>, to: SeekFrom) -> io::Result<()> {
         let position = match to {

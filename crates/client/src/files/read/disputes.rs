@@ -1,17 +1,40 @@
-//! Decides which replicas of a file are wrong when they differ. `verify` calls this while it reads the file.
+//! Decides which replicas of a file are wrong when they differ. `verify` calls this module while it reads the file.
 //!
-//! A *dispute* is a block whose replicas have different bytes. The file's checksum decides it if there is one: the verifier
-//! reads the file with one choice of replicas after the other, until the checksum matches. Otherwise the majority decides.
+//! A *dispute* is a block whose replicas contain different bytes. Each distinct content is a *version* of the block.
+//! The majority can be wrong, because a repair may have copied a bad replica. The file's checksum is a better judge,
+//! but it covers the whole file, so it can only confirm a complete set of choices, one for each dispute.
+//!
+//! The verifier therefore reads the file repeatedly, with different choices, until the checksum matches. The versions
+//! of each block are numbered from the most replicas to the fewest. For example, with two disputes:
+//!
+//! ```text
+//! block 7: version 0 on A and B, version 1 on C
+//! block 9: version 0 on A and B, version 1 on C
+//!
+//! first read   choices (0, 0)   the majority in both blocks
+//! attempt 1    choices (1, 1)   the minority in both blocks
+//! attempt 2    choices (1, 0)   from here on, the combinations in counting order
+//! attempt 3    choices (0, 1)
+//! ```
+//!
+//! Uniform choices come first, because the wrong replicas are usually on the same DataServer. If attempt 1 matches the
+//! checksum, the replicas on A and B are wrong.
+//!
+//! Invariant: a version without a majority is accepted only if the file's checksum confirms it. For a file without a
+//! checksum, only the majority can decide.
+//!
+//! Each attempt reads the whole file again, so the search stops after `MAX_ATTEMPTS` reads. With many disputes it can
+//! therefore miss the right combination, and the file is reported as damaged.
 
 use crate::files::hash::BlockData;
 
-/// The most times that a file is read to find the replicas that match its checksum.
+/// The maximum number of times that a file is read to find the replicas that match its checksum.
 const MAX_ATTEMPTS: usize = 16;
 
 /// A replica or a shard that differs from the chosen one.
 #[derive(Debug, Clone)]
 pub(super) struct Wrong {
-    /// The number under which its DataServer stores it.
+    /// The id under which the DataServer stores this replica or shard.
     pub(super) id: u64,
     pub(super) address: String,
 }
@@ -26,12 +49,13 @@ pub(super) struct Disputes {
     pub(super) wrong: Vec<Wrong>,
     /// The description of the first dispute.
     pub(super) first: Option<String>,
-    /// Some choice has no majority.
+    /// Whether any chosen version lacks a majority of the replicas, so that only the file's checksum can confirm it.
     pub(super) needs_checksum: bool,
 }
 
 impl Disputes {
-    /// Chooses among the `replicas` of the block `id`, which are not empty.
+    /// Returns the content to use for the block `id`, and records a dispute if its `replicas` differ. `replicas` must
+    /// not be empty.
     pub(super) fn choose(&mut self, id: u64, mut replicas: Vec<(&String, BlockData)>) -> BlockData {
         replicas.sort_by_key(|(address, _)| *address);
         let mut versions: Vec<(u32, usize)> = Vec::new();
@@ -65,10 +89,10 @@ impl Disputes {
         replicas.swap_remove(0).1
     }
 
-    /// The disputes for attempt number `attempt`, which counts from 1. `None`: there is nothing more to try.
+    /// Returns the choices for retry number `attempt` (counted from 1), or `None` if there is nothing more to try.
     ///
-    /// One DataServer usually has all the wrong replicas. So the first attempts choose alike in all disputes, and later ones
-    /// count through the combinations.
+    /// The wrong replicas are usually all on one DataServer. So the first attempts choose the same version number in
+    /// every dispute, and later attempts enumerate the combinations.
     pub(super) fn for_attempt(&self, attempt: usize) -> Option<Disputes> {
         let alike = self
             .versions

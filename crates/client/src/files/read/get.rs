@@ -1,6 +1,6 @@
-//! Downloads a whole file: into a local file, or into any sink.
+//! Downloads a whole file to a local file or to any other sink.
 //!
-//! The content must match the CRC-32C of the file; its MD5, if the cluster has no CRC-32C.
+//! The content is verified against the file's CRC-32C, or against its MD5 if the cluster stores no CRC-32C.
 
 use std::fs::File;
 use std::io::{self, Seek, Write};
@@ -25,12 +25,13 @@ use crate::files::hash::{ContentHash, is_hole};
 use crate::files::temporary::TemporaryFile;
 use crate::files::{Files, LocalPath, Preserve, Progress, TransferError, joined};
 
-/// How often a download starts again because the file has changed. A mount changes a file that it writes about once a second.
+/// How many times a download restarts because the file has changed. A file that a mount is writing changes about once a
+/// second.
 const RESTARTS: u32 = 3;
 
 type Fetching<'f> = BoxFuture<'f, Result<Fetched, TransferError>>;
 
-/// A file that was read.
+/// The result of a successful download.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetched {
     /// The size in bytes.
@@ -42,15 +43,22 @@ pub struct Fetched {
 }
 
 impl Files {
-    /// Downloads the file at `path`, as it is at the moment of the client, to `local`. `local` appears, or is
-    /// replaced, when the file is complete. A new local file gets the permissions of the file; its modification time
-    /// is always kept, and so are holes. If another client changes the remote file during the download, the download starts
-    /// again, up to three times.
+    /// Downloads the file at `path` to the local file `local`. A client from [`Client::at`](crate::Client::at)
+    /// downloads the version of that moment.
+    ///
+    /// `local` is created or replaced only when the download is complete. The modification time and holes are
+    /// preserved, and a newly created file also gets the remote file's permissions. If the download fails because
+    /// another client has changed the file, it restarts, up to three times.
     ///
     /// # Errors
-    /// `local` is unchanged then. [`TransferError::Local`], [`TransferError::DataServers`] (no replica of a
-    /// block can be read), [`TransferError::Changed`], [`TransferError::Damaged`], [`Error::NotFound`],
-    /// [`Error::FailedPrecondition`] (`path` is a directory).
+    /// On any error, `local` is left unchanged.
+    ///
+    /// - [`TransferError::Meta`] if the file is missing ([`Error::NotFound`]) or is a directory
+    ///   ([`Error::FailedPrecondition`]).
+    /// - [`TransferError::Local`] if the local file cannot be written.
+    /// - [`TransferError::DataServers`] if no replica of a block can be read.
+    /// - [`TransferError::Changed`] if the file keeps changing during the download.
+    /// - [`TransferError::Damaged`] if the content does not match its checksum.
     pub async fn get(
         &self,
         path: &str,
@@ -61,10 +69,13 @@ impl Files {
             .await
     }
 
-    /// The same for a file in a tree: a symbolic link below the root of `local` is replaced, never followed.
+    /// Downloads the file at `path` into a local directory tree, keeping the attributes that `preserve` selects. A
+    /// symbolic link below the root of `local` is never followed; a link at the destination is replaced.
     ///
     /// # Errors
-    /// Those of [`Self::get`]. If only the owner cannot be set, the file is there.
+    /// Fails if the file is missing, unreadable or damaged, if it keeps changing, or if the local file cannot be
+    /// written. [`Self::get`] lists the variants. If the only failure is that the owner cannot be set, the downloaded
+    /// file is kept.
     pub async fn get_to(
         &self,
         path: &str,
@@ -112,8 +123,8 @@ impl Files {
     /// Writes the content of the file at `path` to `sink`, in order. Error messages call the sink `name`.
     ///
     /// # Errors
-    /// Those of [`Self::get`]. `sink` may have received a part of the content, or all of it in the case of
-    /// [`TransferError::Damaged`].
+    /// Fails if the file is missing, unreadable, damaged or changed during the read, or if writing to `sink` fails.
+    /// `sink` may already have received part of the content, or all of it in the case of [`TransferError::Damaged`].
     pub async fn read_to(
         &self,
         path: &str,
@@ -135,7 +146,7 @@ impl Files {
     /// The attributes of a file.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (`path` is a directory).
+    /// Returns [`Error::NotFound`] if `path` does not exist, and [`Error::FailedPrecondition`] if it is a directory.
     pub async fn stat_file(&self, path: &str) -> Result<Node, Error> {
         let node = self.client.stat(path).await?;
         match node.kind() {
@@ -159,12 +170,14 @@ impl Opened {
         hash_for(self.node(), self.files.returns_digests)
     }
 
-    /// Whether it is one small block. Then all that may block is done in one step, because each change of threads takes longer.
+    /// Returns whether the file consists of one small block. Such a file is saved in a single blocking task, because
+    /// switching threads would take longer than the I/O itself.
     fn is_small(&self) -> bool {
         matches!(self.blocks(), [block] if block.size == self.node().size && block.size <= MAX_BLOCK_BYTES as u64)
     }
 
-    /// The temporary file belongs to this future, so it is removed when the download is interrupted.
+    /// Downloads the content to a temporary file, and moves that file to `local`. The future owns the temporary file,
+    /// so cancelling the download removes it.
     async fn save(
         &self,
         local: &LocalPath,
@@ -209,7 +222,8 @@ impl Opened {
     ) -> Fetching<'f> {
         Box::pin(async move {
             let (mut blocks, hash) = (self.whole(), self.hash());
-            // No thread waits for the first block, so many small files take few threads.
+            // Wait for the first block before starting the blocking task, so that many small downloads do not occupy
+            // many threads.
             let first = blocks.try_next().await?;
             let mut length = first.as_ref().map_or(0, |first| first.data.length);
             let (sender, mut receiver) = mpsc::channel(1);
@@ -238,7 +252,7 @@ impl Opened {
     }
 }
 
-/// A new local file, in which holes take no space.
+/// A writer for a new local file that seeks over holes, so that they take no disk space.
 struct Sparse {
     file: File,
     ends_with_hole: bool,

@@ -1,7 +1,7 @@
-//! Finds the blocks of a file. Those of a large file come page by page, so that its size does not decide how much memory a
-//! reader takes.
+//! Locates the blocks of a file. The block list of a large file is fetched page by page, so that a reader's memory use
+//! does not grow with the file's size.
 //!
-//! Invariant: all pages have the content that was located first, also if the file is replaced meanwhile.
+//! Invariant: all pages belong to the version that was located first, even if the file is replaced in the meantime.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,26 +14,28 @@ use crate::files::blocks::stored_blocks;
 use crate::namespace::has_tickets;
 use crate::{Client, Reason};
 
-/// The largest block, in bytes: blocks are held in memory.
+/// The largest block size that a reader accepts, in bytes. The limit exists because blocks are held in memory.
 const MAX_BLOCK_SIZE: u64 = 1 << 30;
 
-/// How long tickets are valid at least. A new page is cheaper than a new ticket for each read.
+/// The minimum lifetime of the tickets that authorize block reads. After this time the reader fetches the page of
+/// blocks again, which is cheaper than renewing a ticket for each read.
 const TICKETS_VALID: Duration = Duration::from_secs(15 * 60);
 
 /// One version of a file in the cluster.
 #[derive(Debug)]
 pub(super) struct Located {
-    /// What error messages call it.
+    /// The name of the file in error messages.
     pub(super) name: String,
     pub(super) node: Node,
-    /// The bytes in a full block, if `first` has all blocks.
+    /// The size of a full block in bytes. The value is valid only if `first` lists all blocks.
     pub(super) block_size: u64,
     pub(super) needs_rewrite: bool,
-    /// The blocks that came with `node`.
+    /// The page of blocks that arrived when the file was opened.
     pub(super) first: Arc<Page>,
     /// The page that was asked for last.
     recent: Mutex<Arc<Page>>,
-    /// Who knows other pages, and of which file. The inode is 0 if it was opened by its name.
+    /// The client and the file handle for fetching further pages. The handle's inode is 0 if the file was opened by
+    /// name.
     origin: Option<(Client, Handle)>,
 }
 
@@ -43,9 +45,9 @@ pub(super) struct Page {
     pub(super) blocks: Vec<Block>,
     /// Where each block begins in the file, and where the last one ends.
     bounds: Vec<u64>,
-    /// The number of the first block in the file, from 0.
+    /// The index in the file of this page's first block, counted from 0.
     index: u64,
-    /// When its tickets came, if it has any.
+    /// When the page was received, if its blocks carry tickets.
     ticketed: Option<Instant>,
 }
 
@@ -53,7 +55,7 @@ pub(super) struct Page {
 pub(super) struct Placed<'p> {
     pub(super) block: &'p Block,
     pub(super) index: u64,
-    /// Where it begins, in bytes.
+    /// The byte offset of the block in the file.
     pub(super) offset: u64,
 }
 
@@ -76,12 +78,12 @@ impl Page {
         }))
     }
 
-    /// Where its last block ends in the file.
+    /// Returns the file offset at which the page's last block ends.
     pub(super) fn end(&self) -> u64 {
         self.bounds[self.blocks.len()]
     }
 
-    /// The block with this byte of the file.
+    /// Returns the block that contains the file offset `byte`, if it is on this page.
     pub(super) fn block_at(&self, byte: u64) -> Option<Placed<'_>> {
         let number = self
             .bounds
@@ -100,7 +102,8 @@ impl Page {
 }
 
 impl Located {
-    /// `origin`: the client that got `answer`, and the file. Without it, no other blocks are ever asked for.
+    /// Builds the located file from a MetaServer's `answer`. `origin` gives the client and the file handle for fetching
+    /// further pages. Without it, only the blocks in `answer` can be read.
     pub(super) fn new(
         name: String,
         answer: LocateResponse,
@@ -114,7 +117,8 @@ impl Located {
             needs_rewrite: answer.needs_rewrite,
             recent: Mutex::new(first.clone()),
             first,
-            // Such a server has no versions, so it could answer with the blocks of another content.
+            // The legacy Go server has no file versions, so a later request could return the blocks of different
+            // content.
             origin: origin.filter(|(client, _)| !client.options().legacy_server),
         })
     }
@@ -123,7 +127,8 @@ impl Located {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A page with this byte, unless the file has no block there.
+    /// Returns the page that covers the file offset `byte`, and fetches it if needed. If the file has no block at that
+    /// offset, the returned page does not cover it.
     pub(super) async fn page_at(&self, byte: u64) -> Result<Arc<Page>, TransferError> {
         let known = [self.recent().clone(), self.first.clone()];
         match known.into_iter().find(|page| page.block_at(byte).is_some()) {
@@ -133,10 +138,11 @@ impl Located {
         }
     }
 
-    /// Whether this byte is somewhere else than in the replicas of `block`: these were moved, or the file was rewritten.
+    /// Locates the file offset `byte` again, and returns whether its data has a location that `block` does not list.
+    /// That happens when replicas are moved or the file is rewritten.
     ///
     /// # Errors
-    /// [`TransferError::Changed`]: the cluster does not have this version any more.
+    /// Returns [`TransferError::Changed`] if the cluster has discarded this version of the file.
     pub(super) async fn has_moved(&self, byte: u64, block: &Block) -> Result<bool, TransferError> {
         match self.ask(byte).await {
             Ok(page) => Ok(page
@@ -144,7 +150,7 @@ impl Located {
                 .is_some_and(|now| is_elsewhere(block, now.block))),
             Err(changed @ TransferError::Changed(_)) => Err(changed),
             Err(stale) if stale.reason() == Some(Reason::StaleHandle) => Err(stale),
-            // The error of the read says more.
+            // Let the caller report its original read error, which is more informative.
             Err(_) => Ok(false),
         }
     }
@@ -175,7 +181,7 @@ impl Located {
     }
 }
 
-/// Whether the bytes that were in `block` can be read at a new place.
+/// Returns whether the freshly located block `now` offers a location for the data that `block` did not.
 fn is_elsewhere(block: &Block, now: &Block) -> bool {
     let has_moved = |stored: &Block| {
         let same = stored_blocks(now).find(|now| now.id == stored.id);

@@ -1,10 +1,11 @@
-//! The one reader of files: [`Opened`].
+//! Reads the content of files. Downloads, the S3 gateway and the mount all read through [`Opened`], so begin there.
 //!
-//! - `located`: the blocks of one version of a file, page by page
-//! - `pieces`: a range of it in order, with read-ahead, from the block layer
-//! - `cursor`: `AsyncRead` and `AsyncSeek`
-//! - `get`: whole files into local files and other sinks
-//! - `verify`: reads all replicas of a file
+//! - `located`: fetches the block list of one file version, page by page
+//! - `pieces`: reads a byte range in order, with read-ahead
+//! - `cursor`: implements `AsyncRead` and `AsyncSeek`
+//! - `get`: downloads whole files to local files and other sinks
+//! - `verify`: reads and compares all replicas of a file
+//! - `disputes`: decides which replicas are wrong when they differ
 
 mod cursor;
 mod disputes;
@@ -31,7 +32,8 @@ use super::blocks::{BlockRead, Piece};
 use super::{Files, TransferError};
 use crate::namespace::{Wanted, by_name};
 
-/// The most blocks that [`Files::open`] lists: about what fits into one answer of a MetaServer.
+/// The maximum number of blocks that [`Files::open`] locates up front. About this many fit into one MetaServer
+/// response.
 const MAX_LISTED: u64 = 1 << 21;
 
 /// A file that is open for reading: at any offset, as a stream, or through tokio's `AsyncRead` and `AsyncSeek`.
@@ -69,57 +71,65 @@ impl std::fmt::Debug for Opened {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BlockPlace {
-    /// The number of the block.
+    /// The id of the block.
     pub id: u64,
-    /// Where it begins in the file, in bytes.
+    /// The byte offset of the block in the file.
     pub offset: u64,
-    /// In bytes.
+    /// The size of the block in bytes.
     pub size: u64,
-    /// The number of its extents. 0 for a stored block and for a hole.
+    /// The number of extents (byte ranges of other blocks) if this is a patched block. It is 0 for an ordinary stored
+    /// block and for a hole.
     pub extents: usize,
-    /// Whether all its bytes are zeros that take no space.
+    /// Whether the whole block is a hole: zeros that take no space.
     pub is_hole: bool,
 }
 
-/// Which blocks are located when a file is opened. Reads ask for the others.
+/// Which blocks are located when a file is opened. The remaining blocks are located when they are read.
 #[derive(Clone, Copy)]
 pub(super) enum Listing {
-    /// All blocks, unless the file has more than about so many.
+    /// All blocks if the file has at most about this many, and otherwise only the first page of blocks.
     UpTo(u64),
     Range(ByteRange),
 }
 
 impl Files {
-    /// Opens a file for reading, as it is at the moment of the client. A symbolic link is followed.
+    /// Opens a file for reading, following symbolic links. A client from [`Client::at`](crate::Client::at) opens the
+    /// version of that moment.
     ///
     /// # Errors
-    /// [`Error::NotFound`](crate::Error::NotFound), [`Error::FailedPrecondition`](crate::Error::FailedPrecondition) (`target` is
-    /// a directory).
+    /// Returns [`TransferError::Meta`] with [`Error::NotFound`](crate::Error::NotFound) if the file is missing, or with
+    /// [`Error::FailedPrecondition`](crate::Error::FailedPrecondition) if `target` is a directory.
     pub async fn open(&self, target: impl Into<Target>) -> Result<Opened, TransferError> {
         self.open_with(by_name(target), Listing::UpTo(MAX_LISTED)).await
     }
 
-    /// The same, but it locates only the first 1,024 blocks. So its time and memory do not depend on the size of the file.
+    /// Opens a file for reading, and locates only its first 1,024 blocks; reads locate the rest on demand. Unlike with
+    /// [`Self::open`], the time and memory for opening do not grow with the file's size.
     ///
     /// # Errors
-    /// Those of [`Self::open`].
+    /// Returns [`TransferError::Meta`] if the file is missing or `target` is a directory.
     pub async fn open_paged(&self, target: impl Into<Target>) -> Result<Opened, TransferError> {
         self.open_with(by_name(target), Listing::UpTo(0)).await
     }
 
-    /// The same for the file with the inode of `handle`, whatever its name is by now. Later pages follow the inode, too.
-    /// Servers of the release 0.3.0 open whatever has the name: compare the inode.
+    /// Opens the file with the inode in `handle` for reading, even if the file has been renamed. Further blocks are
+    /// located on demand, also by inode.
+    ///
+    /// Servers of release 0.3.0 ignore the inode and open the file at the handle's path, so check the inode of the
+    /// result.
     ///
     /// # Errors
-    /// Those of [`Self::open`], and [`Reason::StaleHandle`](crate::Reason::StaleHandle).
+    /// Returns [`TransferError::Meta`] if the file is missing or is a directory. The reason is
+    /// [`Reason::StaleHandle`](crate::Reason::StaleHandle) if the inode is gone.
     pub async fn open_handle(&self, handle: Handle) -> Result<Opened, TransferError> {
         self.open_with(handle, Listing::UpTo(0)).await
     }
 
-    /// The same, but it locates only the blocks of `range`, which the caller will read. Other bytes can be read, too.
+    /// Opens a file for reading, and locates only the blocks that cover `range`. Bytes outside the range can still be
+    /// read; their blocks are located on demand.
     ///
     /// # Errors
-    /// Those of [`Self::open`].
+    /// Returns [`TransferError::Meta`] if the file is missing or `target` is a directory.
     pub async fn open_range(
         &self,
         target: impl Into<Target>,
@@ -148,7 +158,7 @@ impl Files {
         })
     }
 
-    /// A reader for the blocks of `answer`. Error messages call them `name`.
+    /// Creates a reader for the blocks in `answer`. `name` identifies the file in error messages.
     pub(super) fn opened(
         &self,
         name: String,
@@ -163,10 +173,10 @@ impl Files {
         })
     }
 
-    /// Reads the bytes `range` of a located block into memory, as far as it has them.
+    /// Reads the bytes `range` of a located block into memory. The range is cut off at the end of the block.
     ///
     /// # Errors
-    /// [`TransferError::DataServers`].
+    /// Returns [`TransferError::DataServers`] if no replica of the block can be read.
     pub fn read_block(
         &self,
         block: &Block,
@@ -182,7 +192,8 @@ impl Files {
         })
     }
 
-    /// [`Opened::stream`] within the limits of this value.
+    /// Streams the bytes `range` of `opened` like [`Opened::stream`], but under the memory and rate limits of this
+    /// `Files`.
     pub fn stream(
         &self,
         opened: &Opened,
@@ -197,7 +208,8 @@ impl Files {
     }
 }
 
-/// About how many blocks a file has, if `answer` has only their first page.
+/// Estimates the total number of blocks in the file if `answer` lists only the first page of them. Otherwise returns
+/// `None`.
 fn blocks_of_paged(answer: &LocateResponse) -> Option<u64> {
     let listed = answer
         .blocks
@@ -212,21 +224,24 @@ fn blocks_of_paged(answer: &LocateResponse) -> Option<u64> {
 }
 
 impl Opened {
-    /// Its attributes.
+    /// Returns the attributes of the opened file.
     pub fn node(&self) -> &Node {
         &self.file.node
     }
 
-    /// The blocks that were located when it was opened, in order. After [`Files::open`] these are all, unless the file has more than
-    /// two million. A patched block, which only a mount writes, has extents instead of locations.
+    /// Returns, in order, the blocks that were located when the file was opened. [`Files::open`] locates all blocks,
+    /// unless the file has more than two million. A patched block, which only mounts write, lists extents (byte ranges
+    /// of other blocks) instead of locations.
     pub fn blocks(&self) -> &[Block] {
         &self.file.first.blocks
     }
 
-    /// The block with the byte `offset`. `None` behind the end of the file. It asks a MetaServer if the block was not located yet.
+    /// Returns the block that contains the byte at `offset`, or `None` past the end of the file. Asks a MetaServer if
+    /// the block has not been located yet.
     ///
     /// # Errors
-    /// [`TransferError::Meta`], [`TransferError::Changed`].
+    /// Returns [`TransferError::Meta`] if locating the block fails, and [`TransferError::Changed`] if the cluster has
+    /// discarded the opened version.
     pub async fn block_at(&self, offset: u64) -> Result<Option<BlockPlace>, TransferError> {
         if offset >= self.node().size {
             return Ok(None);
@@ -243,31 +258,35 @@ impl Opened {
             }))
     }
 
-    /// The bytes in a full block, if all blocks were located.
+    /// Returns the size of a full block in bytes. The value is valid only if all blocks were located.
     pub(super) fn block_size(&self) -> u64 {
         self.file.block_size
     }
 
-    /// Whether a DataServer will write it anew, into other blocks.
+    /// Returns whether the file is so fragmented that a DataServer will rewrite it into new blocks.
     pub fn needs_rewrite(&self) -> bool {
         self.file.needs_rewrite
     }
 
-    /// Reads `length` bytes from `offset` on. There are fewer only at the end of the file, and none behind it. Several calls may
-    /// run at once. They do not move the position of `AsyncRead`.
+    /// Reads `length` bytes starting at `offset`. The result is shorter only if the file ends first, and is empty past
+    /// the end. Calls may run concurrently, and do not change the position that `AsyncRead` uses.
     ///
     /// # Errors
-    /// [`TransferError::DataServers`] (no replica of a block can be read), [`TransferError::Damaged`],
-    /// [`TransferError::Changed`], [`TransferError::Meta`].
+    /// - [`TransferError::DataServers`] if no replica of a block can be read.
+    /// - [`TransferError::Damaged`] if the content does not match the file's checksum or size.
+    /// - [`TransferError::Changed`] if the cluster has discarded the opened version.
+    /// - [`TransferError::Meta`] if locating a block fails.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, TransferError> {
         let stream = self.stream(offset..offset.saturating_add(length as u64));
         Ok(joined(stream.try_collect().await?))
     }
 
-    /// Reads the bytes `range` in order, as far as the file has them. It asks for each block ahead, but reads only as fast as the
-    /// caller does. If the range is the whole file, its checksum is compared before the last bytes are delivered.
+    /// Returns a stream of the bytes in `range`, cut off at the end of the file. The stream requests each next block in
+    /// advance, but receives data only as fast as the caller consumes it. If the range is the whole file, the file's
+    /// checksum is verified before the last bytes are delivered.
     ///
-    /// The stream has the errors of [`Self::read_at`].
+    /// The stream yields an error if a block cannot be located or read, the content is damaged, or the cluster has
+    /// discarded the opened version.
     pub fn stream(&self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, TransferError>> {
         bytes(pieces(
             self.files.clone(),
@@ -277,16 +296,19 @@ impl Opened {
         ))
     }
 
-    /// The whole file, for a caller that takes it quickly: several blocks are read at once.
+    /// Streams the whole file, reading several blocks into memory in parallel. Use it only if the caller consumes the
+    /// data quickly.
     pub(super) fn stream_all(&self) -> BoxStream<'static, Result<Bytes, TransferError>> {
         bytes(self.whole())
     }
 
-    /// The first offset from `offset` on that is in a hole, or with `in_hole` false in none, as `lseek` finds it. The end of the file
-    /// is a hole. `None`: there is none, or `offset` is not in the file.
+    /// Finds the next hole (if `in_hole`) or the next data at or after `offset`, like `lseek` with `SEEK_HOLE` or
+    /// `SEEK_DATA`. The end of the file counts as a hole. Returns `None` if there is no match, or if `offset` is not
+    /// inside the file.
     ///
     /// # Errors
-    /// [`TransferError::Meta`], [`TransferError::Changed`].
+    /// Returns [`TransferError::Meta`] if locating a block fails, and [`TransferError::Changed`] if the cluster has
+    /// discarded the opened version.
     pub async fn seek_hole(&self, offset: u64, in_hole: bool) -> Result<Option<u64>, TransferError> {
         let (size, mut at) = (self.node().size, offset);
         while at < size {
@@ -311,10 +333,12 @@ impl Opened {
         Ok((in_hole && offset < size).then_some(size))
     }
 
-    /// The numbers of the blocks that have exactly the bytes `range`. `None`: it does not begin and end with blocks.
+    /// Converts the byte range `range` to a range of block indexes in the file. Returns `None` if the range is empty,
+    /// or does not start and end at block boundaries.
     ///
     /// # Errors
-    /// [`TransferError::Meta`], [`TransferError::Changed`].
+    /// Returns [`TransferError::Meta`] if locating a block fails, and [`TransferError::Changed`] if the cluster has
+    /// discarded the opened version.
     pub async fn whole_blocks(&self, range: &Range<u64>) -> Result<Option<Range<u64>>, TransferError> {
         if range.is_empty() {
             return Ok(None);

@@ -1,9 +1,34 @@
-//! Reads a range of a file in order, with read-ahead. Every read of a file's content comes through here.
+//! Reads a byte range of a file in order, with read-ahead. All ordinary reads of file content go through this module.
 //!
-//! There are two kinds of read-ahead, see [`ReadAhead`]. Whole blocks use all DataServers at once, but a caller that pauses holds
-//! memory that others need. A request holds none, and the bytes are still in the CPU's cache when the caller gets them.
+//! Without read-ahead, a reader would wait for a network round trip and a disk read at the start of every block. But
+//! blocks are large, and all transfers of a `Files` share one memory budget. If a slow consumer buffered blocks, it
+//! would hold memory that other transfers need. So there are two kinds of [`ReadAhead`]:
 //!
-//! Invariant: if the range is the whole file, its checksum is compared before the last piece is delivered.
+//! - `Request` only sends the request for the next block. The DataServer starts reading, and the data waits in the
+//!   socket until the caller gets there. This holds no memory permit, and the bytes are still in the CPU cache when the
+//!   caller receives them. `Opened::stream` uses it.
+//! - `Blocks` reads up to `jobs` blocks into memory in parallel, and so uses several DataServers at once. Downloads and
+//!   copies use it, because they consume the data quickly.
+//!
+//! For example, while the caller waits for block 0, with `jobs = 4`:
+//!
+//! ```text
+//!            block 0         block 1       block 2       block 3       block 4
+//! Request    being streamed  requested     -             -             -
+//! Blocks     into memory     into memory   into memory   into memory   -
+//! ```
+//!
+//! Read-ahead never goes past the requested range. For `AsyncRead`, where the range is not known, `cursor` requests
+//! growing ranges.
+//!
+//! If a block cannot be read, its replicas may have moved since the file was opened. The reader discards its
+//! read-ahead, locates the block again, and continues if there is a new location. It does so only once for the same
+//! offset.
+//!
+//! Invariants:
+//!
+//! - Pieces and errors are delivered in file order, so the caller gets all bytes before a failed block.
+//! - If the range is the whole file, its checksum is verified before the last piece is delivered.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,19 +44,19 @@ use crate::files::{Files, TransferError, pace};
 
 type Result<T> = std::result::Result<T, TransferError>;
 
-/// What happens behind the block that the caller reads.
+/// How the reader prepares the blocks that follow the block that the caller is reading.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadAhead {
-    /// The next block is asked for, and waits in its connection.
+    /// Only the request for the next block is sent. Its data waits in the socket.
     Request,
     /// Up to `jobs` blocks are read into memory. A piece is a whole block.
     Blocks,
 }
 
-/// The read of a block, and what it has got ahead.
+/// A started read of a block, and its result if read-ahead has already produced one.
 type Begun = (BlockRead, Option<Result<Piece>>);
 
-/// The bytes `range` of a file, as far as it has them.
+/// Returns a stream of the bytes `range` of a file, cut off at the end of the file.
 pub(super) fn pieces(
     files: Arc<Files>,
     file: Arc<Located>,
@@ -62,12 +87,13 @@ struct Reading {
     ahead: ReadAhead,
     /// The bytes that were not delivered yet.
     rest: Range<u64>,
-    /// The checksum of the others, if the whole file is read.
+    /// The CRC-32C of the bytes delivered so far. It is tracked only when the whole file is read.
     crc32c: Option<u32>,
-    /// The block with the first of them, and the blocks behind it.
+    /// The read of the block at the start of `rest`, if that block is partly delivered. `reads` yields the following
+    /// blocks.
     current: Option<BlockRead>,
     reads: BoxStream<'static, Result<Begun>>,
-    /// At which byte the blocks were located again last.
+    /// The offset at which a failed read was last retried at a new location. A second failure at this offset is final.
     moved_at: Option<u64>,
 }
 
@@ -119,7 +145,8 @@ impl Reading {
     }
 }
 
-/// The reads of the blocks that have `range`. They end early if the file lacks a block. Sends nothing before it is polled.
+/// Returns a stream of started reads, one for each block that overlaps `range`. The stream ends early if the file's
+/// block list does. No request is sent until the stream is polled.
 fn reads(
     files: Arc<Files>,
     file: Arc<Located>,
@@ -152,18 +179,18 @@ fn reads(
                 in_task(read, ahead)
             }
             ReadAhead::Request if at > start => in_task(read, ahead),
-            // The caller waits for it, so a task would only cost time.
+            // The caller needs this block immediately, so spawning a task for it would only add latency.
             ReadAhead::Blocks | ReadAhead::Request => future::ok((read, None)).boxed(),
         };
         Ok(Some((begun, (files, file, Some(page), next))))
     });
-    // An error waits for its turn, too: the blocks before it can be read.
+    // Queue an error in order like a block, so that the blocks before it are still delivered.
     let begun = begun.map(|begun| begun.unwrap_or_else(|error| future::err(error).boxed()));
     begun.buffered(depth).boxed()
 }
 
-/// Reads ahead in a task, which goes on while the caller is slow: DataServers close the connection to a reader that stops
-/// reading. The task ends when the result is dropped.
+/// Runs the read-ahead of one block in its own task, so that it continues while the caller is not polling. DataServers
+/// close the connection to a reader that stops reading. Dropping the returned future cancels the task.
 fn in_task(mut read: BlockRead, ahead: ReadAhead) -> BoxFuture<'static, Result<Begun>> {
     let mut task = tokio::task::JoinSet::new();
     task.spawn(async move {

@@ -1,9 +1,11 @@
 //! Reads all replicas of a file, and compares them with each other and with the file's checksums.
 //!
-//! A reader takes any one replica of a block. So a file is whole only if none of its replicas has other bytes. Of a patched block,
-//! the stored blocks are compared, each once. Of an erasure-coded block, each shard must be what the block encodes to.
+//! An ordinary reader may use any replica of a block, so a file is intact only if all replicas agree. For a patched
+//! block, each underlying stored block is compared once. For an erasure-coded block, each shard must equal the result
+//! of encoding the block again.
 //!
-//! If replicas differ, `disputes` decides which ones are wrong. A [`Verifier::repairing`] then has the cluster replace those.
+//! If replicas differ, `disputes` decides which of them are wrong. With [`Verifier::repairing`], the verifier then asks
+//! the cluster to replace the wrong replicas.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,33 +31,37 @@ use crate::namespace::{Extent, Wanted, by_name};
 /// next heartbeat.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long the leader may need to learn of a replica.
+/// How long to wait for a new replica to appear in the block reports that the leader receives.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A file whose content can be read, and matches its checksums.
+/// The result of verifying a file whose content is readable and matches its checksums.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verified {
     /// Whether the cluster has a checksum of the file. Otherwise only its length and its replicas were compared.
     pub has_checksum: bool,
-    /// The replicas that their DataServers refuse as damaged, or that had wrong bytes and are discarded: the block's id, and the address.
+    /// The block id and DataServer address of each damaged replica. Either the DataServer reported the damage, or the
+    /// verifier found wrong bytes and had the replica discarded.
     pub damaged_replicas: Vec<(u64, String)>,
     /// The number of replicas that are missing, or on DataServers that do not answer.
     pub unread_replicas: u64,
-    /// These replicas: the block's id, and the address.
+    /// The block id and DataServer address of each replica that is missing or unreachable.
     pub unread: Vec<(u64, String)>,
-    /// Only from a [`Verifier::repairing`]: replicas differ, and only their majority could decide. This describes them.
+    /// A description of differing replicas that were not repaired, because the file has no checksum and only a majority
+    /// vote could decide between them. Set only with [`Verifier::repairing`].
     pub dispute: Option<String>,
 }
 
-/// Verifies files. It does not wait again for a DataServer that has not answered, unless no other has the block.
+/// Verifies files by reading and comparing all their replicas. Once a DataServer has failed to answer, the verifier
+/// skips it, except for blocks that no other DataServer can deliver.
 #[derive(Debug)]
 pub struct Verifier {
     files: Arc<Files>,
     unavailable: Mutex<HashSet<String>>,
     repairs: bool,
     trusts_majority: bool,
-    /// The blocks whose replicas differ in a file that has a checksum, but could not be verified. No majority decides about them.
+    /// The blocks with differing replicas that belong to a file whose checksum could not be confirmed. A majority vote
+    /// must not repair them through another file that shares them.
     undecided: Mutex<HashSet<u64>>,
 }
 
@@ -71,8 +77,9 @@ impl Verifier {
         }
     }
 
-    /// Lets the verifier have wrong replicas replaced, if the file's checksum shows which ones are wrong. It then counts
-    /// them among the [`Verified::damaged_replicas`], and does not fail. This needs the right to administer `/`.
+    /// Enables repairs: if the file's checksum shows which replicas are wrong, the verifier asks the cluster to replace
+    /// them. Verification then succeeds, and lists them in [`Verified::damaged_replicas`]. Repairs need the right to
+    /// administer `/`.
     #[must_use]
     pub fn repairing(self) -> Self {
         Verifier {
@@ -91,12 +98,16 @@ impl Verifier {
         }
     }
 
-    /// Verifies the file that is at `target` at the moment `at`. Error messages call it `name`. After each stored block, `read` gets its
-    /// size and the number of replicas that were read; the next block waits for it.
+    /// Verifies the file that was at `target` at the moment `at`. `name` identifies the file in error messages.
+    ///
+    /// After each stored block, the verifier calls `read` with the block's size and the number of replicas that it
+    /// read, and awaits the callback before it continues.
     ///
     /// # Errors
-    /// [`TransferError::Damaged`]: the content has another checksum, or replicas differ. [`TransferError::DataServers`]: a block
-    /// cannot be read. [`TransferError::Changed`]: the file was replaced meanwhile. Those of [`crate::Client::locate`].
+    /// - [`TransferError::Damaged`] if the content does not match its checksum, or replicas differ.
+    /// - [`TransferError::DataServers`] if a block cannot be read.
+    /// - [`TransferError::Changed`] if the file was replaced during the verification.
+    /// - [`TransferError::Meta`] if the file is missing or is a directory.
     pub async fn verify(
         &self,
         target: Target,
@@ -133,7 +144,8 @@ impl Verifier {
                     .into_iter()
                     .map(|it| (BlockId(it.id).whole().0, it.address));
                 found.damaged_replicas.extend(discarded);
-                // The last reading has missed the replicas that were just discarded.
+                // The last pass could not read the replicas that were just discarded. Report them as damaged, and not
+                // also as unread.
                 let known = found
                     .unread
                     .extract_if(.., |it| found.damaged_replicas.contains(it));
@@ -175,7 +187,8 @@ impl Verifier {
         }
     }
 
-    /// Has a replica deleted. The leader refuses that until the good replicas of a new block are reported, so this asks again.
+    /// Asks the leader to delete a wrong replica. Retries for a while, because the leader refuses until the DataServers
+    /// have reported the good replicas of a new block.
     async fn discard(&self, wrong: &Wrong) -> crate::Result<()> {
         let deadline = Instant::now() + REPORT_TIMEOUT;
         loop {
@@ -192,7 +205,8 @@ impl Verifier {
         }
     }
 
-    /// Waits until the DataServers of these replicas have had a heartbeat answered, and a moment for them to carry out its orders.
+    /// Waits until each DataServer that holds one of `replicas` has sent a new heartbeat, whose response carries the
+    /// order to delete. Then waits briefly for the deletion itself.
     async fn await_heartbeats(&self, replicas: &[Wrong]) -> Result<(), TransferError> {
         let (begun, mut is_heard) = (Instant::now(), false);
         while !is_heard && begun.elapsed() < DISCARD_TIMEOUT {
@@ -226,7 +240,7 @@ impl Verifier {
                 break;
             };
             if offset != length {
-                // It was rewritten into other blocks.
+                // The block boundaries have shifted, so the file was rewritten into other blocks.
                 return Err(changed(name));
             }
             length += block.size;
@@ -243,7 +257,8 @@ impl Verifier {
                         }
                         count
                     }
-                    // A DataServer finds damage only in what is read, and a repair needs to know all of it.
+                    // Keep reading after a lost block. DataServers detect damage only in blocks that are read, and a
+                    // repair needs to know all damaged blocks.
                     Err(error) if found.damaged_replicas.iter().any(|(id, _)| *id == stored.id) => {
                         lost.get_or_insert(error);
                         1
@@ -253,7 +268,8 @@ impl Verifier {
                 read(stored.size, count).await;
             }
             if is_patched && has_checksum && lost.is_none() {
-                // This read takes any replica, so the checksum cannot confirm a choice.
+                // The read below may use any replica, so the file's checksum cannot show that the chosen replicas are
+                // the right ones.
                 if disputes.needs_checksum {
                     return Err(file.damaged("its replicas differ"));
                 }
@@ -271,7 +287,7 @@ impl Verifier {
         Ok(found)
     }
 
-    /// The bytes of a stored block, and the number of replicas that were read.
+    /// Compares all replicas of a stored block. Returns the chosen content, and the number of replicas that were read.
     async fn compare_replicas(
         &self,
         name: &str,
@@ -280,7 +296,7 @@ impl Verifier {
         disputes: &mut Disputes,
     ) -> Result<(BlockData, u64), TransferError> {
         if let Some(stripe) = Stripe::of(&self.files, block) {
-            // The shards together are less than two replicas.
+            // Count the block as two replicas read, because all its shards together are smaller than that.
             return Ok((
                 self.compare_shards(name, block, &stripe, found, disputes).await?,
                 2,
@@ -300,7 +316,8 @@ impl Verifier {
         }
     }
 
-    /// The bytes of a coded block. Notes the shards that cannot be read in `found`.
+    /// Compares all shards of an erasure-coded block, and returns the block's content. Records unreadable shards in
+    /// `found`.
     async fn compare_shards(
         &self,
         name: &str,
@@ -340,7 +357,8 @@ impl Verifier {
         Ok(data)
     }
 
-    /// What was read at `addr`. Notes a failure in `found`.
+    /// Returns the data of a successful read from `addr`. If the read failed, records the failure in `found` and
+    /// returns `None`.
     fn noted<T>(
         &self,
         block: &Block,
@@ -361,9 +379,10 @@ impl Verifier {
         None
     }
 
-    /// The replicas of a block that can be read, with their addresses. Notes the others in `found`.
+    /// Reads all replicas of a block, and returns each readable replica with its address. Records the unreadable
+    /// replicas in `found`.
     async fn replicas<'b>(&self, block: &'b Block, found: &mut Verified) -> Vec<(&'b String, BlockData)> {
-        // The MetaServers have this content, and DataServers need not have it yet.
+        // This block is stored inline in the MetaServers, and may not have reached any DataServer yet.
         if !block.content.is_empty() {
             return Vec::new();
         }
@@ -385,7 +404,7 @@ impl Verifier {
     }
 
     fn unavailable(&self) -> MutexGuard<'_, HashSet<String>> {
-        // Nothing panics while it is held.
+        // No code panics while it holds this lock.
         self.unavailable.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

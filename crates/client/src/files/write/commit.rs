@@ -1,10 +1,13 @@
-//! The last step of a new file: it gets its content, and appears.
+//! The last step of writing a new file: the commit that makes its content visible.
 //!
-//! | content | how it travels |
+//! | size of the content | how the content is sent |
 //! |---|---|
-//! | up to 16 KiB | inline: to the MetaServers, with the commit |
-//! | up to 256 KiB, or refused inline, or among many such files | in a round: files share their requests and their calls to DataServers |
-//! | more | DataServers have it already |
+//! | up to 16 KiB | inline: to the MetaServers, inside the commit request |
+//! | up to 256 KiB | to DataServers, in a round that batches many small files |
+//! | larger | to DataServers, before the commit |
+//!
+//! A file of up to 16 KiB also goes into a round if the MetaServers refuse inline content, or if the rounds are busy
+//! anyway.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,26 +29,28 @@ use crate::{Error, Operation, Reason};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Committed {
-    /// As [`Node::version`](crate::Node::version) has it, for the condition of a later write.
+    /// The file's new version, as in [`Node::version`](crate::Node::version). A later write can use it as its
+    /// condition.
     pub version: u64,
     /// The size of the file in bytes.
     pub size: u64,
-    /// The MD5 digest of the file, in hex. `None` after a change, which does not read the whole file.
+    /// The hexadecimal MD5 digest of the file. It is `None` after an edit of an existing file, because an edit does not
+    /// read the whole file.
     pub md5: Option<String>,
     /// The number of new blocks with fewer replicas than wanted. The servers create the missing ones.
     pub under_replicated_blocks: u64,
 }
 
-/// What is known of a new version beside its content.
+/// The parameters of a commit: everything about the new file version except its content.
 pub(super) struct Commit {
     pub(super) to: Destination,
     /// How many bytes will be written, if that is known.
     pub(super) size: Option<u64>,
     pub(super) attributes: AttributeChange,
     pub(super) condition: Option<Condition>,
-    /// The digest that the content must have, and its name for the error.
+    /// The MD5 digest that the content must match, and the name of the source for the error message.
     pub(super) md5: Option<(String, PathBuf)>,
-    /// Happens in the same moment, or nothing does.
+    /// An operation that is applied atomically with the commit: either both succeed, or neither does.
     pub(super) then: Option<Operation>,
 }
 
@@ -74,7 +79,7 @@ impl Commit {
 }
 
 impl Files {
-    /// Whether the MetaServers take a new file of `size` bytes with its content.
+    /// Returns whether a new file of `size` bytes should be sent inline, inside the request to the MetaServers.
     pub(super) fn goes_inline(&self, size: u64) -> bool {
         size <= MAX_INLINE_BYTES as u64
             && !self.options.read_back
@@ -82,7 +87,7 @@ impl Files {
             && self.requests.contents_are_taken()
     }
 
-    /// Sends the content of a small file, and gives it to the file.
+    /// Uploads and commits a small file, either inline or in a round with other small files.
     pub(super) async fn publish_small(self: Arc<Self>, commit: Commit, data: Bytes) -> Result<Committed> {
         let (bytes, rounds) = (data.len(), &self.requests.rounds);
         let needs_block = !self.goes_inline(bytes as u64);
@@ -101,7 +106,8 @@ impl Files {
         rounds.run(bytes, needs_block, put).await.ok_or_else(given_up)?
     }
 
-    /// Gives the file what was written for it.
+    /// Commits `written` as the file's new content. If the MetaServers refuse inline content, stores it on DataServers
+    /// and commits again.
     pub(super) fn publish<'a>(&'a self, commit: &'a Commit, written: &'a Written) -> Work<'a, Committed> {
         Box::pin(async move {
             if let Some((expected, name)) = &commit.md5
@@ -142,13 +148,14 @@ impl Files {
     }
 }
 
-/// Gives DataServers the content of a small file. Computes no MD5.
+/// Uploads the content of a small file to DataServers, without computing its MD5.
 fn upload(files: Arc<Files>, commit: &Commit, data: Bytes) -> Work<'static, Written> {
     let upload = Upload::new(files, commit.to.target.clone(), &|_| ());
     Box::pin(upload.finish_with(data))
 }
 
-/// The operation that gives the file its content.
+/// Builds the operation that commits `written`: `Put` for inline content, `Finalize` for one allocation, and `Compose`
+/// for several.
 fn operation(commit: &Commit, written: &Written, condition: Option<Condition>) -> crate::Result<Operation> {
     let (target, attributes) = (commit.to.target.clone(), Some(commit.attributes.clone()));
     let (md5, crc32c) = (written.md5.clone(), written.crc32c());
@@ -186,9 +193,11 @@ fn operation(commit: &Commit, written: &Written, condition: Option<Condition>) -
     }
 }
 
-/// Whether the MetaServers refuse only to take the content themselves, so that DataServers may still take it.
+/// Returns whether `error` may mean only that the MetaServers refuse inline content, so that writing to DataServers
+/// could still succeed.
 fn takes_no_content(error: &Error) -> bool {
-    // To a server of the release 0.2.0, `put` is an invalid argument. If the request is wrong, the other way says so, too.
+    // A server of release 0.2.0 rejects `Put` as an invalid argument. If the request really is invalid, the fallback
+    // through DataServers reports that, too.
     matches!(
         error.reason(),
         Some(Reason::InlineRefused | Reason::FormatNotRaised | Reason::InvalidArgument | Reason::Other)

@@ -1,9 +1,13 @@
-//! Makes room for a [`Patch`] that was refused because its file has too many extents or pieces.
+//! Defragments a file after the servers have refused a [`Patch`] because the file is too fragmented.
 //!
-//! The cheap way comes first: the small stored blocks of a patched block are merged into one, and pieces are folded by the
-//! servers. If that is not enough, whole blocks are written again.
+//! There are two kinds of fragmentation. One patched block can have too many extents, or refer to too many stored
+//! blocks (its *layers*). Or the file can have too many *pieces*, which are ranges of consecutive block ids.
 //!
-//! Invariant: a compaction names the blocks that it has read, so it is refused if another writer has changed them.
+//! The cheap remedy comes first: the client merges the small layers of a patched block into one stored block, or asks
+//! the servers to fold pieces together. If that is not enough, the client rewrites whole blocks.
+//!
+//! Invariant: a compaction lists the blocks that it has read, so the servers refuse it if another writer has changed
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,19 +24,20 @@ use crate::files::read::Listing;
 use crate::files::{Files, Opened, TransferError};
 use crate::{Error, Reason, Session};
 
-/// A file with too many pieces is compacted in stretches of up to so many blocks.
+/// The maximum number of consecutive blocks that one compaction rewrites in a file with too many pieces.
 const STRETCH: usize = 64;
 
-/// How often the servers are asked to fold before blocks are written again. A patch of the most ranges needs a few times.
+/// How many times the client asks the servers to fold pieces together before it rewrites blocks. A patch with the
+/// maximum number of ranges needs several folds.
 const MAX_FOLDS: u32 = 8;
 
-/// A merge leaves at most so many stored blocks as they are.
+/// The maximum number of stored blocks that a merge leaves untouched in a patched block.
 const UNMERGED: usize = MAX_LAYERS / 2;
 
-/// The cheap ways that were taken for one patch.
+/// Records which cheap compactions were already tried for one patch.
 #[derive(Default)]
 pub(super) struct Tried {
-    /// The blocks that were merged, by their first bytes.
+    /// The file offsets of the patched blocks whose layers were merged.
     merged: BTreeSet<u64>,
     folds: u32,
 }
@@ -48,7 +53,8 @@ fn compaction_for(patch: &Patch) -> Write {
 }
 
 impl Files {
-    /// Removes the cause of `refusal`, or a part of it. Returns the outcome of `patch` if that has happened with it.
+    /// Runs one compaction step to reduce the fragmentation that caused `refusal`. Returns the outcome of `patch` if
+    /// the step has also applied the patch, and `None` if the caller must send the patch again.
     pub(super) async fn compact(
         &self,
         session: &Session,
@@ -127,7 +133,7 @@ impl Files {
         send(session, write, &staged, patch.time).await
     }
 
-    /// Writes whole blocks again.
+    /// Reads the whole blocks in `range`, and replaces them with new, unfragmented blocks.
     async fn write_again(
         &self,
         session: &Session,
@@ -135,7 +141,8 @@ impl Files {
         opened: &Opened,
         mut range: Range<u64>,
     ) -> Result<Option<v1::Written>> {
-        // A block that is cut keeps all its stored bytes, so its rest is written in the same step.
+        // A truncated block would keep all its stored bytes. So rewrite the bytes that remain in the same operation as
+        // the truncation.
         let cut = patch
             .write
             .truncate
@@ -176,7 +183,8 @@ impl Files {
     }
 }
 
-/// A cheap way may be refused for the same reason as the patch. The patch is then tried again, and takes the next way.
+/// Ignores the error if a cheap compaction was itself refused for fragmentation. The caller then retries the patch, and
+/// moves on to the next kind of compaction.
 fn or_next_way(compacted: Result<v1::Written, TransferError>) -> Result<Option<v1::Written>> {
     match compacted {
         Err(error) if !matches!(error.reason(), Some(Reason::Fragmented | Reason::TooManyPieces)) => {
@@ -186,8 +194,10 @@ fn or_next_way(compacted: Result<v1::Written, TransferError>) -> Result<Option<v
     }
 }
 
-/// Chooses the extents to merge, from the smallest layers on. It adds a layer while too many would be left, or while the layer is
-/// smaller than the chosen ones together. So a byte is copied only a few times. An empty result: write the whole block again.
+/// Chooses the extents to merge, starting with the smallest layers (the stored blocks that contribute the fewest
+/// bytes). A layer is added while too many layers would remain, or while it is clearly smaller than the chosen layers
+/// together. This way each byte is copied only a few times. An empty result means that the whole block must be
+/// rewritten.
 fn small_extents(block: &Block) -> Vec<Extent> {
     let id_of = |extent: &Extent| extent.stored.as_ref().map_or(0, |stored| stored.id);
     let mut used = BTreeMap::<u64, u64>::new();
@@ -204,7 +214,8 @@ fn small_extents(block: &Block) -> Vec<Extent> {
         merged.insert(id);
         sum += bytes;
     }
-    // With few layers, the extents or the covered bytes are too many. A merge does not help that.
+    // If the block has few layers, it was refused for too many extents or too many overwritten bytes. Merging layers
+    // fixes neither.
     let helps = layers.len() > UNMERGED && sum < block.size / 2;
     let small = block
         .extents
@@ -213,7 +224,8 @@ fn small_extents(block: &Block) -> Vec<Extent> {
     small.cloned().collect()
 }
 
-/// The bytes of the stretch with the most pieces. `None`: none would have fewer if it were written again.
+/// Finds the stretch of blocks that is split into the most pieces, and returns its byte range. Returns `None` if
+/// rewriting would not reduce the pieces of any stretch.
 async fn most_broken(opened: &Opened) -> Result<Option<Range<u64>>> {
     let (mut best, mut most) = (None, 1);
     let (mut at, mut last_id) = (0, 0);

@@ -20,8 +20,8 @@ impl Files {
     /// [`Client::copy`](crate::Client::copy) copies without moving data.
     ///
     /// # Errors
-    /// Those of [`Self::read_to`] and [`Self::put`]. Nothing has changed then, except when the outcome is
-    /// unknown.
+    /// Fails if the source file cannot be read (see [`Self::read_to`]) or the copy cannot be written (see
+    /// [`Self::put`]). The destination is then unchanged, unless the error is [`Error::OutcomeUnknown`].
     pub async fn copy(
         &self,
         source: &Files,
@@ -32,10 +32,12 @@ impl Files {
         self.copy_to(source, from, &Destination::path(to), progress).await
     }
 
-    /// The same for any destination.
+    /// Copies the file `from` in `source` like [`Self::copy`], but to a [`Destination`], which controls whether a
+    /// symbolic link there is followed.
     ///
     /// # Errors
-    /// Those of [`Self::copy`].
+    /// Fails if the source file cannot be read or the copy cannot be written. The destination file is then unchanged,
+    /// unless the error is [`Error::OutcomeUnknown`].
     pub async fn copy_to(
         &self,
         source: &Files,
@@ -47,11 +49,11 @@ impl Files {
         self.copy_opened(from, &opened, to, None, progress).await
     }
 
-    /// Writes the file at `path` anew, in blocks of one size and in one piece, if the servers say that it needs that. Its
-    /// content and its attributes stay the same. Returns whether it was necessary.
+    /// Defragments the file at `path` if the servers report that it needs a rewrite: writes it again into consecutive
+    /// blocks of equal size. The content and attributes stay the same. Returns whether the file was rewritten.
     ///
     /// # Errors
-    /// Those of [`Self::copy`], also if somebody else changed the file meanwhile.
+    /// Fails if the file cannot be read or written, or if another client changes it in the meantime.
     pub async fn rewrite(&self, path: &str) -> Result<bool, TransferError> {
         let opened = self.open_to_copy(path).await?;
         if opened.needs_rewrite() {
@@ -62,7 +64,8 @@ impl Files {
         Ok(opened.needs_rewrite())
     }
 
-    /// With shared permits, reads and the blocks that wait for them could block each other.
+    /// Opens the source of a copy with its own memory budget. With a shared budget, the reads and the uploads that wait
+    /// for them could deadlock.
     async fn open_to_copy(&self, path: &str) -> Result<Opened, TransferError> {
         self.with_own_permits().open_paged(path).await
     }
@@ -103,7 +106,8 @@ impl Files {
     /// read.
     ///
     /// # Errors
-    /// Those of [`Self::read_to`].
+    /// Fails if the source file is missing, if either path is a directory, or if a file without a stored MD5 cannot be
+    /// read.
     pub async fn is_copy(
         &self,
         path: &str,
@@ -128,7 +132,8 @@ impl Files {
         Ok(Some(same))
     }
 
-    /// `known`: the digest that the cluster has; empty if it has none.
+    /// Returns the MD5 digest of the file at `path`. `known` is the digest that the cluster stores; if it is empty, the
+    /// file is read to compute the digest.
     async fn digest(
         &self,
         path: &str,

@@ -1,14 +1,14 @@
-//! Where a new file goes, and the last step of its write.
+//! Describes where an upload goes, and commits it there without following an unexpected symbolic link.
 //!
-//! The servers follow a symbolic link at the name that is written. A copy of a tree must not, whenever the link appears. So
-//! the last step carries a guard, which the servers apply in the same log entry. A new field would not do: an older server
-//! would ignore it.
+//! The servers normally follow a symbolic link at the name that is written. A tree copy must never follow one, even if
+//! the link appears during the upload. The commit therefore includes a guard, which the servers apply in the same Raft
+//! log entry. The guard uses existing operations, because older servers would ignore a new "do not follow" field.
 //!
-//! | what is expected | the request |
+//! | expected at the destination | the request |
 //! |---|---|
-//! | a file | the write, on the condition of this file's version |
-//! | nothing | a delete of the name, which usually finds nothing, and the write |
-//! | nothing, and what appears must stay | a create, which refuses any entry, and the write: both or none |
+//! | a file | the write, on the condition that the file's version is unchanged |
+//! | nothing | a delete of the name, which usually finds nothing, and then the write |
+//! | nothing, and an entry that appears must not be replaced | atomically: a create, which fails if any entry exists, and the write |
 
 use minfs_proto::refusals;
 use minfs_proto::v1::{Condition, Create, Delete, Kind, Node, Target};
@@ -18,7 +18,7 @@ use crate::client::missing_content;
 use crate::files::Files;
 use crate::{Error, Operation, Reason, Result};
 
-/// How often a write is tried again because others replace the file.
+/// The maximum number of commit attempts while other clients keep replacing the file.
 const ATTEMPTS: usize = 20;
 
 /// Where a new file goes.
@@ -30,7 +30,7 @@ pub struct Destination {
 
 #[derive(Debug, Clone, Copy)]
 enum Expected {
-    /// A link is followed.
+    /// Any entry is acceptable, and a symbolic link is followed.
     Anything,
     Nothing,
     Link,
@@ -39,7 +39,8 @@ enum Expected {
 }
 
 impl Destination {
-    /// The file that `path` leads to: a link at its end is followed.
+    /// Creates a destination for `path`. If `path` is a symbolic link, the upload writes to the file that the link
+    /// points to.
     pub fn path(path: &str) -> Self {
         Self::target(path.into())
     }
@@ -49,11 +50,11 @@ impl Destination {
         Self { target, expected }
     }
 
-    /// The entry at `target` itself: a link there is replaced, never followed. `seen` is what
-    /// [`Client::stat_link`](crate::Client::stat_link) or a listing has shown there; it may be out of date. With a target of
-    /// a directory's inode and one name, the file cannot go anywhere else.
+    /// Creates a destination for the directory entry `target` itself: a symbolic link there is replaced, and never
+    /// followed. If `target` consists of a directory's inode and a single name, the file cannot end up anywhere else.
     ///
-    /// A link that was seen is deleted before the content is written.
+    /// `seen` is the entry that [`Client::stat_link`](crate::Client::stat_link) or a listing showed at `target`, and
+    /// may be out of date. If it is a link, the link is deleted before the content is written.
     pub fn entry(target: Target, seen: Option<&Node>) -> Self {
         let expected = Expected::of(seen);
         Self { target, expected }
@@ -78,7 +79,8 @@ impl Expected {
 }
 
 impl Files {
-    /// Deletes the link that was seen at the destination. Blocks would be allocated for what it points to.
+    /// Deletes a symbolic link that was seen at the destination. Otherwise the servers would allocate the blocks for
+    /// the link's target.
     pub(super) async fn clear(&self, to: &Destination, condition: Option<Condition>) -> Result<()> {
         if !matches!(to.expected, Expected::Link) || condition.is_some() {
             return Ok(());
@@ -89,7 +91,8 @@ impl Files {
         }
     }
 
-    /// Gives the file its new content. `write` makes that operation with a condition. Returns the new version.
+    /// Commits the file's new content, and returns the new version. `write` builds the commit operation for a given
+    /// condition.
     pub(super) async fn commit(
         &self,
         to: &Destination,
@@ -124,7 +127,8 @@ impl Files {
         Err(refusals::keeps_being_replaced(name).into())
     }
 
-    /// The condition "no file" is not enough: a link that points to nothing meets it.
+    /// Commits `write` only if no entry exists at the destination. This uses an atomic `Create`, because a dangling
+    /// symbolic link would satisfy the condition "no file".
     async fn commit_new(&self, to: &Destination, write: Operation) -> Result<u64> {
         let create = Operation::Create(Create {
             target: Some(checked(to.target.clone())?),

@@ -1,10 +1,32 @@
-//! A version of a file that is being written: a new file, or a change of an existing one (the *base*).
+//! A file version that is being written: either a new file, or an edit of an existing file (the *base*).
 //!
-//! A stored block never changes. So all written bytes are appended to one upload, the *log*, and `extents` notes where they belong.
-//! If the writes came in order, the blocks of the log become those of the file. Otherwise the commit copies the bytes from the log into new
-//! blocks. That sends them twice, but a small write never costs a whole block, in any order.
+//! Programs may write at any offset and in any order, but a stored block can never change, and the file may not fit
+//! into memory. So a draft appends all written bytes to a single upload, the *log*. `extents` maps each range of the
+//! file to the base, to the log, or to zeros.
 //!
-//! A change writes new blocks only around what has changed. The new version shares the others with the base.
+//! For example, a program writes the second half of a new file before the first half:
+//!
+//! ```text
+//! writes     write(4, "EFGH"), write(0, "ABCD")
+//! log        EFGHABCD
+//! extents    file 0..4 -> log 4..8,  file 4..8 -> log 0..4
+//! commit     reads the log back in file order, and uploads ABCDEFGH
+//! ```
+//!
+//! If the writes come in order, the log already equals the file, and its blocks become the file's blocks without a
+//! copy. Otherwise the bytes are sent twice. In exchange, a small write never costs a whole block at the time that it
+//! is made.
+//!
+//! An edit uploads only the blocks that it touches, and shares all other blocks with the base. With blocks of 4 bytes:
+//!
+//! ```text
+//! base       [abcd][efgh][ijkl]
+//! write(5, "X")
+//! result     [abcd][eXgh][ijkl]    only the middle block is new
+//! ```
+//!
+//! Invariant: the file does not change before the commit. The commit of an edit carries a condition on the file's
+//! version, so it fails if another client has changed the base.
 
 use std::fmt;
 use std::ops::Range;
@@ -24,7 +46,7 @@ use crate::files::{Files, Opened, Progress, TransferError};
 use crate::namespace::by_name;
 use crate::{Error, Reason};
 
-/// The most extents of a draft. They take about 64 MiB.
+/// The maximum number of extents in a draft. This many extents take about 64 MiB of memory.
 const MAX_EXTENTS: usize = 1 << 20;
 
 pub(super) struct Draft<'p> {
@@ -35,7 +57,7 @@ pub(super) struct Draft<'p> {
     ended_log: Option<EndedLog>,
 }
 
-/// A log that can be read.
+/// The draft's log after the last write, ready to be read back from memory or from DataServers.
 enum EndedLog {
     Held(Bytes),
     Sent { opened: Box<Opened>, _blocks: Written },
@@ -48,19 +70,21 @@ impl fmt::Debug for Draft<'_> {
 }
 
 impl<'p> Draft<'p> {
-    /// An empty file. Sends nothing.
+    /// Starts the draft of a new, empty file. No request is sent yet.
     pub(super) fn create(files: &Files, commit: Commit, progress: Progress<'p>) -> Self {
         let mut draft = Self::new(files, commit, progress);
         draft.log = draft.log.with_md5();
         draft
     }
 
-    /// The file as it is. Unless `commit` has a condition, it must stay so until the commit.
+    /// Starts a draft from the file's current content. Unless `commit` brings its own condition, the commit fails if
+    /// the file changes in the meantime.
     pub(super) fn edit(files: &Files, commit: Commit, progress: Progress<'p>) -> Work<'p, Self> {
         let mut draft = Self::new(files, commit, progress);
         draft.log.edits = true;
         Box::pin(async move {
-            // With shared permits, reads and the blocks that wait for them could block each other.
+            // Read with a separate memory budget. With a shared budget, the reads and the uploads that wait for them
+            // could deadlock.
             let (files, target) = (draft.log.files.with_own_permits(), draft.commit.to.target.clone());
             let base = files.open_with(by_name(target), Listing::UpTo(u64::MAX)).await?;
             let (node, sizes) = (base.node(), base.blocks().iter().map(|block| block.size));
@@ -97,7 +121,7 @@ impl<'p> Draft<'p> {
         })
     }
 
-    /// From `offset` on, the file has `data`.
+    /// Writes `data` at `offset` in the draft.
     pub(super) fn write(&mut self, offset: u64, data: Bytes) -> Work<'_, ()> {
         Box::pin(async move {
             if self.extents.count() >= MAX_EXTENTS {
@@ -112,8 +136,9 @@ impl<'p> Draft<'p> {
         })
     }
 
-    /// Begins the log of a change with the bytes of the base between the beginning of the block and `offset`. Then its blocks fit into
-    /// the file.
+    /// Before the first write of an edit, copies the base's bytes from the start of the block up to `offset` into the
+    /// log. This aligns the log with the file's block boundaries, so that the commit can use the log's blocks as they
+    /// are.
     async fn begin_at(&mut self, offset: u64) -> Result<()> {
         if self.base.is_none() || self.log.len() > 0 || offset > self.extents.len() {
             return Ok(());
@@ -131,7 +156,7 @@ impl<'p> Draft<'p> {
         Ok(())
     }
 
-    /// Gives the file the new version in one step.
+    /// Uploads the remaining bytes, and atomically makes the draft the file's new version.
     pub(super) fn commit(mut self) -> Work<'p, Committed> {
         if self.base.is_some() {
             return self.compose().boxed();
@@ -151,7 +176,7 @@ impl<'p> Draft<'p> {
         })
     }
 
-    /// The commit of a change.
+    /// Commits an edit, by composing the new version from unchanged blocks of the base and newly uploaded blocks.
     async fn compose(mut self) -> Result<Committed> {
         let target = self.commit.to.target.clone();
         let (mut parts, mut all) = (Vec::new(), Vec::new());
@@ -195,7 +220,8 @@ impl<'p> Draft<'p> {
         })
     }
 
-    /// An upload that has taken the `bytes` of the file. That is the log, if they begin with all of it.
+    /// Returns an upload that contains the range `bytes` of the file. If the range starts with the entire log, the log
+    /// itself is reused as that upload.
     async fn upload_of(&mut self, bytes: Range<u64>, before: u64) -> Result<Upload<'p>> {
         let logged = 0..self.log.len();
         let is_log = |first: Extent| first.origin == Origin::Log && first.bytes == logged;

@@ -11,11 +11,12 @@ use crate::files::open_writes::settled;
 use crate::files::{Content, Destination, Files, Progress, TransferError, WriteOptions};
 
 impl Files {
-    /// Adds `content` to the end of the file at `path`. Creates the file if it is missing.
+    /// Appends `content` to the file at `path`, and returns the file's new size. Creates the file if it is missing.
     ///
     /// # Errors
-    /// Those of [`Self::put`], and [`TransferError::Changed`] if somebody else changed the file meanwhile. Nothing has
-    /// changed then, except when the outcome is unknown.
+    /// Returns [`TransferError::Changed`] if another client changes the file in the meantime. Also fails if the content
+    /// cannot be read or stored (see [`Self::put`]). The file is then unchanged, unless the error is
+    /// [`Error::OutcomeUnknown`].
     pub async fn append(
         &self,
         content: Content,
@@ -36,12 +37,13 @@ impl Files {
         }
     }
 
-    /// Overwrites a part of the file at `path`, from the byte `offset` on. The file grows if the content reaches beyond its
-    /// end.
+    /// Overwrites the file at `path` with `content`, starting at the byte `offset`. The file grows if the content
+    /// extends past its end. Returns the file's new size.
     ///
     /// # Errors
-    /// Those of [`Self::append`], and [`Error::InvalidArgument`] if `offset` is beyond the end of the file, or the size of
-    /// the content is not known.
+    /// Fails with [`Error::InvalidArgument`] if `offset` is past the end of the file or the content's size is unknown,
+    /// and with [`TransferError::Changed`] if another client changes the file in the meantime. Also fails if the file
+    /// is missing, or the content cannot be read or stored.
     pub async fn write_at(
         &self,
         content: Content,
@@ -58,10 +60,12 @@ impl Files {
         Err(Error::InvalidArgument(format!("{why}: {path}")).into())
     }
 
-    /// Cuts the file at `path` after `size` bytes.
+    /// Shortens the file at `path` to `size` bytes.
     ///
     /// # Errors
-    /// Those of [`Self::append`], and [`Error::InvalidArgument`] if the file is shorter.
+    /// Fails with [`Error::InvalidArgument`] if the file is shorter than `size`, and with [`TransferError::Changed`] if
+    /// another client changes it in the meantime. Also fails if the file is missing, or its last block cannot be
+    /// rewritten.
     pub async fn truncate(&self, path: &str, size: u64) -> Result<(), TransferError> {
         let cut = |has| match size <= has {
             true => Ok(size),
@@ -73,11 +77,12 @@ impl Files {
         self.set_len(path, cut, &|_| ()).await.map(drop)
     }
 
-    /// Gives the file at `path` the size that `new_size` computes from its present one, and returns it. The file is cut, or
-    /// extended with zeros, which take space like other bytes.
+    /// Resizes the file at `path`, and returns the new size, which `new_size` computes from the current size. The file
+    /// is truncated or extended with zeros. These zeros take up space like any other data.
     ///
     /// # Errors
-    /// Those of [`Self::append`], and [`Error::NotFound`] if the file is missing.
+    /// Fails with [`Error::NotFound`] if the file is missing, and with [`TransferError::Changed`] if another client
+    /// changes it in the meantime. Also fails if the new blocks cannot be stored.
     pub async fn resize(
         &self,
         path: &str,

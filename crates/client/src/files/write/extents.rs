@@ -10,12 +10,12 @@ use std::ops::Range;
 pub(super) enum Origin {
     /// The version that is being changed.
     Base,
-    /// What was written, in the order of the writes.
+    /// The draft's log, which contains all written bytes in the order of the writes.
     Log,
     Zeros,
 }
 
-/// Consecutive bytes of the file: the `bytes` of `origin`.
+/// A contiguous part of the file, whose data is the range `bytes` of `origin`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) origin: Origin,
@@ -25,7 +25,7 @@ pub(super) struct Extent {
 /// A part of the new version.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Span {
-    /// These blocks of the base, counted from 0.
+    /// Blocks of the base version that are reused, as a range of block indexes.
     Kept(Range<u64>),
     /// These bytes of the file need new blocks.
     Changed(Range<u64>),
@@ -35,9 +35,9 @@ pub(super) enum Span {
 pub(super) struct Extents {
     by_offset: BTreeMap<u64, Extent>,
     len: u64,
-    /// The bytes of each block of the base.
+    /// The byte range of each block in the base version.
     blocks: Vec<Range<u64>>,
-    /// The bytes in a full block of the base.
+    /// The size of a full block in the base version, in bytes.
     block_size: u64,
 }
 
@@ -46,7 +46,7 @@ pub(super) fn length(bytes: &Range<u64>) -> u64 {
 }
 
 impl Extents {
-    /// Those of an unchanged file of `len` bytes, whose blocks have these sizes.
+    /// Creates the extents of an unchanged file of `len` bytes, whose blocks have the given `sizes`.
     pub(super) fn of_base(len: u64, sizes: impl Iterator<Item = u64>, block_size: u64) -> Self {
         let blocks = sizes.scan(0, |end: &mut u64, size| {
             Some(std::mem::replace(end, end.saturating_add(size))..*end)
@@ -81,7 +81,7 @@ impl Extents {
         self.len = len;
     }
 
-    /// From `offset` on, the file has the `bytes` of `origin`.
+    /// Maps the part of the file that starts at `offset` to the range `bytes` of `origin`, replacing earlier mappings.
     pub(super) fn replace(&mut self, offset: u64, origin: Origin, bytes: Range<u64>) {
         if bytes.is_empty() {
             return;
@@ -99,14 +99,14 @@ impl Extents {
         }
     }
 
-    /// The extent that has the byte `offset`, from that byte on.
+    /// Returns the extent that contains the file offset `offset`, trimmed to start at that offset.
     pub(super) fn at(&self, offset: u64) -> Option<Extent> {
         let (start, extent) = self.by_offset.range(..=offset).next_back()?;
         let bytes = extent.bytes.start + (offset - start)..extent.bytes.end;
         (!bytes.is_empty()).then_some(Extent { bytes, ..*extent })
     }
 
-    /// Lets an extent begin at `offset`, if the file has that byte.
+    /// Splits the extent that contains `offset`, if any, so that an extent starts exactly there.
     fn split(&mut self, offset: u64) {
         if let Some(rest) = self.at(offset) {
             if let Some((start, first)) = self.by_offset.range_mut(..offset).next_back() {
@@ -116,8 +116,8 @@ impl Extents {
         }
     }
 
-    /// The block of the base that a write of the byte `offset` replaces. A short last block is filled up, so that all blocks before the
-    /// last one stay full.
+    /// Returns the byte range of the base block that a write at `offset` replaces. An append also replaces a partly
+    /// filled last block, so that every block except the last stays full.
     pub(super) fn block_at(&self, offset: u64) -> Option<&Range<u64>> {
         let index = self.blocks.partition_point(|block| block.end <= offset);
         let last = self.blocks.last();
@@ -125,7 +125,7 @@ impl Extents {
         self.blocks.get(index).or(short_last)
     }
 
-    /// What the new version consists of, in order.
+    /// Divides the new version, in file order, into reused blocks and byte ranges that need new blocks.
     pub(super) fn spans(&self) -> Vec<Span> {
         let (mut spans, mut done) = (Vec::new(), 0);
         for (index, block) in (0..).zip(&self.blocks) {

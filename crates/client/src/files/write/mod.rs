@@ -1,18 +1,22 @@
-//! Writes files. Every write takes the same way:
+//! Writes the content of files, for the upload methods of `Files` and for [`Writer`]. Begin reading with `draft`.
+//! Writes take this path:
 //!
 //! ```text
 //! Writer, put, append, copy, write_stream … → Draft → Upload → blocks::write → DataServers
 //!                                               └→ commit → MetaServers
 //! ```
 //!
-//! - `writer`: [`Writer`], for programs
-//! - `put`, `edit`, `copy`, `stream`: a whole write in one call
-//! - `draft`: a version of a file that is being written. `extents`: where its bytes are
-//! - `upload`: cuts bytes into blocks, and sends several at once
-//! - `commit`, `destination`: the file gets the new version in one step
-//! - `patch`, `spans`, `compact`: changes in place, in a session. They take only the block layer of this way
+//! - `writer`: [`Writer`], which programs use to write at any offset
+//! - `put`, `edit`, `copy`: a whole write in one call
+//! - `stream`: a write whose bytes arrive from the network
+//! - `draft`: a file version that is being written
+//! - `extents`: tracks where each byte of a draft is stored
+//! - `upload`: cuts bytes into blocks, and sends several blocks at once
+//! - `commit`, `destination`: make the new version visible atomically
+//! - `patch`, `spans`, `compact`: in-place changes for mounts, which bypass `Draft` and `Upload` and call
+//!   `blocks::write` directly
 //!
-//! Invariant: nobody sees a byte before the commit. What is dropped before it is given up.
+//! Invariant: no written byte is visible before the commit. A write that is dropped before its commit frees its blocks.
 
 mod commit;
 mod compact;

@@ -1,7 +1,32 @@
-//! Changes bytes of a file in place, in a [`Session`]: `Stage`, the block layer, `Write`.
+//! Changes bytes of a file in place, within a [`Session`]. Mounts write files this way.
 //!
-//! All of it waits without a limit while servers are away. A [`Patch`] keeps its bytes until it is committed, so it can store them
-//! again.
+//! Stored blocks never change, and rewriting a block of 4 MiB for every small write would be slow. So a [`Patch`]
+//! uploads only the new bytes. The servers replace each partly overwritten block with a *patched block*: a list of
+//! *extents*, which are byte ranges of stored blocks. For example, after a write of 64 KiB at offset 1024 KiB of block
+//! A:
+//!
+//! ```text
+//! offset (KiB)   0            1024    1088               4096
+//! before         |                  A                     |
+//! after          |     A       |   B   |        A         |     B is a new stored block of 64 KiB
+//! ```
+//!
+//! A block that is overwritten completely is simply replaced by the new stored block.
+//!
+//! A patch takes two steps:
+//!
+//! 1. `Files::stage` allocates blocks with the operation `Stage`, and sends the bytes to DataServers. Up to 16 KiB skip
+//!    this, and are sent inline in step 2.
+//! 2. `Files::commit_patch` sends the operation `Write`, which applies all ranges of the patch atomically.
+//!
+//! The price is fragmentation: readers need more requests, and the overwritten bytes of A stay on disk. When a file
+//! gets too fragmented, the servers refuse the `Write`. The client then compacts the file (see `compact`), and sends
+//! the `Write` again.
+//!
+//! Both steps retry without a time limit while servers are unavailable.
+//!
+//! Invariant: a patch keeps its bytes in memory until it is committed. It can therefore be staged again if the servers
+//! have freed its blocks or refuse inline content.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -24,36 +49,40 @@ use crate::files::open_writes::OpenWrite;
 use crate::files::{Files, TransferError};
 use crate::{Operation, Outcome, Reason, Session};
 
-/// The most bytes that travel in the log.
+/// The maximum number of bytes that a patch sends inline through the Raft log instead of to DataServers.
 const MAX_INLINE: u64 = 16 << 10;
 
 /// The pause before something is tried again.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// How often bytes are staged while DataServers say that they are full. The leader learns it with their next heartbeat.
+/// How many times staging is tried while DataServers report full disks. The leader learns of a full disk only with the
+/// DataServer's next heartbeat.
 const TRIES_WHEN_FULL: u32 = 2;
 
-/// How often a patch may compact blocks. Each time removes one piece of the file at least, or the extents of one block.
+/// The maximum number of compactions for one patch. Each compaction removes at least one piece of the file, or the
+/// extents of one block.
 const MAX_COMPACTIONS: u32 = 2048;
 
 /// A change of a file's content that happens in one step.
 #[derive(Clone, Debug, Default)]
 pub struct Patch {
-    /// The change without `content`. Its ranges come first.
+    /// The `Write` operation, without the bytes in `content`. Ranges that it already lists are applied before
+    /// `content`.
     pub write: Write,
     /// Bytes with their offsets in the file. They are in order and do not overlap.
     pub content: Vec<(u64, Bytes)>,
-    /// `content` goes to the end of the file. Its offsets say where that probably is.
+    /// Whether `content` is appended to the file. Its offsets are then only an estimate of where the file ends.
     pub appends: bool,
-    /// The cluster's block size, in bytes. Another value makes more patched blocks.
+    /// The cluster's block size, in bytes. A wrong value is safe, but fragments the file more.
     pub block_size: u64,
     /// The time of the change.
     pub time: Time,
-    /// The file is empty, and the servers may not have it yet. Its content is staged in this directory, which they have.
+    /// Set for an empty file that may not exist on the servers yet. It is the inode of a directory that does exist
+    /// there, in which the content is staged.
     pub ahead_in: Option<u64>,
 }
 
-/// The content of a [`Patch`] as ranges of a `Write`. Its allocations are given up when it is dropped.
+/// The content of a [`Patch`], uploaded and ready to be committed. Dropping it before the commit frees its blocks.
 #[derive(Debug, Default)]
 pub struct Staged {
     pub(super) ranges: Vec<WriteRange>,
@@ -65,17 +94,18 @@ impl Staged {
         write.ranges.extend_from_slice(&self.ranges);
     }
 
-    /// The file has the blocks.
+    /// Marks the blocks as part of the file, so that dropping this value does not free them.
     pub(crate) fn keep(&self) {
         self.open.iter().for_each(OpenWrite::keep);
     }
 }
 
 impl Files {
-    /// Stores the content of `patch` on DataServers, unless it is small enough for the log. Several patches can do so at once.
+    /// Uploads the content of `patch` to DataServers, unless it is small enough to be sent inline with the commit.
+    /// Retries temporary failures without a time limit. Several patches can be staged concurrently.
     ///
     /// # Errors
-    /// The refusal of `Stage`, such as [`Reason::QuotaExceeded`] or [`Reason::NoSpace`].
+    /// Fails if the servers refuse the blocks, for example with [`Reason::QuotaExceeded`] or [`Reason::NoSpace`].
     pub fn stage<'a>(&'a self, patch: &'a Patch) -> Work<'a, Staged> {
         Box::pin(async move {
             let spans = Span::all(&patch.content);
@@ -97,18 +127,21 @@ impl Files {
         })
     }
 
-    /// One try of [`Self::stage`], always on DataServers.
+    /// Makes a single attempt to upload the content of `patch`. Unlike [`Self::stage`], it sends even small content to
+    /// DataServers.
     ///
     /// # Errors
-    /// Also those that may pass.
+    /// Fails if the servers refuse the blocks, and also on temporary failures such as unavailable servers.
     pub fn try_stage<'a>(&'a self, patch: &'a Patch) -> Work<'a, Staged> {
         Box::pin(async move { Ok(self.stage_once(patch, None).await?) })
     }
 
-    /// Carries out `patch`, whose content is `staged`. Compacts the file if it has too many extents or pieces for that.
+    /// Applies `patch`, whose content was uploaded as `staged`. If the servers refuse because the file is too
+    /// fragmented, compacts the file and tries again.
     ///
     /// # Errors
-    /// The refusal of `Write`, and the errors of [`Self::stage`] and [`Session::change`].
+    /// Fails if the servers refuse the write, if the session has ended, or if the content must be uploaded again and
+    /// that upload is refused.
     pub fn commit_patch<'a>(
         &'a self,
         session: &'a Session,
@@ -135,7 +168,7 @@ impl Files {
                 match compacted {
                     Ok(Some(written)) => return Ok(written),
                     Ok(None) => compactions += 1,
-                    // Another client was faster, and may have done the same.
+                    // Another client changed the blocks first, and may have compacted them. Try the patch again.
                     Err(error) if error.reason() == Some(Reason::ConditionFailed) => (),
                     Err(error) if error.may_pass() => sleep(PAUSE).await,
                     Err(error) => return Err(error),
@@ -164,13 +197,15 @@ impl Files {
         }
     }
 
-    /// `avoid`: the DataServers that have failed, if this is not the first try. Only the first one writes shards, and only
-    /// the later ones wait for a DataServer that hangs.
+    /// Makes one attempt to allocate blocks for `patch` and upload them. `avoid` is `None` on the first attempt, and
+    /// afterwards lists the DataServers that failed. Only the first attempt uses erasure coding, and only later
+    /// attempts wait for a hanging DataServer.
     async fn stage_once(&self, patch: &Patch, avoid: Option<Vec<String>>) -> Result<Staged, NotStored> {
         let block_size = patch.block_size.max(1);
         let groups = allocations(Span::all(&patch.content), block_size);
         let sizes = groups.iter().map(|spans| {
-            // Other bytes become extents of a patched block, which is soon rewritten.
+            // Erasure-code only data that starts at a block boundary. Other data becomes part of a patched block, which
+            // will soon be rewritten.
             let begins_block = matches!(&spans[..], [only] if only.offset.is_multiple_of(block_size));
             let wishes = Wishes {
                 takes_shards: begins_block && avoid.is_none(),
@@ -193,7 +228,7 @@ impl Files {
             }
             for (block, range) in placed(allocated) {
                 stores.push(async move {
-                    // Small blocks share calls, if they are not held up.
+                    // Small blocks take no memory permit, because waiting for one would keep them from being batched.
                     let _permit = match block.size > MAX_BLOCK_BYTES as u64 {
                         true => Some(self.permit(block.size).await?),
                         false => None,
@@ -211,7 +246,8 @@ impl Files {
         Ok(staged)
     }
 
-    /// One allocation for each of `sizes`. `staged` owns them.
+    /// Requests one allocation for each entry of `sizes`, and records them in `staged`, which frees them if it is
+    /// dropped.
     pub(super) async fn allocate_for(
         &self,
         patch: &Patch,
@@ -271,7 +307,7 @@ pub(super) fn range_of(allocated: &Allocated, offset: Option<u64>, within: Range
     WriteRange { offset, source }
 }
 
-/// The blocks of an allocation, each with its bytes in it.
+/// Returns each block of an allocation with the byte range that it covers in the allocation.
 pub(super) fn placed(allocated: &Allocated) -> impl Iterator<Item = (&Block, Range<u64>)> {
     allocated.blocks.iter().scan(0, |end, block| {
         *end += block.size;

@@ -14,7 +14,7 @@ use super::upload::SMALL;
 use crate::files::open_writes::settled;
 use crate::files::{Content, Files, Progress, Source, TransferError, joined, pace};
 
-/// A file that was written.
+/// The result of a successful upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
     /// The size in bytes.
@@ -39,14 +39,14 @@ impl Files {
     /// Writes `content` to the file at `path`. Creates the file, or replaces it in one step.
     ///
     /// # Errors
-    /// Nothing has changed then, except with [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
+    /// On an error the file is unchanged, unless the error is [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
     ///
-    /// - [`TransferError::Local`]: the content cannot be read, its length is not the announced one, or its local file
-    ///   changed while it was read.
-    /// - [`TransferError::DataServers`]: too few DataServers stored a block.
-    /// - [`TransferError::Damaged`]: the content does not have the expected digest.
-    /// - [`TransferError::Meta`]: the parent directory does not exist, `path` is a directory, a quota is
-    ///   exceeded, there are too few DataServers, or the condition of the content is not fulfilled.
+    /// - [`TransferError::Local`] if the content cannot be read, does not have the announced size, or changes while it
+    ///   is read.
+    /// - [`TransferError::DataServers`] if too few DataServers stored a block.
+    /// - [`TransferError::Damaged`] if the content does not have the expected digest.
+    /// - [`TransferError::Meta`] if the parent directory is missing, `path` is a directory, a quota would be exceeded,
+    ///   too few DataServers are healthy, or [`Content::condition`] is not met.
     pub async fn put(
         &self,
         content: Content,
@@ -56,10 +56,12 @@ impl Files {
         self.put_to(content, &Destination::path(path), progress).await
     }
 
-    /// The same for any destination.
+    /// Uploads `content` like [`Self::put`], but to a [`Destination`], which controls whether a symbolic link there is
+    /// followed.
     ///
     /// # Errors
-    /// Those of [`Self::put`].
+    /// Fails if the content cannot be read or has the wrong digest, if too few DataServers store it, or if the
+    /// MetaServers refuse the file. [`Self::put`] lists the variants.
     pub fn put_to<'a>(
         &'a self,
         content: Content,
@@ -82,7 +84,7 @@ impl<'p> Draft<'p> {
             loop {
                 let room = self.reserve(offset + done).await? as u64;
                 let left = content.size.map(|size| size - done);
-                // One more byte shows that the source has grown.
+                // Try to read one extra byte, to detect a source that has grown.
                 let wanted = left.map_or(room, |left| room.min(left.saturating_add(1)));
                 let piece = match content.is_in_memory && wanted <= SMALL + 1 {
                     true => read(source, wanted, left),
@@ -103,7 +105,8 @@ impl<'p> Draft<'p> {
     }
 }
 
-/// Reads `wanted` bytes, or fewer if the source ends. `left`: how many it must have, if that is known.
+/// Reads `wanted` bytes, or fewer if the source ends. `left` is the number of bytes that should remain in the source,
+/// if known; a mismatch is an error.
 fn read(mut source: Source, wanted: u64, left: Option<u64>) -> io::Result<(Source, Vec<u8>)> {
     let mut data = Vec::with_capacity(usize::try_from(wanted).map_err(io::Error::other)?);
     let length = source.by_ref().take(wanted).read_to_end(&mut data)? as u64;

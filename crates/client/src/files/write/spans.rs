@@ -1,7 +1,8 @@
 //! Decides which bytes of a patch share an allocation.
 //!
-//! A stored block that is exactly a block of the file needs no extents. And a stored block stays whole as long as one of its bytes is
-//! needed. So no stored block gets bytes of two blocks of the file.
+//! New stored blocks are aligned so that none of them contains bytes from two blocks of the file. There are two
+//! reasons. A stored block that matches a file block exactly needs no extents. And a stored block stays on disk in full
+//! as long as any of its bytes is in use.
 
 use std::ops::Range;
 
@@ -15,7 +16,7 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// Joins what is adjacent in `content`, which is in order.
+    /// Merges adjacent buffers of `content` into spans. `content` must be sorted by offset.
     pub(super) fn all(content: &[(u64, Bytes)]) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();
         for (offset, data) in content.iter().cloned() {
@@ -53,7 +54,7 @@ fn slices<'a>(chunks: impl Iterator<Item = &'a Bytes>, range: Range<u64>) -> Vec
     chunks.filter_map(within).collect()
 }
 
-/// The bytes `range` of all `spans`, one behind the other. Copies them only if they are in several chunks.
+/// Returns the bytes `range` of the concatenation of `spans`. Copies data only if the range covers several buffers.
 pub(super) fn bytes_of(spans: &[Span], range: Range<u64>) -> Bytes {
     match &slices(spans.iter().flat_map(|span| &span.chunks), range)[..] {
         [only] => only.clone(),
@@ -61,7 +62,7 @@ pub(super) fn bytes_of(spans: &[Span], range: Range<u64>) -> Bytes {
     }
 }
 
-/// The spans of each allocation, in the order of the file.
+/// Divides `spans` into groups that each get one allocation, in file order.
 pub(super) fn allocations(spans: Vec<Span>, block_size: u64) -> Vec<Vec<Span>> {
     let mut groups: Vec<Vec<Span>> = Vec::new();
     for span in spans {

@@ -1,6 +1,7 @@
-//! A write in three calls, for programs that pass on what others send: make room, write the pieces that arrive, commit.
+//! A write in three calls, for programs such as gateways that store data as it arrives from the network: allocate
+//! blocks, write the stream, and commit.
 //!
-//! Nothing here blocks a thread while the other side is slow. Whoever calls it decides how slow that may be.
+//! A slow sender blocks no thread here. This module sets no timeout on the sender; that is up to the caller.
 
 use std::sync::Arc;
 
@@ -16,18 +17,18 @@ use super::upload::Written;
 use crate::files::{Destination, Files, TransferError, WriteOptions};
 use crate::{Error, Operation};
 
-/// The blocks of one stream that are in transfer at once.
+/// The maximum number of blocks of one stream that are in transfer at once.
 const AHEAD: usize = 4;
 
-/// A write that has begun.
+/// A streaming write that is ready to receive its content through [`Files::write_stream`].
 #[derive(Debug)]
 pub struct Begun {
     draft: Box<Draft<'static>>,
-    /// In bytes, if it is known.
+    /// The size of the content in bytes, if it is known.
     size: Option<u64>,
 }
 
-/// Bytes that are written for the end of a file. See [`Files::append_stream`].
+/// An append that has received its bytes, but is not committed yet. [`Files::append_stream`] returns it.
 #[derive(Debug)]
 pub struct Appended(Box<Draft<'static>>);
 
@@ -37,10 +38,10 @@ impl Appended {
         self.0.extents.len()
     }
 
-    /// The file gets them in one step. Returns its new version.
+    /// Commits the append atomically, and returns the file's new version.
     ///
     /// # Errors
-    /// [`TransferError::Changed`]: it has another version.
+    /// Returns [`TransferError::Changed`] if the file does not have the expected version any more.
     pub async fn finish(mut self, attributes: AttributeChange) -> Result<u64, TransferError> {
         self.0.commit.attributes = attributes;
         Ok(self.0.commit().await?.version)
@@ -48,15 +49,17 @@ impl Appended {
 }
 
 impl Files {
-    /// Makes room for `size` bytes of new content for the file at `path`. See [`Self::write_stream`].
+    /// Starts a streaming write by allocating blocks for `size` bytes of new content for the file at `path`. Continue
+    /// with [`Self::write_stream`].
     ///
     /// # Errors
-    /// Those of [`Client::allocate`](crate::Client::allocate).
+    /// Fails if the parent directory is missing, `path` is a directory, too few DataServers are healthy, or `size`
+    /// exceeds a quota or the maximum file size.
     pub async fn begin(&self, path: &str, size: u64) -> crate::Result<Begun> {
         self.begin_sized(path, Some(size)).await
     }
 
-    /// The same for content whose size may be unknown.
+    /// Starts a streaming write like [`Self::begin`], but accepts `None` for content of unknown size.
     pub fn begin_sized<'a>(
         &'a self,
         path: &'a str,
@@ -73,7 +76,8 @@ impl Files {
         })
     }
 
-    /// The same for the whole content of a small file, for which no room is needed. `None`: [`Self::begin`] must make room.
+    /// Starts a streaming write of a file that is small enough to be stored inline in the MetaServers, without
+    /// allocating blocks. Returns `None` if the file cannot be stored inline; use [`Self::begin`] in that case.
     pub fn begin_small(&self, size: u64) -> Option<Begun> {
         self.goes_inline(size).then(|| self.begun("", Some(size)))
     }
@@ -86,11 +90,12 @@ impl Files {
         Begun { draft, size }
     }
 
-    /// Writes the content of a write that has begun. The file changes with [`Self::finish`]. If the result is dropped before
-    /// that, the write is given up.
+    /// Uploads `source` as the content of the write `begun`. The file changes only when the result is passed to
+    /// [`Self::finish`]. Dropping the result instead abandons the write.
     ///
     /// # Errors
-    /// Those of `source`, and [`TransferError`]. [`TransferError::Damaged`]: there are fewer or more bytes.
+    /// Returns any error that `source` yields, and a converted [`TransferError`] if the upload fails. A stream that is
+    /// shorter or longer than announced gives [`TransferError::Damaged`].
     pub async fn write_stream<S, E>(&self, begun: Begun, source: S) -> Result<Written, E>
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin,
@@ -105,15 +110,16 @@ impl Files {
         })
     }
 
-    /// The file at `path`, for which this content was written, gets it in one step. A missing file is created. Returns the
-    /// new version.
+    /// Atomically makes `written` the content of the file at `path`, which must be the path that the write was started
+    /// for. Creates the file if it is missing, and returns the new version.
     ///
     /// # Errors
-    /// Nothing has changed then, except with [`Error::OutcomeUnknown`].
-    /// [`Error::NotFound`] (the directory was deleted, or the servers have freed the blocks),
-    /// [`Error::FailedPrecondition`] (a quota is exceeded, or the file has another version),
-    /// [`Error::AlreadyExists`] (there must be no file),
-    /// [`Error::Unavailable`] (also: too few DataServers stored the content of a small file).
+    /// On an error the file is unchanged, unless the error is [`Error::OutcomeUnknown`].
+    ///
+    /// - [`Error::NotFound`] if the directory was deleted, or the servers have already freed the blocks.
+    /// - [`Error::FailedPrecondition`] if a quota would be exceeded, or the file's version does not match `condition`.
+    /// - [`Error::AlreadyExists`] if `condition` requires a new file, but the file exists.
+    /// - [`Error::Unavailable`] if no MetaServer answers, or too few DataServers stored the content of a small file.
     pub async fn finish(
         &self,
         path: &str,
@@ -124,10 +130,11 @@ impl Files {
         self.finish_with(path, written, attributes, condition, None).await
     }
 
-    /// The same. `then` happens in the same moment, or nothing does.
+    /// Commits `written` like [`Self::finish`], and applies the operation `then` atomically with it: either both
+    /// succeed, or neither does.
     ///
     /// # Errors
-    /// Those of [`Self::finish`], and of that operation.
+    /// Fails if the servers refuse either the commit (see [`Self::finish`]) or the operation `then`.
     pub async fn finish_with(
         &self,
         path: &str,
@@ -152,10 +159,12 @@ impl Files {
         }
     }
 
-    /// Writes the `size` bytes of `source` for the end of the file at `path`, which must keep this `version`.
+    /// Prepares appending `source`, which has `size` bytes if known, to the file at `path`. [`Appended::finish`]
+    /// commits the append, provided that the file still has the given `version`.
     ///
     /// # Errors
-    /// Those of [`Self::write_stream`].
+    /// Returns any error that `source` yields, and a converted [`TransferError`] if the file cannot be opened, the
+    /// upload fails, or the stream's length differs from `size`.
     pub async fn append_stream<E: From<TransferError>>(
         &self,
         (path, version): (&str, u64),
@@ -176,7 +185,8 @@ impl Files {
 }
 
 impl Draft<'_> {
-    /// Appends `source`, with which the file gets `size` bytes. Reads the source to its end, which may report an error.
+    /// Appends `source` to the draft. `size` is the size that the whole file must have afterwards, if known. Always
+    /// polls the source to its end, because the source may report an error after its last bytes.
     pub(super) async fn write_stream<E: From<TransferError>>(
         &mut self,
         mut source: impl Stream<Item = Result<Bytes, E>> + Unpin,

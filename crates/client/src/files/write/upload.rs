@@ -1,14 +1,20 @@
-//! The block layer of writes: takes bytes in order, allocates blocks for them, and sends several blocks at once.
+//! Uploads a sequence of bytes: allocates blocks for them, and sends several blocks at once.
 //!
-//! Bytes are held until it is clear how they travel: a small file goes to the MetaServers, or shares calls with other files. See
-//! `commit`. All else goes to DataServers block by block.
+//! The first bytes are buffered until it is clear whether the file is small. A small file is sent inline or batched
+//! with other files (see `commit`). Larger content goes to DataServers block by block.
 //!
-//! Invariant: a block in transfer has a task of its own. So it gives back its permit also while nobody polls the upload, and one task
-//! can write to any number of uploads in turn.
+//! If the DataServers of a block fail, the block is written to a new allocation. A file can use only a prefix of an
+//! allocation, so all later blocks must move, too. Each block's task therefore keeps its bytes until the previous block
+//! is stored. For example, when block 2 fails:
 //!
-//! A block whose DataServers fail is placed anew. A file takes only the beginning of an allocation, so the blocks behind it must
-//! move, too. Each task therefore keeps its bytes until the block before it is stored. After a failure, the allocation is cut before
-//! the failed block, and the bytes that the tasks have kept go into a new one.
+//! ```text
+//! first allocation    0 stored   1 stored   2 failed   3 stored, bytes still in memory
+//! second allocation                         2          3    (avoids the failed DataServers)
+//! the file            blocks 0 and 1 of the first allocation, then the second allocation
+//! ```
+//!
+//! Invariant: each block in transfer has its own task, and releases its memory permit even while nobody polls the
+//! upload. One task can therefore write to any number of uploads in turn without a deadlock.
 
 use std::sync::Arc;
 
@@ -31,23 +37,25 @@ use crate::files::hash::combined;
 use crate::files::open_writes::OpenWrite;
 use crate::files::{Files, Opened, Permit, Progress, TransferError, hex, md5_lanes, writes_given_up};
 
-/// Up to so many bytes, a file is small.
+/// The size in bytes up to which a file counts as small.
 pub(super) const SMALL: u64 = MAX_BLOCK_BYTES as u64;
 
-/// More bytes are hashed on a thread of their own.
+/// Buffers up to this size are hashed in the current task, and larger buffers on another thread.
 const HASHED_HERE: usize = 64 << 10;
 
-/// How many new places are tried for the same bytes, and for all bytes of an upload. Each adds parts to the file.
+/// The maximum number of reallocations after DataServer failures: for the same bytes, and for the whole upload. Each
+/// reallocation fragments the file further.
 const NEW_PLACES: (usize, usize) = (4, 100);
 
 /// Content that is written, and not yet part of a file. See [`Files::finish`].
 #[derive(Debug, Default)]
 pub struct Written {
-    /// One allocation, or several if the size was not known. None, if the content is `inline`.
+    /// The allocations that contain the content. There can be several, for example if the size was unknown, and there
+    /// are none for `inline` content.
     pub(super) allocations: Vec<Allocated>,
-    /// They are given up when this is dropped.
+    /// Guards that abandon the allocations if this value is dropped before the commit.
     open: Vec<OpenWrite>,
-    /// The content of a small file. It goes to the MetaServers when the file gets it.
+    /// The content of a small file, which is sent to the MetaServers with the commit.
     pub(super) inline: Option<Bytes>,
     size: u64,
     pub(super) md5: String,
@@ -87,12 +95,12 @@ impl Written {
         self.inline.is_some()
     }
 
-    /// A file has got the content.
+    /// Marks the blocks as part of a file, so that dropping this value does not free them.
     pub(super) fn keep(&self) {
         self.open.iter().for_each(OpenWrite::keep);
     }
 
-    /// What a file is composed of.
+    /// Returns the allocations as parts for a `Compose` operation.
     pub(super) fn parts(&self) -> impl Iterator<Item = Part> {
         self.allocations.iter().map(|allocated| {
             let write = WritePart {
@@ -105,7 +113,7 @@ impl Written {
         })
     }
 
-    /// Its blocks as a file that can be read. Errors call it `path`.
+    /// Opens the uploaded blocks for reading, as if they were a file. `path` names it in error messages.
     pub(super) fn open(&self, files: &Files, path: &str) -> Result<Opened> {
         let blocks = self.allocations.iter().flat_map(|allocated| &allocated.blocks);
         let node = Node {
@@ -151,44 +159,46 @@ impl Hashing {
     }
 }
 
-/// The bytes of a block that is stored, and how many of its replicas are missing.
+/// The size of a stored block in bytes, and the number of its replicas that are missing.
 type Stored = (usize, usize);
 
-/// A block that needs a new place.
+/// A block that must be written again to a new allocation.
 struct Homeless {
-    /// Its allocation, and its position there.
+    /// The index of the block's allocation, and the index of the block in that allocation.
     at: (usize, usize),
     data: Bytes,
-    /// `None`: it was stored, but a block before it was not.
+    /// Why the write failed, or `None` if this block was stored but an earlier block was not.
     failure: Option<NotStored>,
 }
 
-/// Bytes on their way into new blocks.
+/// An upload in progress, which stores the bytes that are pushed to it in new blocks.
 pub(super) struct Upload<'p> {
     pub(super) files: Arc<Files>,
     target: Target,
-    /// Gets the bytes of each block that is stored.
+    /// The callback that receives the size of each stored block.
     pub(super) progress: Progress<'p>,
-    /// How many bytes will come in all, if that is known. More or fewer are no error.
+    /// The expected total size in bytes, if known. This is only a hint: a different actual size is not an error.
     pub(super) expected: Option<u64>,
-    /// The bytes of other uploads for the same version.
+    /// The number of bytes that other uploads contribute to the same file version.
     pub(super) before: u64,
-    /// The bytes change a part of the file, and do not replace it.
+    /// Whether this upload edits part of an existing file instead of replacing the file.
     pub(super) edits: bool,
-    /// The most blocks in transfer at once.
+    /// The maximum number of blocks in transfer at once.
     pub(super) ahead: usize,
-    /// What was not sent yet, and the permit for it if [`Self::reserve`] has taken one.
+    /// The bytes that have not been sent yet. `permit` covers their memory if [`Self::reserve`] has acquired one.
     held: BytesMut,
     permit: Option<Permit>,
     /// The number of blocks of the last allocation that were sent.
     used: usize,
     sending: JoinSet<Result<Stored, Homeless>>,
-    /// Gets a message when the last block that was sent is stored, with all before it.
+    /// Receives a message once the most recently sent block and all earlier blocks are stored.
     last_stored: Option<oneshot::Receiver<()>>,
-    /// The DataServers that have failed, and how many new places were allocated for that.
+    /// The DataServers that have failed during this upload. `new_places` counts the reallocations that their failures
+    /// caused.
     avoided: Vec<String>,
     new_places: usize,
-    /// Up to this byte, an allocation that was cut still has room below quotas.
+    /// The offset up to which a truncated allocation still reserves quota. A replacement allocation within this range
+    /// need not reserve it again.
     reserved_to: u64,
     md5: Hashing,
     sent: Written,
@@ -217,7 +227,7 @@ impl<'p> Upload<'p> {
         }
     }
 
-    /// The same, which also computes the MD5 of its bytes.
+    /// Makes this upload also compute the MD5 of its bytes.
     pub(super) fn with_md5(self) -> Self {
         let md5 = Hashing::Here(Md5State::new());
         Self { md5, ..self }
@@ -233,12 +243,13 @@ impl<'p> Upload<'p> {
         }
     }
 
-    /// The number of bytes that it has taken.
+    /// Returns the number of bytes pushed so far, both sent and buffered.
     pub(super) fn len(&self) -> u64 {
         self.sent.size + self.held.len() as u64
     }
 
-    /// The bytes that are expected and not sent. `None` also if more have come.
+    /// Returns how many of the expected bytes have not been sent. Returns `None` if the size is unknown, or if more
+    /// bytes than expected have arrived.
     fn left(&self) -> Option<u64> {
         let expected = self.expected.filter(|expected| *expected >= self.len());
         expected.map(|expected| expected - self.sent.size)
@@ -248,8 +259,8 @@ impl<'p> Upload<'p> {
         self.sent.allocations.last()?.blocks.get(self.used)
     }
 
-    /// How many bytes are held before something is sent. Without a known size it is much, so that most files get an allocation of
-    /// their exact size.
+    /// Returns how many bytes to buffer before sending. If the size is unknown, the buffer is large, so that most files
+    /// end within it and get an allocation of their exact size.
     fn limit(&self) -> usize {
         let limit = match (self.next_block(), self.expected) {
             (Some(block), _) => block.size,
@@ -259,12 +270,13 @@ impl<'p> Upload<'p> {
         usize::try_from(limit.max(1)).unwrap_or(usize::MAX)
     }
 
-    /// Allocates blocks before any byte has come. Without a size the file may be small, so it gets no shards.
+    /// Allocates blocks before any data has arrived. If `size` is unknown, the blocks are not erasure-coded, because
+    /// the file may turn out to be small.
     pub(super) async fn allocate_first(&mut self, size: Option<u64>) -> crate::Result<u64> {
         self.allocate_behind(0, size, size.is_some()).await
     }
 
-    /// Allocates blocks for `size` more bytes, or as many as one allocation can have. Returns the room in them.
+    /// Allocates blocks for `size` more bytes, up to the limit of one allocation. Returns their capacity in bytes.
     async fn allocate(&mut self, size: Option<u64>) -> crate::Result<u64> {
         self.allocate_behind(self.sent.size, size, true).await
     }
@@ -278,8 +290,9 @@ impl<'p> Upload<'p> {
     ) -> crate::Result<u64> {
         let (files, part) = (&self.files, self.files.part);
         let before = self.before + offset;
-        // An empty file replaces another one in the same way: its write uses none of the blocks. Without a size, each allocation is as
-        // large as all before it, so there are few.
+        // Request at least one byte, so that an empty file is committed like any other file and just uses no block. If
+        // the size is unknown, each allocation is as large as all earlier allocations together, which keeps their
+        // number small.
         let mut asked = size.map_or(before.max(part), |size| size.max(1));
         let is_reserved = size.is_some_and(|size| size > 0 && offset + size <= self.reserved_to);
         let (allocated, open) = loop {
@@ -294,12 +307,13 @@ impl<'p> Upload<'p> {
                     .requests
                     .allocate(&files.client, self.target.clone(), before, (asked, wishes));
             match allocated.await {
-                // No file may have so many bytes.
+                // The guessed size exceeds the maximum file size, so try half of it.
                 Err(Error::InvalidArgument(_)) if size.is_none() && asked > part / 16 => asked /= 2,
                 allocated => break allocated?,
             }
         };
-        // The servers may take the size for that of a stream, and give less.
+        // Under a quota, the servers may mistake the size for the guess of a stream of unknown length, and allocate
+        // less.
         let room = room_of(&allocated);
         if room < size.unwrap_or(1) && (allocated.blocks.len() as u64) < MAX_ALLOCATED_BLOCKS {
             return Err(refusals::beyond_quota(asked, &self.target.path).into());
@@ -310,7 +324,8 @@ impl<'p> Upload<'p> {
         Ok(room)
     }
 
-    /// Allocates blocks now if many bytes are expected, so that a refusal comes before they do.
+    /// Allocates blocks right away if a large file is expected, so that the servers can refuse it before the caller
+    /// produces the data.
     pub(super) async fn allocate_expected(&mut self) -> crate::Result<()> {
         if self.next_block().is_none() && self.left().is_some_and(|left| left > SMALL) {
             self.allocate(self.left()).await?;
@@ -318,8 +333,8 @@ impl<'p> Upload<'p> {
         Ok(())
     }
 
-    /// Waits until the next block may be in memory, and returns how many bytes fill it. For callers that fetch these bytes next: the
-    /// permit is held until they are sent.
+    /// Waits for a memory permit for the next block, and returns how many more bytes fit into that block. The caller
+    /// should fetch those bytes right away, because the permit is held until they are sent.
     pub(super) async fn reserve(&mut self) -> Result<usize> {
         self.collect(self.ahead - 1).await?;
         self.allocate_expected().await?;
@@ -355,19 +370,19 @@ impl<'p> Upload<'p> {
         Ok(())
     }
 
-    /// Takes back all bytes, if it has no blocks for them.
+    /// Removes and returns all pushed bytes, provided that no block has been allocated yet.
     pub(super) fn take_held(&mut self) -> Option<Bytes> {
         let has_all = self.sent.allocations.is_empty();
         has_all.then(|| std::mem::take(&mut self.held).freeze())
     }
 
-    /// Sends what is held, and waits until all blocks are stored.
+    /// Sends the buffered bytes, and waits until all blocks are stored.
     pub(super) fn finish(mut self) -> Work<'p, Written> {
         let held = std::mem::take(&mut self.held).freeze();
         Box::pin(self.finish_with(held))
     }
 
-    /// The same if nothing is held, and `last` are the last bytes.
+    /// Sends `last` as the final bytes, and waits until all blocks are stored. The buffer must be empty.
     pub(super) async fn finish_with(mut self, last: Bytes) -> Result<Written> {
         self.send(last, true).await?;
         if self.sent.allocations.is_empty() {
@@ -385,17 +400,19 @@ impl<'p> Upload<'p> {
             left -= block.size;
         }
         if self.files.options.read_back {
-            // The stream compares the checksum.
+            // Reading the stream to its end verifies the checksum.
             let mut read = written.open(&self.files, &self.target.path)?.stream_all();
             while read.try_next().await?.is_some() {}
         }
         Ok(written)
     }
 
-    /// Sends the blocks of `data`. Holds a rest that fills no block, unless the content ends with it.
+    /// Sends `data` block by block. A remainder that does not fill a block is buffered, unless `is_end` marks it as the
+    /// end of the content.
     async fn send(&mut self, mut data: Bytes, is_end: bool) -> Result<()> {
         while !data.is_empty() && (is_end || data.len() >= self.limit()) {
-            // This may give the present allocation up.
+            // Call `collect` before choosing the next block, because a failed block makes it abandon the current
+            // allocation.
             self.collect(self.ahead - 1).await?;
             let length = data.len() as u64;
             let Some(block) = self.next_block().cloned() else {
@@ -456,7 +473,7 @@ impl<'p> Upload<'p> {
         }
     }
 
-    /// Counts the blocks that are stored, and waits until at most `most` are in transfer.
+    /// Processes the results of finished blocks, and waits until at most `most` blocks are still in transfer.
     async fn collect(&mut self, most: usize) -> Result<()> {
         while let Some(ended) = match self.sending.len() > most {
             true => self.sending.join_next().await,
@@ -475,8 +492,8 @@ impl<'p> Upload<'p> {
         Ok(())
     }
 
-    /// Stores a block that has failed, and all behind it, as replicas in a new allocation. Fails with the first failure if there is
-    /// no better place.
+    /// Writes a failed block and all later blocks to a new, replicated allocation. Returns the original error if the
+    /// new allocation offers no better DataServers.
     async fn place_anew(&mut self, homeless: Homeless) -> Result<()> {
         let mut all = vec![homeless];
         while let Some(ended) = self.sending.join_next().await {
@@ -545,7 +562,8 @@ impl<'p> Upload<'p> {
                     stored.into_iter().for_each(|stored| self.count(stored));
                     return Ok(());
                 }
-                // The failure of the replicas says more, for example that the disks are full.
+                // If the first failure came from shards or from giving up early, report this error instead. It is more
+                // informative, for example about full disks.
                 Err(again) => {
                     if was_coded || is_early {
                         error = again.error;
@@ -557,7 +575,7 @@ impl<'p> Upload<'p> {
         Err(error)
     }
 
-    /// Cuts the allocations before a block.
+    /// Gives up the given block and all later blocks, and abandons the allocations that become unused.
     async fn give_up_from(&mut self, (allocation, block): (usize, usize)) {
         if block > 0 {
             let end = self.sent.allocations[..=allocation].iter().map(room_of).sum();
@@ -567,7 +585,7 @@ impl<'p> Upload<'p> {
         let kept = allocation + usize::from(block > 0);
         self.sent.allocations.truncate(kept);
         self.sent.open.truncate(kept);
-        // Until then they count for quotas.
+        // Wait until the abandoned allocations are freed, because they count against quotas until then.
         writes_given_up().await;
     }
 
@@ -581,7 +599,7 @@ fn died(task: impl ToString) -> TransferError {
     TransferError::DataServers(task.to_string())
 }
 
-/// The bytes that fit into the blocks of an allocation.
+/// Returns the capacity of an allocation in bytes.
 fn room_of(allocated: &Allocated) -> u64 {
     allocated.blocks.iter().map(|block| block.size).sum()
 }

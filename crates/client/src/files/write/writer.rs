@@ -1,6 +1,9 @@
-//! [`Writer`]: a [`Draft`] behind the interfaces that programs use.
+//! Implements [`Writer`], which wraps a [`Draft`] and adds `AsyncWrite` and `AsyncSeek`.
 //!
-//! Invariants: a step that must wait runs as a task, so it ends also if its caller stops polling. After a step has failed, no commit succeeds.
+//! Invariants:
+//!
+//! - An operation that has to wait runs as a task, so it finishes even if the caller stops polling.
+//! - After an operation has failed, the writer cannot commit.
 
 use std::future::poll_fn;
 use std::io::{self, SeekFrom};
@@ -22,17 +25,19 @@ use crate::changes::checked;
 use crate::files::open_writes::settled;
 use crate::files::{Files, TransferError};
 
-/// The most bytes that one step copies.
+/// The maximum number of bytes that one write step copies from the caller's buffer.
 const PIECE: usize = 1 << 20;
 
-/// What [`Files::create`] and [`Files::edit`] may know in advance.
+/// The options of [`Files::create`] and [`Files::edit`].
 #[derive(Debug, Clone, Default)]
 pub struct WriteOptions {
-    /// How many bytes will be written. It is a hint: only so much of a quota is reserved, and less is held in memory.
+    /// A hint for how many bytes will be written. With this hint, the writer reserves only that much quota and buffers
+    /// less data.
     pub size: Option<u64>,
-    /// The attributes of the new version. Those that are absent stay as they were.
+    /// The attributes of the new version. Attributes that are not set keep their current values.
     pub attributes: AttributeChange,
-    /// Which version the commit may replace. `None`: any for [`Files::create`], and the one that [`Files::edit`] has found.
+    /// The version that the file must have at the commit. With `None`, [`Files::create`] replaces any version, and
+    /// [`Files::edit`] requires the version that it opened.
     pub condition: Option<Condition>,
 }
 
@@ -72,7 +77,7 @@ pub struct Writer {
 #[derive(Debug)]
 enum State {
     Idle(Box<Draft<'static>>),
-    /// One task, which ends when this is dropped.
+    /// A step is running in a task. Dropping the `JoinSet` cancels that task.
     Busy(JoinSet<Result<State>>),
     Committed(Committed),
     Failed(String),
@@ -85,20 +90,22 @@ enum Step {
 }
 
 impl Files {
-    /// Begins a new file at `target`. The commit creates it, or replaces the file that is there then.
+    /// Returns a [`Writer`] for a new, empty file at `target`. The commit creates the file, or replaces whichever file
+    /// exists at that time.
     ///
     /// # Errors
-    /// With a size of more than 256 KiB those of [`Client::allocate`](crate::Client::allocate). Otherwise they come with a write or
-    /// with the commit.
+    /// If [`WriteOptions::size`] is above 256 KiB, blocks are allocated immediately, which fails for example if the
+    /// parent directory is missing or a quota would be exceeded. Otherwise a later write or the commit reports such
+    /// errors.
     pub async fn create(&self, target: impl Into<Target>, options: WriteOptions) -> Result<Writer> {
         self.writer(checked(target)?, options, false).await
     }
 
-    /// Begins a change of the file at `target`, which keeps the bytes that are not written. The commit fails with
-    /// [`TransferError::Changed`] if somebody else has changed the file meanwhile.
+    /// Returns a [`Writer`] that edits the existing file at `target`. Bytes that are not overwritten stay as they are.
+    /// The commit fails with [`TransferError::Changed`] if another client has changed the file in the meantime.
     ///
     /// # Errors
-    /// Those of [`Client::locate`](crate::Client::locate).
+    /// Returns [`TransferError::Meta`] if the file is missing or `target` is a directory.
     pub async fn edit(&self, target: impl Into<Target>, options: WriteOptions) -> Result<Writer> {
         self.writer(checked(target)?, options, true).await
     }
@@ -128,12 +135,13 @@ impl Writer {
         self.size
     }
 
-    /// Writes `bytes` from `offset` on. A gap behind the end of the file is filled with zeros, which take space like other bytes. If
-    /// the future is dropped, only the first bytes may be written.
+    /// Writes `bytes` at `offset`. Writing past the end of the file fills the gap with zeros, which take up space like
+    /// any other data. If the future is dropped, only a prefix of `bytes` may have been written.
     ///
     /// # Errors
-    /// Those of [`Files::put`], also for bytes of earlier calls. The write is given up then, and all later calls fail. Only an offset
-    /// that no file can have leaves the writer as it was.
+    /// Fails if blocks cannot be allocated or stored, including blocks from earlier calls. The whole write is then
+    /// abandoned, and all later calls fail. The one exception is a range that ends beyond `i64::MAX`, which fails but
+    /// leaves the writer usable.
     pub async fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
         possible(offset.saturating_add(bytes.len() as u64))?;
         let mut done = 0;
@@ -144,10 +152,10 @@ impl Writer {
         self.idle().await
     }
 
-    /// Cuts the file after `size` bytes, or extends it with zeros.
+    /// Truncates the file to `size` bytes, or extends it with zeros.
     ///
     /// # Errors
-    /// Those of [`Self::write_at`].
+    /// Fails if an earlier write has failed, if the file is already committed, or if `size` exceeds `i64::MAX`.
     pub async fn set_len(&mut self, size: u64) -> Result<()> {
         self.idle().await?;
         self.begin(Step::SetLen(possible(size)?))?;
@@ -155,10 +163,13 @@ impl Writer {
         Ok(())
     }
 
-    /// Gives the file the new version in one step. After a `shutdown`, it returns what that has committed.
+    /// Atomically makes the written data the file's new version. If `shutdown` has already committed it, returns the
+    /// result of that commit.
     ///
     /// # Errors
-    /// Those of [`Files::put`] and [`TransferError::Changed`]. Nothing has changed then, except with [`Error::OutcomeUnknown`].
+    /// Fails if blocks cannot be stored or the MetaServers refuse the file (see [`Files::put`]). Returns
+    /// [`TransferError::Changed`] if another client has changed an edited file. The file is then unchanged, unless the
+    /// error is [`Error::OutcomeUnknown`].
     pub async fn commit(mut self) -> Result<Committed> {
         poll_fn(|context| self.poll_commit(context)).await
     }
@@ -203,7 +214,8 @@ impl Writer {
         })
     }
 
-    /// Begins a step, after [`Self::poll_idle`]. Most need not wait, and get no task.
+    /// Starts `step`; [`Self::poll_idle`] must have completed first. Most steps finish immediately, so a task is
+    /// spawned only for a step that has to wait.
     fn begin(&mut self, step: Step) -> Result<()> {
         let mut draft =
             match std::mem::replace(&mut self.state, State::Failed("a step has panicked".to_owned())) {
