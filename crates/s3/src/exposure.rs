@@ -1,4 +1,4 @@
-//! Tells what a restore makes public.
+//! Finds the paths that a restore from the history would make publicly accessible through S3.
 
 use minfs_client::proto::object_keys::RESTORING;
 use minfs_client::tree::{Action, Step, is_folder};
@@ -8,29 +8,30 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::public::{Bucket, Public, place_of};
 use crate::store::attributes::Attributes;
 
-/// The most places that are named.
+/// The maximum number of paths in `Exposure::named`.
 const NAMED: usize = 20;
 
-/// What the steps of a restore bring to where everybody may use it.
+/// A summary of the files and folders that a restore makes accessible to everybody.
 #[derive(Debug, Default)]
 pub struct Exposure {
-    /// The first such paths. What is in a folder that is named is left out.
+    /// The first paths that become public. The contents of a listed folder are not listed separately.
     pub named: Vec<(String, Public)>,
-    /// How many more there are.
+    /// The number of further paths that become public but do not fit into `named`.
     pub others: u64,
-    /// How many others get back an ACL or a policy, which may give access to users.
+    /// The number of non-public paths that get back an ACL or a policy, which may give access to individual users.
     pub grants: u64,
-    /// The same for the same paths, in any order.
+    /// A hash of the affected paths and their public access. It does not depend on the order of the paths.
     pub digest: u64,
-    /// The bucket of the last step, with its path. A policy takes long to parse.
+    /// The path and bucket of the previous step, cached because parsing a policy is slow.
     last: Option<(String, Bucket)>,
 }
 
 impl Exposure {
-    /// Looks at a place as its bucket is now, if the user may. That is for a restore without a plan, and for a copy.
+    /// Adds `path` if the current settings of its bucket make it public. Does nothing if the user may not read those
+    /// settings. This is used for a restore that has no plan of steps, and for a copy.
     pub async fn add_present(&mut self, client: &Client, root: &str, path: &str, is_folder: bool) {
         if let Some((bucket, key)) = place_of(root, path, is_folder)
-            // Mounts queue no change of a bucket's settings, so this need not wait for them.
+            // Mounts never queue a change of a bucket's settings, so this read need not wait for their queued changes.
             && let Ok(bucket) = Bucket::at(&client.lagging(), &bucket).await
             && let Ok(node) = client.find(path).await
             && let public = bucket.public(&key, node.as_ref().filter(|_| !is_folder))
@@ -40,7 +41,7 @@ impl Exposure {
         }
     }
 
-    /// Looks at one step of a restore in place. `root`: the directory of the buckets.
+    /// Adds whatever one step of an in-place restore makes public. `root` is the directory that contains the buckets.
     pub fn add(&mut self, root: &str, step: &Step) {
         let (Action::Create | Action::Replace | Action::Skip, Some(node)) = (step.effect(), step.pair.then())
         else {
@@ -50,7 +51,8 @@ impl Exposure {
             return;
         };
         if self.last.as_ref().is_none_or(|(last, _)| *last != path) {
-            // A bucket that exists keeps its settings, unless a restore has closed it.
+            // An existing bucket keeps its current settings, unless these are the `RESTORING` placeholder with which a
+            // restore blocks access.
             let pair = step
                 .and_above()
                 .find(|step| step.to.path == path)

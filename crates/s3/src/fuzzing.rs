@@ -31,8 +31,8 @@ pub const TARGETS: [(&str, Target); 4] = [
     ("policy", policy),
 ];
 
-/// The body of a form with the boundary `x`. s3s checks the policy with the fields as they are written again, so these must be
-/// the same.
+/// Fuzzes the body of a POST form with the boundary `x`. The gateway serializes the parsed form again, and s3s checks
+/// the upload policy against that copy. So the fields must survive the round trip unchanged.
 fn form(data: &[u8]) {
     let Some((Ok(form), file)) = Form::parse(data, "x") else {
         return;
@@ -42,7 +42,7 @@ fn form(data: &[u8]) {
         block_on(form.body(|_| true, stream::empty()).try_collect()).expect("it is in memory");
     let written = written.concat();
     let (again, _) = Form::parse(&written, "x").expect("a form that was written can be read");
-    // The written form names no file.
+    // The serialized form contains no file name, so `${filename}` expands to nothing.
     let fields = form
         .fields
         .iter()
@@ -55,7 +55,8 @@ fn form(data: &[u8]) {
     assert_eq!(early.ok(), Some(form));
 }
 
-/// What any writer can store with a file or a directory. The bytes behind the first NUL are the packed sizes of the parts.
+/// Fuzzes the extended attributes that any user with write access can store on a file or a directory. The bytes after
+/// the first NUL are used as the packed part sizes.
 fn attributes(data: &[u8]) {
     let mut parts = data.splitn(2, |byte| *byte == 0).map(<[u8]>::to_vec);
     let (json, sizes) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
@@ -89,7 +90,8 @@ fn attributes(data: &[u8]) {
             && (sizes.is_empty() || read.sealed().is_some() || sizes.iter().sum::<u64>() == node.size)
     );
 
-    // A change of the tags stores all of them again. Runs of equal parts may be split then.
+    // Changing the tags stores all attributes again. That may split a sequence of equally sized parts, but must keep
+    // the sizes.
     node.extended = read.change().set_extended;
     let again = Attributes::of(&node);
     assert_eq!(again.part_sizes(), sizes);
@@ -103,7 +105,8 @@ fn attributes(data: &[u8]) {
     assert_eq!(again, read);
 }
 
-/// Lifecycle rules as a client sends them (XML), or as they are stored (JSON). They mean the same after they were stored.
+/// Fuzzes lifecycle rules as a client sends them (XML), or as they are stored (JSON). Storing the rules must not change
+/// their meaning.
 fn lifecycle(data: &[u8]) {
     let Some(raw) = sent_rules(data).or_else(|| stored_rules(data.to_vec())) else {
         return;
@@ -117,7 +120,7 @@ fn lifecycle(data: &[u8]) {
     let rules = checked(&raw);
     rules.iter().flatten().for_each(deletes_nothing_at_once);
     let stored = stored_rules(serde_json::to_vec(&raw).expect("rules can be stored"));
-    // JSON with very many levels is written, and not read.
+    // Very deeply nested JSON can be written but not read back. That is acceptable only if a rule was invalid anyway.
     assert!(stored.map_or(rules.contains(&None), |stored| checked(&stored) == rules));
 }
 
@@ -148,7 +151,8 @@ fn deletes_nothing_at_once(rule: &Rule) {
     assert!(rule.upload_days != Some(0) && rule.noncurrent.is_none_or(|noncurrent| noncurrent.days > 0));
 }
 
-/// A policy for the bucket `b`. One that is accepted can be read when it is stored, and it lets strangers in only by `*`.
+/// Fuzzes a policy for the bucket `b`. An accepted policy must be readable after it is stored, and may allow anonymous
+/// requests only through the principal `*`.
 fn policy(data: &[u8]) {
     let text = String::from_utf8_lossy(data).into_owned();
     let Ok(policy) = Policy::new(&text, Some("b")) else {

@@ -1,26 +1,30 @@
-//! The S3 gateway of MinFS: programs that speak S3 use the files of a cluster as objects.
+//! The S3 gateway of MinFS. It lets S3 clients use the files of a cluster as objects.
 //!
-//! Buckets are the directories directly below [`Settings::root`], and objects the files in them. The gateway has no state of
-//! its own, so there can be any number of gateways, and each can be replaced at any time. [`serve`] runs one.
+//! Buckets are the directories directly below [`Settings::root`], and objects are the files in those directories. The
+//! gateway stores no state of its own, so any number of gateways can run, and each can be replaced at any time.
 //!
-//! # Floors
+//! The `minfs` command runs a gateway through [`serve`] or [`serve_with`]. To follow a request, begin in `http`,
+//! continue with the operation's function in `handlers`, and end in `store`, which calls the client library.
 //!
-//! A module imports only modules before it in this list. Each floor has such a list of its own. A test holds both.
+//! # Layers
 //!
-//! 1. `settings`: what a gateway serves, and what it may take
-//! 2. `memory`: the budgets for the memory of requests
-//! 3. `policy`: what the policy and the ACLs of a bucket say about a request
-//! 4. `store`: buckets and objects as directories and files, without a type of s3s
-//! 5. `events`: tells webhooks of changed objects
-//! 6. `handlers`: one function for each operation of S3, by subject
-//! 7. `http`: connections, monitoring, hosts and signatures
-//! 8. [`presign`]: signs links, for `minfs share`
-//! 9. [`public`]: shows and switches what is public, for `minfs public` and the console
-//! 10. [`exposure`]: what a restore makes public
-//! 11. [`setup`]: makes a bucket match a file, for `minfs apply`
-//! 12. `fuzzing`: the fuzz targets, which no server contains
+//! A module imports only modules before it in this list. Each layer lists its own submodules in the same way. A test
+//! enforces these lists.
 //!
-//! The paths of keys are explained in [`object_keys`](minfs_client::proto::object_keys).
+//! 1. `settings`: the configuration of a gateway, including its resource limits
+//! 2. `memory`: the budgets that limit the memory used by requests
+//! 3. `policy`: evaluates the bucket policy and the ACLs for a request
+//! 4. `store`: stores buckets and objects as directories and files, without using any type of the `s3s` crate
+//! 5. `events`: notifies webhooks of changed objects
+//! 6. `handlers`: one function for each S3 operation, grouped by subject
+//! 7. `http`: connections, monitoring, host names and request signatures
+//! 8. [`presign`]: creates presigned URLs, for `minfs share`
+//! 9. [`public`]: shows and changes which paths are public, for `minfs public` and the console
+//! 10. [`exposure`]: finds the paths that a restore would make public
+//! 11. [`setup`]: configures a bucket as a file describes it, for `minfs apply`
+//! 12. `fuzzing`: the fuzz targets, which are not compiled into any server
+//!
+//! [`object_keys`](minfs_client::proto::object_keys) explains how object keys map to paths.
 
 mod events;
 pub mod exposure;
@@ -62,10 +66,10 @@ use self::store::session::Store;
 /// The unit in which the memory for content is counted, in bytes.
 const MEMORY_UNIT: u64 = 64 << 10;
 
-/// Makes the buckets that are missing below `root`.
+/// Creates a bucket below `root` for each of `names` that does not exist yet.
 ///
 /// # Errors
-/// A file has the name of one, or the cluster refuses.
+/// Fails if a file already has the name of one of the buckets, or if the cluster refuses to create a directory.
 pub async fn make_buckets(client: &Client, root: &str, names: &[&str]) -> minfs_client::Result<()> {
     for name in names {
         let path = format!("{}/{name}", root.trim_end_matches('/'));
@@ -100,24 +104,25 @@ pub async fn serve(
     .await;
 }
 
-/// What a gateway can have beside its [`Settings`].
+/// The optional features of a gateway, in addition to its [`Settings`].
 #[derive(Debug, Default)]
 pub struct Extras {
-    /// Serves `/metrics`, `/live` and `/ready`.
+    /// The listener on which the gateway serves `/metrics`, `/live` and `/ready`.
     pub monitoring: Option<TcpListener>,
-    /// The proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` count for the conditions of bucket policies.
+    /// The proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted when the conditions of bucket
+    /// policies are evaluated.
     pub trusted_proxies: Vec<IpNet>,
-    /// Buckets that neither allow nor block SSE-C allow it.
+    /// Whether SSE-C (encryption with a customer's key) is allowed in buckets that have no setting of their own for it.
     pub allows_sse_c: bool,
-    /// The providers whose tokens get temporary keys.
+    /// The single sign-on providers whose tokens can be exchanged for temporary access keys.
     pub sign_on: Option<Arc<minfs_sign_on::SignOn>>,
-    /// Where events can go.
+    /// The webhooks to which buckets can send events.
     pub webhooks: Arc<Webhooks>,
-    /// What its start could not do, for the metrics.
+    /// The problems that occurred while the gateway was starting. The metrics report them.
     pub problems: minfs_daemon::problems::Problems,
 }
 
-/// The same as [`serve`], with `extras`.
+/// Serves S3 like [`serve`], with the optional features in `extras`.
 pub fn serve_with(
     listener: TcpListener,
     extras: Extras,
@@ -132,7 +137,7 @@ pub fn serve_with(
         ..TransferOptions::default()
     };
     let tls = client.options().tls.clone();
-    // One user leaves an eighth of the memory for blocks to others.
+    // A single user may take at most seven eighths of the memory for blocks, so that some remains for other users.
     let share = options.jobs - options.jobs / 8;
     let store = Arc::new(Store::new(
         Files::new(client, options),

@@ -1,7 +1,9 @@
-//! The memory of requests, beside that for blocks.
+//! Limits the memory that requests use. The memory for blocks has a separate limit.
 //!
-//! A request reserves what it may need before it begins, and waits if that is not free. Invariant: all requests together stay
-//! within a total, and those of one user within a share of it. So some memory is always left for other users.
+//! Before a request begins, it reserves the memory that it may need, and waits if that much is not free.
+//!
+//! Invariant: all requests together stay within a total, and the requests of one user stay within a share of that
+//! total. So some memory is always left for other users.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,13 +15,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// How long a request waits for memory.
 const MAX_WAIT: Duration = Duration::from_secs(15);
 
-/// All budgets of a gateway. They are separate, so that slow senders do not stop reads.
+/// All memory budgets of a gateway. The budgets are separate, so that clients that upload slowly cannot block reads.
 pub(crate) struct Memory {
-    /// Bodies that are in memory as a whole: XML, the files of forms, signed chunks.
+    /// The budget for request bodies that are held in memory completely: XML, the files of form uploads, and signed
+    /// chunks.
     pub(crate) bodies: Budget,
-    /// The work of handlers, and their answers until they are sent.
+    /// The budget for the work of handlers, and for their responses until these are sent.
     pub(crate) work: Budget,
-    /// The fields of large forms, until their signature is verified.
+    /// The budget for the fields of large forms, until their signature is verified.
     pub(crate) unsigned: Budget,
 }
 
@@ -33,7 +36,7 @@ impl Default for Memory {
     }
 }
 
-/// So many bytes for all users, and a share of them for each.
+/// A memory budget: a total number of bytes for all users, and a limit on the share that a single user can take.
 pub(crate) struct Budget {
     total: Arc<Semaphore>,
     share: u32,
@@ -62,7 +65,7 @@ impl Budget {
     /// Waits until `bytes` are free for this user.
     ///
     /// # Errors
-    /// `SlowDown` after [`MAX_WAIT`].
+    /// Fails with `SlowDown` if the memory is still not free after [`MAX_WAIT`].
     pub(crate) async fn reserve(&self, user: &str, bytes: usize) -> S3Result<Reserved> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let new = || Arc::new(Semaphore::new(self.share as usize));
@@ -70,7 +73,8 @@ impl Budget {
             .entry(user.to_owned())
             .or_insert_with(new)
             .clone();
-        // The share comes first: a user's requests wait for each other, and not in the queue of all users.
+        // Acquire the user's share first. The excess requests of a busy user then wait in that user's own queue, and do
+        // not block the queue of all users.
         let both = async {
             let own = share.acquire_many_owned(bytes).await.ok()?;
             Some([own, self.total.clone().acquire_many_owned(bytes).await.ok()?])
@@ -80,15 +84,16 @@ impl Budget {
     }
 }
 
-/// Memory of a request. It is free again when the last clone is dropped.
+/// The memory reserved for one request. Dropping the last clone releases the reservation.
 #[derive(Clone)]
 pub(crate) struct Reserved(Arc<Mutex<[OwnedSemaphorePermit; 2]>>);
 
 impl Reserved {
-    /// Takes more. It does not wait, because two requests could wait for each other.
+    /// Adds `bytes` to the reservation. This never waits, because two requests could deadlock waiting for each other's
+    /// memory.
     ///
     /// # Errors
-    /// `SlowDown`
+    /// Fails with `SlowDown` if the memory is not free.
     pub(crate) fn grow(&self, bytes: usize) -> S3Result<()> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         for permit in lock(&self.0).iter_mut() {
@@ -98,14 +103,15 @@ impl Reserved {
         Ok(())
     }
 
-    /// Gives back all but `bytes`.
+    /// Reduces the reservation to `bytes`, and releases the rest.
     pub(crate) fn shrink_to(&self, bytes: usize) {
         for permit in lock(&self.0).iter_mut() {
             drop(permit.split(permit.num_permits().saturating_sub(bytes)));
         }
     }
 
-    /// The same bytes. They keep the reservation as long as a part of them is in use.
+    /// Attaches this reservation to `bytes`. The memory stays reserved as long as any slice of the returned buffer is
+    /// in use.
     pub(crate) fn held_by(self, bytes: bytes::Bytes) -> bytes::Bytes {
         struct Held(bytes::Bytes, #[expect(dead_code)] Reserved);
         impl AsRef<[u8]> for Held {

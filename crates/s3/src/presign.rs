@@ -9,7 +9,7 @@ use ring::hmac;
 
 use minfs_client::keys::AccessKey;
 
-/// The longest time for which S3 accepts a link.
+/// The longest lifetime that S3 accepts for a presigned URL.
 pub const MAX_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
@@ -19,23 +19,23 @@ const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/');
 
-/// A link that downloads one object.
+/// The parameters of a presigned URL that downloads one object.
 #[derive(Debug)]
 pub struct Link<'a> {
-    /// The header `Host` of the request.
+    /// The `Host` header that the download request will have.
     pub host: &'a str,
-    /// `bucket/key`.
+    /// The object to download, as `bucket/key`.
     pub object: &'a str,
     /// The region of the gateway.
     pub region: &'a str,
-    /// The time in UTC, as `20261224T180000Z`.
+    /// The creation time of the URL in UTC, in the format `20261224T180000Z`.
     pub made: &'a str,
-    /// How long it works from then on.
+    /// How long the URL stays valid after its creation time.
     pub lifetime: Duration,
 }
 
 impl Link<'_> {
-    /// The path and the query of its URL.
+    /// Signs the link with `key`, and returns the path and the query of the URL.
     pub fn sign(&self, key: &AccessKey) -> String {
         let Link {
             host, region, made, ..

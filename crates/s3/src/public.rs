@@ -1,6 +1,8 @@
-//! Shows and switches what can be read through S3 without a signature.
+//! Shows and changes which objects can be read through S3 without a signature. `minfs public` and the console use this
+//! module.
 //!
-//! A switch edits the policy of the bucket, so S3 programs see and change the same.
+//! Making a path public or private edits the bucket's policy. So S3 clients see the same setting, and can change it
+//! too.
 
 use minfs_client::proto::object_keys::{is_bucket_name, key_of};
 use minfs_client::{Client, Error, Kind, Node, Result};
@@ -17,26 +19,28 @@ use crate::store::attributes::Attributes;
 use crate::store::known::KNOWN_FOR;
 use crate::store::session::TRIES;
 
-/// The id of the statement that [`Bucket::switch`] adds to.
+/// The id of the policy statement to which [`Bucket::switch`] adds the public paths.
 const SID: &str = "MinfsPublic";
 
-/// Where a statement names the prefixes that may be listed, as `mc anonymous` does.
+/// JSON pointers to the conditions in which a statement names the prefixes that may be listed. `mc anonymous` writes
+/// such statements.
 const PREFIXES: [&str; 2] = [
     "/Condition/StringEquals/s3:prefix",
     "/Condition/StringLike/s3:prefix",
 ];
 
-/// Stands for any name in a folder.
+/// A placeholder object name, used to ask what the policy allows for an arbitrary object in a folder.
 const ANY_NAME: char = '\u{1}';
 
-/// What everybody may do at a place. A condition that a stranger could meet, such as a referer, counts as met.
+/// What everybody may do with an object or in a folder. A policy condition that an anonymous client could meet, such as
+/// a referer, counts as met.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Public {
-    /// Get the object, or those in the folder.
+    /// Everybody may read the object, or the objects in the folder.
     pub read: bool,
-    /// List the folder.
+    /// Everybody may list the folder.
     pub list: bool,
-    /// Put or delete.
+    /// Everybody may put or delete objects.
     pub write: bool,
 }
 
@@ -61,19 +65,19 @@ impl std::fmt::Display for Public {
     }
 }
 
-/// Something that a bucket allows to everybody.
+/// One permission that the policy or the ACL of a bucket gives to everybody.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Opening {
-    /// `bucket` or `bucket/key`, with the wildcards of a policy.
+    /// The resource, as `bucket` or `bucket/key`. It can contain the wildcards of a policy.
     pub resource: String,
-    /// What is allowed there.
+    /// What everybody may do with the resource.
     #[serde(flatten)]
     pub public: Public,
-    /// Whether conditions narrow it.
+    /// Whether the permission is restricted by policy conditions.
     pub conditional: bool,
 }
 
-/// A bucket, as it was when it was read.
+/// A bucket and its access settings, as they were when the bucket was read.
 #[derive(Debug)]
 pub struct Bucket {
     path: String,
@@ -81,7 +85,8 @@ pub struct Bucket {
     access: Access,
 }
 
-/// The bucket below `root` that has `path`, and the key or the prefix of that. `None`: it is in no bucket.
+/// Splits `path` into the path of its bucket below `root` and the object key, or the key prefix for a folder. Returns
+/// `None` if `path` is not in a bucket.
 pub fn place_of(root: &str, path: &str, is_folder: bool) -> Option<(String, String)> {
     let root = root.trim_end_matches('/');
     let below = path.trim_end_matches('/').strip_prefix(root)?.strip_prefix('/')?;
@@ -99,7 +104,7 @@ fn is_folder(key: &str) -> bool {
     key.is_empty() || key.ends_with('/')
 }
 
-/// A key as a policy has it, in which no character is a wildcard.
+/// Escapes `*`, `?` and `$` in a key, so that a policy matches them literally.
 fn escaped(key: &str) -> String {
     let escape = |c: char| match "*?$".contains(c) {
         true => format!("${{{c}}}"),
@@ -108,7 +113,8 @@ fn escaped(key: &str) -> String {
     key.chars().map(escape).collect()
 }
 
-/// Whether a pattern such as `bucket/*.jpg` may match something in `folder`, or the object of its name.
+/// Returns whether a pattern such as `bucket/*.jpg` may match anything in `folder`, or the object that has the folder's
+/// name.
 fn reaches(pattern: &str, folder: &str) -> bool {
     let plain = |text: &str| {
         text.replace("${*}", "\u{1}")
@@ -137,7 +143,7 @@ impl Bucket {
     /// Reads the bucket at `path`.
     ///
     /// # Errors
-    /// Those of [`Client::stat`].
+    /// Fails if [`Client::stat`] fails for `path`.
     pub async fn at(client: &Client, path: &str) -> Result<Self> {
         Ok(Self::new(path, client.stat(path).await?))
     }
@@ -146,7 +152,8 @@ impl Bucket {
         self.path.rsplit('/').next().unwrap_or_default()
     }
 
-    /// What everybody may do with the `file` of this key, or in the folder with this prefix.
+    /// Returns what everybody may do at `key`, which is an object key or a folder prefix. For an object, pass its
+    /// `file`, so that its ACL and tags are considered.
     pub fn public(&self, key: &str, file: Option<&Node>) -> Public {
         let (name, attributes) = (self.name(), file.map(Attributes::of));
         let acl = attributes
@@ -176,7 +183,8 @@ impl Bucket {
         }
     }
 
-    /// What the policy and the ACL of the bucket allow to everybody. A statement that denies may take parts of it back.
+    /// Lists the permissions that the bucket's policy and ACL give to everybody. `Deny` statements are not considered,
+    /// and may revoke some of them.
     pub fn openings(&self) -> Vec<Opening> {
         let (name, policy) = (self.name(), self.policy());
         let gives = |action| self.access.bucket_gives(None, action);
@@ -221,7 +229,8 @@ impl Bucket {
         .collect()
     }
 
-    /// What allows anything to everybody in the folder with this prefix, or at the object of its name. No `Deny` counts.
+    /// Describes a setting that gives everybody any access to `folder`, or to the object that has the folder's name.
+    /// Returns `None` if there is no such setting. `Deny` statements are ignored.
     fn opening_for(&self, folder: &str) -> Option<String> {
         let gives = |action| self.access.bucket_gives(None, action);
         if gives(Action::ListBucket) || gives(Action::PutObject) {
@@ -262,7 +271,7 @@ impl Bucket {
         policy.unwrap_or_else(|| json!({"Version": VERSION, "Statement": []}))
     }
 
-    /// The statements for everybody, and the others.
+    /// Splits the policy into the statements that allow something to everybody, and all other statements.
     fn statements(&self) -> (Vec<Value>, Vec<Value>) {
         let policy = self.policy();
         let both = self
@@ -286,7 +295,7 @@ impl Bucket {
         }
     }
 
-    /// The settings with which everybody may read at `key`.
+    /// Returns the bucket's settings, changed so that everybody may read the object or folder `key`.
     fn opened(&self, key: &str) -> Result<Stored> {
         let (block, name) = (self.access.stored.block(), self.name());
         if block.block_public_policy || block.restrict_public_buckets {
@@ -316,8 +325,8 @@ impl Bucket {
         Ok(self.with_statements([other, open, vec![ours(resources)]].concat()))
     }
 
-    /// The settings without what they allow to everybody in the folder `key` and at the object of its name, as far as that can
-    /// be taken out.
+    /// Returns the bucket's settings without the public access to the folder `key` and to the object that has the
+    /// folder's name. A statement that makes a wider path public cannot be narrowed, and remains.
     fn closed(&self, key: &str) -> Stored {
         let (mut open, other) = self.statements();
         let place = format!("{ARN}{}/{}", self.name(), escaped(key));
@@ -355,12 +364,14 @@ impl Bucket {
         stored
     }
 
-    /// Lets everybody read the object with this `key`, or those with this prefix. Or takes back all that everybody may do there,
-    /// both at `key` and below `key/`, and waits until all gateways know that. Returns the bucket as it is then.
+    /// Makes the object or folder `key` public or private, and returns the updated bucket.
+    ///
+    /// If `is_public` is set, everybody may read the object, or the objects in the folder. Otherwise all public access
+    /// is revoked, both at `key` and below `key/`, and the call waits until the change has reached all gateways.
     ///
     /// # Errors
-    /// [`Error::Denied`] without the right to administer the bucket. [`Error::FailedPrecondition`] if another part of its settings
-    /// is in the way. Nothing has changed then.
+    /// Fails with [`Error::Denied`] without the right to administer the bucket, and with [`Error::FailedPrecondition`]
+    /// if another setting of the bucket conflicts with the change. In both cases nothing is changed.
     pub async fn switch(client: &Client, path: &str, key: &str, is_public: bool) -> Result<Self> {
         let folder = format!("{key}{}", if is_folder(key) { "" } else { "/" });
         for _ in 0..TRIES {

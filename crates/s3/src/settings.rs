@@ -4,26 +4,26 @@ use std::time::Duration;
 
 use minfs_daemon::record::Recorder;
 
-/// The region of AWS that programs expect if nothing else is said.
+/// The AWS region that S3 clients assume by default.
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";
 
-/// What a gateway serves, and what it may take.
+/// The configuration of a gateway, including its resource limits.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The directory whose directories are the buckets. Default: `/`.
+    /// The directory whose subdirectories are the buckets. Default: `/`.
     pub root: String,
-    /// The region that the gateway says it is in. Requests may name any. Default: `us-east-1`.
+    /// The region that the gateway reports. Requests may be signed for any region. Default: `us-east-1`.
     pub region: String,
-    /// The names of this gateway below which each bucket has a name of its own: `photos.localhost`. Default: `localhost`.
+    /// The domains under which a bucket can be addressed by host name, as in `photos.localhost`. Default: `localhost`.
     pub domains: Vec<String>,
-    /// The most connections, if the limit of open files allows them. Default: 4,000.
+    /// The maximum number of connections. The process's limit on open files can lower it. Default: 4,000.
     pub connections: usize,
-    /// The most memory for content on its way, in bytes. Default: 256 MiB.
+    /// The maximum memory for the content of running uploads and downloads, in bytes. Default: 256 MiB.
     pub memory: u64,
-    /// A client that sends less than 64 KiB of content in this time has gone. While memory is short, it has a sixth of the time.
-    /// Default: 30 s.
+    /// An upload fails if the client sends less than 64 KiB of content in this time. While memory is short, the timeout
+    /// is a sixth of this value. Default: 30 s.
     pub stall: Duration,
-    /// Gets a line for each refused connection and request. Default: there is no record.
+    /// The audit log, which gets a line for each refused connection and request. Default: no audit log.
     pub record: Recorder,
 }
 

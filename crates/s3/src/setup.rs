@@ -1,4 +1,5 @@
-//! The changes that make a bucket match what a file says. They pass the same checks as the requests of S3. It asks nobody.
+//! Plans the changes that make a bucket match its description in the file for `minfs apply`. The changes pass the same
+//! checks as S3 requests. This module only computes the steps, and sends no request.
 
 use minfs_client::proto::object_keys::{LIFECYCLE, NOTIFICATION};
 use minfs_client::proto::v1::BucketLock;
@@ -16,48 +17,48 @@ use crate::store::rules::{Expiration, Filter, MAX_RULES, RawRules};
 use crate::store::settings::{BucketSettings, Versioning};
 use crate::store::{access, buckets};
 
-/// The settings of a bucket. `None`: the file does not name it.
+/// The desired settings of a bucket. A field is `None` if the file does not mention that setting.
 #[derive(Debug, Default)]
 pub struct Wanted {
-    /// `false` suspends it, if it was ever enabled.
+    /// Whether versioning is enabled. `false` suspends versioning if it is currently enabled.
     pub versioning: Option<bool>,
-    /// It enables versioning, too.
+    /// Whether object lock is enabled. Enabling it also enables versioning.
     pub object_lock: Option<bool>,
     /// The JSON of `aws s3api put-bucket-lifecycle-configuration`, or its list of rules.
     pub lifecycle: Option<Value>,
     /// The JSON of a bucket policy.
     pub policy: Option<Value>,
-    /// The rules for events.
+    /// The notification rules, which select the events that the bucket sends.
     pub notifications: Option<Vec<Notification>>,
 }
 
-/// What a [`Wanted`] is compared with.
+/// The current state of a bucket and its cluster, with which a [`Wanted`] is compared.
 #[derive(Clone, Copy)]
 pub struct Present<'a> {
     /// The path of the bucket.
     pub path: &'a str,
-    /// Its directory; a default one if it is missing.
+    /// The bucket's directory, or a default `Node` if the bucket does not exist yet.
     pub node: &'a Node,
-    /// Whether there will be a user with this name.
+    /// Returns whether a user with the given name will exist once the file has been applied.
     pub is_user: &'a (dyn Fn(&str) -> bool + Sync),
-    /// `None`: they are not known here.
+    /// The configured webhooks. If `None`, they are unknown, and the targets of notification rules are not checked.
     pub webhooks: Option<&'a Webhooks>,
-    /// The stamp of the last change.
+    /// The stamp of the cluster's latest change.
     pub now: u64,
 }
 
 /// One change of a setting.
 #[derive(Debug)]
 pub struct Step {
-    /// What it does, for people.
+    /// A human-readable description of the change.
     pub what: String,
-    /// It removes what the file does not name.
+    /// Whether the step removes a setting because the file does not mention it.
     pub prunes: bool,
-    /// They belong together.
+    /// The operations that make the change. They must be applied together.
     pub operations: Vec<Operation>,
 }
 
-/// The truth value of a word of YAML, such as `yes` or `off`.
+/// Parses a YAML boolean such as `yes` or `off`. Returns `None` for any other word.
 pub fn truth(word: &str) -> Option<bool> {
     match word.to_ascii_lowercase().as_str() {
         "true" | "yes" | "y" | "on" => Some(true),
@@ -66,7 +67,8 @@ pub fn truth(word: &str) -> Option<bool> {
     }
 }
 
-/// Converts each text in `value` that `read` understands. Anything else stays, and is refused later.
+/// Recursively converts each string in `value` that `read` can parse. All other values stay unchanged, and the later
+/// validation refuses them if they are wrong.
 fn converted(value: &Value, read: fn(&str) -> Option<Value>) -> Value {
     match value {
         Value::String(word) => read(word).unwrap_or_else(|| value.clone()),
@@ -79,12 +81,12 @@ fn converted(value: &Value, read: fn(&str) -> Option<Value>) -> Value {
     }
 }
 
-/// For a place that expects truth values.
+/// Converts strings such as `"yes"` to booleans, for a field that expects booleans.
 fn as_truth(value: &Value) -> Value {
     converted(value, |word| truth(word).map(Value::from))
 }
 
-/// For a place that expects whole numbers. YAML also writes them as `1_000` and `0x10`.
+/// Converts strings to integers, for a field that expects integers. The YAML forms `1_000` and `0x10` are accepted too.
 fn as_number(value: &Value) -> Value {
     converted(value, |word| {
         let number = word
@@ -95,7 +97,8 @@ fn as_number(value: &Value) -> Value {
     })
 }
 
-/// A policy as it is stored. Only the operators `Bool` and `Null` expect truth values, and only `Numeric…` and `Date…` numbers.
+/// Converts a policy from the file to its stored form. Strings become booleans only under the operators `Bool` and
+/// `Null`, and numbers only under `Numeric…` and `Date…`.
 fn stored_policy(typed: &Value) -> Value {
     let field = |(name, value): (&String, &Value)| {
         let value = match name.rsplit(':').next() {
@@ -117,7 +120,8 @@ fn stored_policy(typed: &Value) -> Value {
     }
 }
 
-/// `NoncurrentDays` as `noncurrent_days`, and so on: the stored form has the names of s3s. Each value gets the type of its field.
+/// Converts lifecycle rules to their stored form, which uses the field names of s3s: `NoncurrentDays` becomes
+/// `noncurrent_days`. Each value is converted to the type of its field.
 fn in_stored_form(value: &Value) -> Value {
     let field = |(name, value): (&String, &Value)| {
         let mut stored = String::new();
@@ -143,13 +147,14 @@ fn in_stored_form(value: &Value) -> Value {
     }
 }
 
-/// Whether a field of a lifecycle rule has a number.
+/// Returns whether the lifecycle field `name` takes a number.
 fn takes_number(name: &str) -> bool {
     let name = name.to_ascii_lowercase().replace('_', "");
     name.contains("days") || name.starts_with("objectsize") || name.starts_with("newer")
 }
 
-/// Names the first field that has no value, as YAML reads `Prefix: #tmp/`, or lacks its number.
+/// Returns an error message for the first field that has no value, or that must be a number but is not. A value is
+/// easily lost: YAML reads `Prefix: #tmp/` as an empty field followed by a comment.
 fn wrong_field(value: &Value) -> Option<String> {
     match value {
         Value::Object(fields) => fields.iter().find_map(|(name, value)| match value {
@@ -165,13 +170,14 @@ fn wrong_field(value: &Value) -> Option<String> {
 }
 
 fn lifecycle_of(typed: &Value) -> Result<Option<RawRules>, String> {
-    // Without its filter, a rule would delete all objects.
+    // An empty field must be an error, because a rule that has lost its filter would delete all objects.
     if let Some(why) = wrong_field(typed) {
         return Err(why);
     }
     let rules = match in_stored_form(typed) {
         Value::Object(mut fields) => {
-            // `get-bucket-lifecycle-configuration` prints it. It matters only for transitions.
+            // Ignore this field. `get-bucket-lifecycle-configuration` prints it, but it matters only for storage class
+            // transitions.
             fields.remove("transition_default_minimum_object_size");
             fields
                 .remove("rules")
@@ -200,7 +206,7 @@ impl Present<'_> {
         self.path.rsplit('/').next().unwrap_or_default()
     }
 
-    /// The step that sets or removes an extended attribute, unless it has that value.
+    /// Returns the step that sets or removes an extended attribute, or `None` if the attribute already has that value.
     fn attribute<T: Serialize>(
         &self,
         what: &str,
@@ -222,10 +228,10 @@ impl Present<'_> {
         })
     }
 
-    /// The step that sets or removes the policy, unless the bucket has that one.
+    /// Returns the step that sets or removes the bucket policy, or `None` if the bucket already has the desired policy.
     ///
     /// # Errors
-    /// It is not valid, or the bucket cannot get it.
+    /// Fails if the policy is invalid, or if the bucket's other settings do not permit it.
     pub fn policy(&self, typed: Option<&Value>) -> Result<Option<Step>, String> {
         let wanted = typed.map(stored_policy);
         let wanted = wanted.as_ref();
@@ -235,7 +241,8 @@ impl Present<'_> {
             .policy
             .as_deref()
             .map(|text| serde_json::from_str::<Value>(text).unwrap_or_default());
-        // A user whom it names may have been deleted since. And release 0.5.0 has stored `"false"` as it was typed.
+        // Do not validate an unchanged policy again, because a user that it names may have been deleted since.
+        // Normalize the old policy for the comparison, because release 0.5.0 stored `"false"` as a string.
         if old.as_ref().map(stored_policy).as_ref() == wanted {
             return Ok(None);
         }
@@ -288,10 +295,12 @@ impl Present<'_> {
 }
 
 impl Wanted {
-    /// The steps, in their order, without that of the [policy](Present::policy).
+    /// Returns the steps that give the bucket these settings, in the order in which to apply them. The step for the
+    /// [policy](Present::policy) is not included.
     ///
     /// # Errors
-    /// A setting is not valid, or the bucket cannot get it. The message begins with its name.
+    /// Fails if a setting is invalid, or cannot be applied to this bucket. The message begins with the name of the
+    /// setting.
     pub fn steps(&self, present: Present<'_>) -> Result<Vec<Step>, String> {
         let (settings, mut steps) = (BucketSettings::of(present.node), Vec::new());
         let mut add = |what: &str, operations| {

@@ -1,7 +1,7 @@
-//! Which keys of a bucket have changed since a stamp, by the history of the cluster.
+//! Finds the last change of each key of a bucket in the history of the cluster.
 //!
-//! Invariant: the stamp of a change is a moment at which the key was in that state. So the change with the highest stamp is the
-//! last one, whichever gateway has found it, and however often.
+//! Invariant: the stamp of a `Change` is a moment at which the key really was in the reported state. So the change with
+//! the highest stamp is the latest one, no matter which gateway found it, or how often.
 
 use minfs_client::proto::object_keys::IMPLICIT;
 use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, Position};
@@ -14,7 +14,7 @@ use crate::store::attributes::stored_at;
 pub(crate) struct Change {
     pub(crate) bucket: String,
     pub(crate) key: String,
-    /// `None`: it is removed.
+    /// The entry of the object, or `None` if the key was removed.
     pub(crate) node: Option<Node>,
     pub(crate) stamp: u64,
 }
@@ -28,7 +28,8 @@ pub(crate) fn is_same_object(one: &Node, other: &Node) -> bool {
     identity(one) == identity(other)
 }
 
-/// A version that stands in for thinned ones is listed from the time of the first of those.
+/// Returns the stamp from which a listed version has existed. `found.since` alone can be too early: if earlier versions
+/// were thinned out of the history, the surviving version is listed with the start time of the first of them.
 fn since_of(found: &FoundObject) -> u64 {
     found.node.as_ref().map_or(0, stored_at).max(found.since)
 }
@@ -37,15 +38,18 @@ fn since_of(found: &FoundObject) -> u64 {
 pub(crate) struct Listing {
     request: ListObjectsRequest,
     bucket: String,
-    /// The bytes before the key, if the directory above the bucket is listed.
+    /// The length of the `BUCKET/` prefix to strip from each listed key. It is 0 unless the bucket's parent directory
+    /// is listed.
     above: usize,
-    /// The last change of the last key so far, its oldest version so far, and whether older ones can still belong to that change.
+    /// The key whose versions are being read, which may continue on the next page: its last change, the oldest version
+    /// that belongs to that change so far, and whether still older versions can belong to it.
     open: Option<(Change, FoundObject, bool)>,
     is_done: bool,
 }
 
 impl Listing {
-    /// `in_root`: `directory` is the one above the bucket. That also finds the keys of a bucket that was deleted or replaced.
+    /// Prepares a listing. If `in_root` is set, `directory` is the bucket's parent directory instead of the bucket.
+    /// Listing the parent also finds the keys of a bucket that was deleted or replaced.
     pub(crate) fn new(directory: Target, in_root: bool, bucket: &str, prefix: &str, limit: u32) -> Self {
         let above = if in_root {
             format!("{bucket}/")
@@ -68,13 +72,13 @@ impl Listing {
         }
     }
 
-    /// Some changes, or none. `None`: there are no more.
+    /// Returns the next page of changes, which may be empty. Returns `None` at the end of the listing.
     pub(crate) async fn next(&mut self, client: &Client) -> Result<Option<Vec<Change>>> {
         if self.is_done {
             return Ok(None);
         }
         let page = match client.list_objects(self.request.clone()).await {
-            // The watch names the bucket next.
+            // The bucket is gone. The watch will report that next, so treat the listing as empty.
             Err(error) if matches!(error.reason(), Some(Reason::NotFound | Reason::NotADirectory)) => {
                 Default::default()
             }
@@ -116,7 +120,7 @@ impl Listing {
         Ok(Some(changes))
     }
 
-    /// Whether the history may know a key with the prefix.
+    /// Returns whether the history may contain a key with the prefix.
     pub(crate) async fn has_any(mut self, client: &Client) -> Result<bool> {
         Ok(self
             .next(client)
@@ -125,7 +129,7 @@ impl Listing {
             || !self.is_done)
     }
 
-    /// The last change of the key that is the prefix. `None`: the history does not know it.
+    /// Returns the last change of the key that equals the prefix, or `None` if the history does not contain that key.
     pub(crate) async fn of_prefix(mut self, client: &Client) -> Result<Option<Change>> {
         let key = self.request.prefix[self.above..].to_owned();
         while let Some(changes) = self.next(client).await? {

@@ -11,7 +11,8 @@ use crate::events::changes::Change;
 use crate::store::attributes::{Attributes, etag_of, stored_at};
 use crate::store::objects::size_of_object;
 
-/// A key is encoded as a value of a form, but keeps its slashes.
+/// The characters to percent-encode in a key. A key is encoded like an HTML form value, except that slashes stay
+/// unchanged.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
     .remove(b'-')
@@ -20,7 +21,8 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'*')
     .remove(b' ');
 
-/// A message has one record: many receivers read only the first. `removed`: the id of the delete marker, or of the version that was deleted.
+/// Builds the JSON message for one event. A message contains only one record, because many receivers read only the
+/// first. `removed` is the version id of the new delete marker, or of the version that was deleted.
 pub(crate) fn of(
     change: &Change,
     event: &str,
@@ -51,7 +53,8 @@ pub(crate) fn of(
         object["versionId"] = id.into();
     }
     let time = UNIX_EPOCH + Duration::from_millis(Moment::of_change(*stamp).unix_ms().unsigned_abs());
-    // The history does not say who has made the present version. Some SDKs refuse a record without these fields, or without an address.
+    // The history does not record who created the current version. Send placeholders, because some SDKs reject a record
+    // without the identity fields or without an IP address.
     let nobody = json!({"principalId": ""});
     let record = json!({
         "eventVersion": "2.1",
@@ -69,7 +72,7 @@ pub(crate) fn of(
             "object": object,
         },
     });
-    // Receivers that were written for MinIO read the first two.
+    // Receivers that were written for MinIO read `EventName` and `Key`.
     json!({"EventName": format!("s3:{event}"), "Key": format!("{bucket}/{key}"), "Records": [record]})
         .to_string()
         .into()

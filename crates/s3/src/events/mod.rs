@@ -1,16 +1,41 @@
-//! Tells webhooks of changed objects, whichever door has changed them. `docs/decisions/0048-events.md` has the reasons.
+//! Bucket notifications: sends an event to a webhook (a *target*) when an object changes, whether the change came
+//! through S3, a mount or any other interface. The gateway calls `run` when it starts. Begin reading in `sender`.
 //!
-//! No queue is stored. The cluster's history is the record, and each target has a cursor in it. Of all gateways, the one with the
-//! lock on `ROOT/.minfs-events/.lock` sends.
+//! # How events are delivered
+//!
+//! A queue in the gateway would miss the changes of other clients, and a queue in the cluster would grow while a
+//! receiver is down. So no queue is stored. The cluster's history already contains the last change of each key, with
+//! its *stamp* (its position in the order of all changes). Each target only needs a *cursor*: the stamp up to which all
+//! events have been delivered. Only the gateway that holds the lock on `ROOT/.minfs-events/.lock` sends events. For
+//! each target, it watches the changes after the cursor, and puts their events into an outbox in memory, which retries
+//! each event separately.
+//!
+//! ```text
+//! stamp  change    event
+//! 101    put a     delivered
+//! 102    put b     failed, and waits for a retry
+//! 103    put c     delivered
+//! ```
+//!
+//! Here the stored cursor must stay below 102. If the gateway crashes, another one takes the lock, resumes at the
+//! cursor, and sends `b`, and also `c` a second time. If `b` has been deleted in the meantime, it sends only that
+//! removal. If the receiver keeps refusing `b`, that event is stored beside the cursor, so that the cursor can move
+//! past it.
+//!
+//! Invariant: the last state of each changed key is delivered at least once, or the gateway reports a possible loss
+//! (for example, when the history has expired). The trade-off is that events can be repeated, quick changes of one key
+//! are merged, and a copy looks like a put. See also `docs/decisions/0048-events.md`.
+//!
+//! # Modules
 //!
 //! A module imports only modules before it in this list.
 //!
-//! 1. `pace`: how many requests a receiver gets at once
-//! 2. `outbox`: the events that have not arrived, and their retries
-//! 3. `targets`: the operator's webhooks, and how an event gets there
-//! 4. `rules`: which events a bucket sends
-//! 5. `changes`: which keys have changed since a stamp
-//! 6. `message`: an event in the format of AWS
+//! 1. `pace`: limits the number of concurrent requests to a receiver
+//! 2. `outbox`: holds the undelivered events, and retries them
+//! 3. `targets`: the webhooks that the operator has configured, and the HTTP requests to them
+//! 4. `rules`: the rules that select which events a bucket sends
+//! 5. `changes`: finds the last change of each key in the history
+//! 6. `message`: formats an event as AWS does
 //! 7. `sender`: follows the changes for one target
 
 mod changes;
@@ -39,16 +64,16 @@ use self::targets::Webhooks;
 use crate::store::delete::EVENTS;
 use crate::store::session::Session;
 
-/// How often a gateway that does not send asks for the lock. Each time is a log entry.
+/// How often a standby gateway tries to take the sender's lock. Each attempt costs one Raft log entry.
 const ASK_EVERY: Duration = Duration::from_secs(3);
 
-/// How often the rules of all buckets are compared with the targets.
+/// How often the gateway checks that the rules of all buckets name targets that accept those buckets.
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 
-/// How long a gateway that stops tries to store its cursors and to give the lock back.
+/// How long a stopping gateway tries to store its cursors and to release the lock.
 const STOP_WITHIN: Duration = Duration::from_secs(2);
 
-/// The task that sends, or waits to.
+/// A handle to the background task that sends events, or waits for the lock in order to send them.
 pub(crate) struct Running(watch::Sender<bool>, JoinHandle<()>);
 
 impl Running {
@@ -89,9 +114,11 @@ pub(crate) fn run(session: Session, webhooks: Arc<Webhooks>, region: String) -> 
     Running(stop, task)
 }
 
-/// Looks for rules whose events go nowhere, again and again. An operator may have renamed their target, or taken their bucket from it.
+/// Periodically looks for rules whose events no target accepts. This happens when an operator renames a target, or
+/// removes the bucket from the target's list of buckets.
 async fn check_rules(session: &Session, webhooks: &Webhooks) {
-    // A mount that writes in the root need not be disturbed for this.
+    // A slightly stale listing is good enough here, and it does not interrupt a mount that writes in the root
+    // directory.
     let client = session.client().lagging();
     loop {
         let began = Instant::now();
@@ -110,7 +137,8 @@ async fn check_rules(session: &Session, webhooks: &Webhooks) {
                 orphans.entry(target).or_default().push(bucket.name.clone());
             }
         }
-        // Once the operator has mended it, the problem should not stay for long.
+        // Check more often while a problem is reported, so that the report disappears soon after the operator has fixed
+        // it.
         let pause = if orphans.is_empty() {
             CHECK_EVERY
         } else {
@@ -121,7 +149,7 @@ async fn check_rules(session: &Session, webhooks: &Webhooks) {
     }
 }
 
-/// Waits for the lock, and sends until it is lost.
+/// Waits for the sender's lock, and then sends events until the lock is lost or the gateway stops.
 async fn take_turn(
     client: &Client,
     directory: &str,
@@ -152,13 +180,14 @@ async fn take_turn(
         Ok(())
     };
     let keep = async {
-        // If somebody deletes the file, the next gateway locks a new one.
+        // Stop sending if the lock file is deleted or replaced, because another gateway can then lock a new file.
         while !client
             .find(&path)
             .await
             .is_ok_and(|found| found.is_none_or(|file| file.inode != inode))
         {
-            // The servers keep deleted files for a session, until it says that it has none of them open.
+            // The MetaServers keep deleted files until each session has confirmed that it does not have them open.
+            // Confirm that here.
             session.acknowledge(Instant::now());
             sleep(Duration::from_secs(1)).await;
         }

@@ -1,10 +1,11 @@
-//! The events for one target that have not arrived yet, and the loop that sends them at the receiver's [`Pace`].
+//! The undelivered events for one target, and the loop that sends them at the receiver's [`Pace`].
 //!
-//! Each event is retried by itself, so one that the receiver refuses holds back no other key. A newer event for the same key
-//! replaces it.
+//! Each event is retried separately, so an event that the receiver refuses does not delay the events of other keys. A
+//! newer event for the same key replaces the waiting one.
 //!
-//! Invariant: an event leaves the outbox only when it has arrived, when it is replaced, or with a report of its loss. The stored cursor
-//! stays before each event here, unless that event is stored beside the cursor.
+//! Invariant: an event leaves the outbox only when it has been delivered, when it is replaced, or when its loss is
+//! reported. The stored cursor stays before each event in the outbox, unless that event is itself stored beside the
+//! cursor.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -20,25 +21,26 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::events::pace::{Pace, Trouble, with_jitter};
 
-/// The sender reads no more changes while so many events wait.
+/// The capacity of the outbox. The sender stops reading changes while this many events wait.
 const MAX_EVENTS: usize = 10_000;
 
-/// The pause before an event is sent again doubles from the first to the second. While the receiver takes no other event either, it
-/// stays below the third: the receiver may be back at any moment.
+/// The pauses between the retries of an event: (first pause, maximum, maximum during an outage). The pause doubles
+/// after each failure. The lower maximum applies while the receiver accepts no other event either, because it may come
+/// back at any moment.
 const RETRIES: (Duration, Duration, Duration) = (
     Duration::from_millis(200),
     Duration::from_secs(300),
     Duration::from_secs(10),
 );
 
-/// An event that has been refused for so long is stored beside the cursor, as far as so many bytes go. Otherwise each restart would
-/// repeat all events since that one.
+/// The limits for storing refused events beside the cursor: (how long an event must have been refused, maximum total
+/// bytes). Storing such an event lets the cursor move past it. Otherwise each restart would repeat all later events.
 const PARKED: (Duration, usize) = (Duration::from_secs(60), 32 << 10);
 
-/// The most refusals of single events that are logged while they wait.
+/// A newly refused event is logged only while fewer than this many refused events wait.
 const MAX_LOGGED: usize = 1000;
 
-/// What an event is about. The names of the fields are part of what is stored.
+/// The object or version that an event is about. The field names are part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Subject {
     pub(crate) bucket: String,
@@ -49,9 +51,10 @@ pub(crate) struct Subject {
 
 struct Event {
     message: Bytes,
-    /// `None`: it was stored beside the cursor, so it holds no cursor back.
+    /// The stamp that the stored cursor must not reach. `None` if the event was loaded from beside the cursor, and so
+    /// does not hold the cursor back.
     stamp: Option<u64>,
-    /// Its place in [`Queue::due`], unless it is under way.
+    /// The event's key in [`Queue::due`]. The event is absent from that map while it is being sent.
     due: (Instant, u64),
     failures: Option<Failures>,
 }
@@ -59,35 +62,36 @@ struct Event {
 struct Failures {
     since: Instant,
     pause: Duration,
-    /// How many events had arrived at the first one.
+    /// The total number of delivered events at the time when this event first failed.
     arrived: u64,
-    /// The fault is with this event: the receiver has refused it, or has taken others meanwhile.
+    /// Whether the failure is specific to this event: the receiver has refused it, or has accepted other events in the
+    /// meantime.
     is_refused: bool,
 }
 
 #[derive(Default)]
 struct Queue {
     events: HashMap<Subject, Event>,
-    /// By their times and numbers.
+    /// The events that wait to be sent, ordered by due time and sequence number.
     due: BTreeMap<(Instant, u64), Subject>,
-    /// An event that replaces one of these waits for it, so the events of a key arrive in order. Each has the value of `arrived`
-    /// at which its request began.
+    /// The subjects with a request in flight, each with the value of `arrived` when the request began. A newer event
+    /// for such a subject waits until the request ends, so the events of a key arrive in order.
     under_way: BTreeMap<Subject, u64>,
     numbers: u64,
     arrived: u64,
     refused: usize,
 }
 
-/// What the outbox needs of a target.
+/// The interface through which the outbox sends events to a target.
 pub(crate) trait Receiver: Sync {
-    /// Sends one event, and waits at most `limit`. An error also has the cause in words.
+    /// Sends one event, and waits at most `limit` for the answer. An error includes a description of the cause.
     fn post(
         &self,
         message: Bytes,
         limit: Duration,
     ) -> impl Future<Output = Result<(), (Trouble, String)>> + Send;
 
-    /// The name for the log.
+    /// Returns the receiver's name for log messages.
     fn name(&self) -> &str;
 }
 
@@ -113,7 +117,7 @@ impl Queue {
         self.events.insert(subject, event);
     }
 
-    /// The event that is due first, if it is due `now`.
+    /// Marks the earliest event as in flight and returns it. Returns `None` if no event is due at `now`.
     fn begin(&mut self, now: Instant) -> Option<(Subject, u64, Bytes)> {
         let ((_, number), subject) = self
             .due
@@ -125,7 +129,8 @@ impl Queue {
         Some((subject, number, message))
     }
 
-    /// An attempt has ended. Returns whether the event is newly known to be refused.
+    /// Records the outcome of an attempt to send an event. Returns whether the event has just turned out to be refused,
+    /// which the caller should log.
     fn end(&mut self, subject: &Subject, number: u64, outcome: Result<(), Trouble>, now: Instant) -> bool {
         let arrived_before = self.under_way.remove(subject);
         self.arrived += u64::from(outcome.is_ok());
@@ -134,14 +139,15 @@ impl Queue {
         };
         let was_refused = event.is_refused();
         match outcome {
-            // A newer event has replaced it.
+            // A newer event has replaced the one that was sent, so the outcome does not apply to it.
             _ if event.due.1 != number => {}
             Ok(()) => return false,
             Err(trouble) => {
                 let first = Failures {
                     since: now,
                     pause: RETRIES.0,
-                    // While a request hangs, all other events may arrive.
+                    // After a timeout, count from the start of the request: all other events may have been delivered
+                    // while it hung.
                     arrived: arrived_before
                         .filter(|_| trouble == Trouble::TimedOut)
                         .unwrap_or(self.arrived),
@@ -177,11 +183,12 @@ impl Outbox {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the event about `subject`, which may be none. The stored cursor stays before `stamp`.
+    /// Queues `message` in place of any waiting event about `subject`. `message` is `None` if no rule matches the new
+    /// change. The stored cursor stays before `stamp` while the event waits.
     pub(crate) fn replace(&self, subject: Subject, message: Option<Bytes>, stamp: Option<u64>) {
         let mut queue = self.queue();
         let old = queue.remove(&subject);
-        // The receiver is sent the earlier event if no rule wants the later one, unless it has refused that.
+        // If no rule matches the new change, keep the earlier event, unless the receiver has refused it.
         let (message, stamp) = match (message, old) {
             (Some(message), _) => (message, stamp),
             (None, Some(old)) if !old.is_refused() => return queue.insert(subject, old),
@@ -209,7 +216,8 @@ impl Outbox {
         self.queue().events.len() >= MAX_EVENTS
     }
 
-    /// The number of events that the receiver refuses, and for how long the oldest event has not got through.
+    /// Returns the number of events that the receiver refuses, and the longest time for which any event has been
+    /// failing.
     pub(crate) fn failures(&self) -> (usize, Duration) {
         let queue = self.queue();
         let ages = queue
@@ -219,7 +227,7 @@ impl Outbox {
         (queue.refused, ages.max().unwrap_or_default())
     }
 
-    /// Forgets all events. The gateway that sends next finds them by the stored cursor.
+    /// Discards all events. The next sending gateway finds them again, starting from the stored cursor.
     pub(crate) fn clear(&self) {
         *self.queue() = Queue::default();
     }
@@ -236,7 +244,8 @@ impl Outbox {
         old
     }
 
-    /// The latest cursor that loses no event, and the events that must be stored beside it, as JSON.
+    /// Returns the highest cursor that can be stored without losing an event, and the JSON of the events that must be
+    /// stored beside that cursor.
     pub(crate) fn checkpoint(&self) -> (u64, Vec<u8>) {
         let queue = self.queue();
         let (mut cursor, mut parked, mut bytes) = (u64::MAX, Vec::new(), 0);
@@ -255,7 +264,7 @@ impl Outbox {
         (cursor, serde_json::to_vec(&parked).unwrap_or_default())
     }
 
-    /// Takes the events that [`Self::checkpoint`] has returned.
+    /// Queues the events in `parked`, which is the JSON from an earlier [`Self::checkpoint`].
     pub(crate) fn restore(&self, parked: &[u8]) {
         for (subject, message) in serde_json::from_slice::<Vec<(Subject, String)>>(parked).unwrap_or_default()
         {
@@ -263,10 +272,11 @@ impl Outbox {
         }
     }
 
-    /// Sends the events. It can be cancelled at any moment; then [`Self::clear`] must follow.
+    /// Sends events forever. The future can be cancelled at any moment, but the caller must then call [`Self::clear`].
     pub(crate) async fn deliver(&self, receiver: &impl Receiver) -> Infallible {
         let (mut pace, mut requests) = (Pace::new(Instant::now()), FuturesUnordered::new());
-        // When each request becomes overdue. From then on it has no place in the window, so one that hangs holds back no other.
+        // The time at which each running request becomes overdue. An overdue request does not count against the
+        // concurrency limit, so a hanging request does not block other events.
         let mut timely = BTreeSet::<(Instant, u64)>::new();
         loop {
             let now = Instant::now();

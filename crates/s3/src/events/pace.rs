@@ -1,8 +1,10 @@
-//! How many requests a receiver gets at once, and when it gets a pause. It reads no clock, and sends nothing.
+//! Decides how many concurrent requests a receiver gets (the *window*), and when to pause. This module reads no clock
+//! and sends nothing.
 //!
-//! A receiver with one worker answers 16 requests one after the other. If it needs 3 s for each, the last ones wait until they time
-//! out, come again, and make the queue longer. So the number of requests follows the time of the answers, as TCP's window follows
-//! the network: it grows by one with each quick answer, and shrinks when a request is overdue.
+//! A fixed window would overload a slow receiver. Suppose that a receiver with one worker gets 16 requests, and needs 3
+//! s for each. The last requests time out, are sent again, and make its queue even longer. So the window adapts to the
+//! response times, like TCP's congestion window: it grows by one with each quick answer, and shrinks when a request is
+//! overdue.
 
 use std::time::Duration;
 
@@ -10,19 +12,21 @@ use tokio::time::Instant;
 
 const MAX_WINDOW: usize = 16;
 
-/// A request is overdue after twice the time of the last answer, but within these bounds. It is given up after twice that.
+/// The minimum and maximum time after which a request is overdue. Within these bounds, that time is twice the last
+/// response time. A request is cancelled when it has run for twice the overdue time.
 const PATIENCE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(300));
 
 /// The window grows with answers that come within this time, and shrinks with those that take twice as long.
 const QUICK: Duration = Duration::from_secs(5);
 
-/// After a request was overdue, the window grows by only one in this time.
+/// Once a request has been overdue, the window grows by at most one in each interval of this length.
 const CAUTION: Duration = Duration::from_secs(300);
 
-/// While the receiver is away, the pause doubles from the first to the second.
+/// The first and the longest pause while the receiver is unavailable. The pause doubles after each failure.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-/// The pause after each refusal if the receiver has refused so many events in a row: it may refuse everything.
+/// A number of consecutive refusals, and the pause that follows each refusal from then on. The pause slows the sender
+/// down in case the receiver refuses every event.
 const REFUSALS: (u32, Duration) = (16, Duration::from_millis(20));
 
 /// The longest `Retry-After` that is obeyed.
@@ -31,29 +35,29 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 /// Why an event has not arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trouble {
-    /// The receiver is away or overloaded. It may have said for how long.
+    /// The receiver is unreachable or overloaded. The value is the delay from its `Retry-After` header, if any.
     Unavailable(Option<Duration>),
-    /// It has not answered in time.
+    /// The receiver did not answer in time.
     TimedOut,
-    /// It has answered that it does not take this event.
+    /// The receiver answered with a status that rejects this event.
     Refused,
 }
 
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// How many requests that are not overdue may be under way.
+    /// The maximum number of requests in flight, not counting overdue ones.
     pub(crate) window: usize,
     /// No request begins before this time.
     pub(crate) resumes: Instant,
-    /// When a request is overdue.
+    /// How long a request may run before it counts as overdue.
     pub(crate) patience: Duration,
-    /// The window does not grow before this time. `None`: no request was ever overdue.
+    /// The window does not grow before this time. `None` if no overdue request limits its growth.
     grows: Option<Instant>,
     pause: Duration,
     refusals: u32,
 }
 
-/// Between a half of `time` and all of it, so that the retries of many events do not come together.
+/// Returns a random duration between half of `time` and `time`, so that the retries of many events are spread out.
 pub(crate) fn with_jitter(time: Duration) -> Duration {
     time.mul_f64(rand::random_range(0.5..=1.0))
 }
@@ -74,7 +78,7 @@ impl Pace {
         (self.window, self.grows) = (self.window.div_ceil(2), Some(now + CAUTION));
     }
 
-    /// A request that `took` so long has ended.
+    /// Adjusts the window and the pause after a request has ended. `took` is the duration of the request.
     pub(crate) fn note(&mut self, outcome: Result<(), Trouble>, took: Duration, now: Instant) {
         let pause = match outcome {
             Ok(()) => {

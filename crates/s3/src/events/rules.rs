@@ -1,6 +1,8 @@
-//! Which events a bucket sends. Its rules are an extended attribute of its directory, as JSON.
+//! The rules that select which events a bucket sends. They are stored as JSON in an extended attribute of the bucket's
+//! directory.
 //!
-//! Whoever may write the bucket can store any rule. So the sender checks again whether a target takes the bucket.
+//! Anyone with write access to the bucket can store any rule in that attribute. So the sender checks again whether the
+//! target accepts events from the bucket.
 
 use minfs_client::Node;
 use minfs_client::proto::object_keys::{MAX_KEY_BYTES, NOTIFICATION};
@@ -11,10 +13,10 @@ pub(crate) const COMPLETED: &str = "ObjectCreated:CompleteMultipartUpload";
 pub(crate) const DELETED: &str = "ObjectRemoved:Delete";
 pub(crate) const MARKED: &str = "ObjectRemoved:DeleteMarkerCreated";
 
-/// As in AWS.
+/// The maximum number of notification rules of a bucket, as in AWS.
 const MAX_RULES: usize = 100;
 
-/// The names of its fields are part of the stored format.
+/// One notification rule of a bucket. The field names are part of the stored format.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Rule {
@@ -24,11 +26,12 @@ pub struct Rule {
     pub(crate) events: Vec<String>,
     pub(crate) prefix: String,
     pub(crate) suffix: String,
-    /// A stamp before the rule was made. No earlier change is sent.
+    /// A stamp from just before the rule was created. The rule applies only to later changes.
     pub(crate) since: u64,
 }
 
-/// The events that a name in a rule stands for. The state does not tell a put from a copy.
+/// Returns the events that an event name in a rule selects. The metadata does not distinguish a put from a copy, so
+/// both names select the same event.
 fn meant_by(name: &str) -> &'static [&'static str] {
     match name.strip_prefix("s3:").and_then(|name| name.split_once(':')) {
         Some(("ObjectCreated", "*" | "Put" | "Post" | "Copy")) => &[CREATED],
@@ -41,7 +44,8 @@ fn meant_by(name: &str) -> &'static [&'static str] {
 }
 
 impl Rule {
-    /// The name in `arn:minio:sqs::NAME:webhook`, or in `arn:aws:sqs:REGION:ACCOUNT:NAME`.
+    /// Returns the webhook's name. For an ARN, that is `NAME` in `arn:minio:sqs::NAME:webhook` or
+    /// `arn:aws:sqs:REGION:ACCOUNT:NAME`.
     pub(crate) fn target_name(&self) -> &str {
         match Vec::from_iter(self.target.split(':'))[..] {
             ["arn", partition, "sqs", _, name, "webhook"] if !partition.starts_with("aws") => name,
@@ -50,7 +54,7 @@ impl Rule {
         }
     }
 
-    /// Whether it sends this event, for a change at `stamp`.
+    /// Returns whether this rule selects `event` for a change of `key` at `stamp`.
     pub(crate) fn sends(&self, event: &str, key: &str, stamp: u64) -> bool {
         self.is_about(key)
             && stamp > self.since
@@ -70,7 +74,8 @@ pub(crate) fn of(bucket: &Node) -> Vec<Rule> {
     stored.unwrap_or_default()
 }
 
-/// Checks the rules that replace `old`, and completes them. `now`: the stamp of the last change.
+/// Validates the rules that replace `old`, and fills in their missing ids and their `since` stamps. `now` is the stamp
+/// of the latest change.
 pub(crate) fn completed(mut rules: Vec<Rule>, old: &[Rule], now: u64) -> Result<Vec<Rule>, String> {
     if rules.len() > MAX_RULES {
         return Err(format!("a bucket can have {MAX_RULES} rules for events"));
@@ -87,7 +92,7 @@ pub(crate) fn completed(mut rules: Vec<Rule>, old: &[Rule], now: u64) -> Result<
                 .iter()
                 .any(|it| it.strip_prefix("s3:ObjectCreated:") == Some(name))
         };
-        // `apply` gives the stored rules again at each start.
+        // Accept a rule that is already stored, because `minfs apply` submits the stored rules again at each start.
         let is_stored = old
             .iter()
             .any(|it| it.events == rule.events && it.target == rule.target);
@@ -109,7 +114,7 @@ pub(crate) fn completed(mut rules: Vec<Rule>, old: &[Rule], now: u64) -> Result<
         } else if ids[..index].contains(&rule.id) {
             return Err(format!("two rules for events have the id {:?}", rule.id));
         }
-        // What waits for the target must still be sent.
+        // Inherit `since` from the old rules for this target, so that their pending events are still sent.
         let earlier = old.iter().filter(|it| it.target_name() == rule.target_name());
         rule.since = earlier.map(|it| it.since).min().unwrap_or(now);
     }

@@ -1,6 +1,8 @@
-//! Follows the changes of the cluster for one target, and puts their events into its outbox. While that is full, it reads nothing.
+//! Follows the changes of the cluster for one target, and puts their events into the target's outbox. Reading pauses
+//! while the outbox is full. `Sender::follow` is the main loop, and the parent module explains the design.
 //!
-//! Invariant: the last state of each key that has changed up to the stored cursor has arrived, or is stored beside the cursor.
+//! Invariant: for each key that has changed up to the stored cursor, the event for its last state has been delivered,
+//! or is stored beside the cursor.
 
 mod cursor;
 mod meanings;
@@ -25,56 +27,58 @@ use crate::store::delete::{ERASED, EVENTS};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 
-/// The cursor is stored so often while events are sent, and so often while there are none.
+/// The intervals at which the cursor is stored: (while events are being sent, while the sender is idle).
 const STORE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 
-/// An event that the receiver has refused for so long is given up if its bucket has no rule for the target any more.
+/// An event that the receiver has refused for this long is dropped if its bucket has no rule for the target any more.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 
-/// The pause after some changes, in which the next ones gather.
+/// The pause after each batch of changes, which lets further changes accumulate into the next batch.
 const GATHER: Duration = Duration::from_millis(50);
 
-/// How often files that wait are looked at.
+/// How often the sender checks the files whose events are held back because they may be incomplete.
 const TICK: Duration = Duration::from_millis(250);
 
-/// A file without a checksum waits until it has not changed for this time. A mount says after a second that it has a file open.
-/// If it deletes a file within five seconds of making it, the history has no removal to announce.
+/// The event for a file without a checksum is held back until the file has been unchanged for this long. There are two
+/// reasons. A mount takes a second to report that it has a file open. And if a mount deletes a file within five seconds
+/// of creating it, the history records no removal, so no removal event could follow.
 const QUIET: Duration = Duration::from_millis(5500);
 
-/// A file that stays open waits so long.
+/// The longest time for which an event is held back because its file is still open for writing.
 const QUIET_IF_OPEN: Duration = Duration::from_secs(600);
 
-/// The most paths of one step, files that wait, and events that are remembered as sent.
+/// The maximum number of changed paths in one batch. The next two constants limit `Sender::waiting` and
+/// `Sender::ahead`.
 const MAX_PATHS: usize = 2000;
 const MAX_WAITING: usize = 100_000;
 const MAX_AHEAD: usize = 100_000;
 
-/// The requests that are under way at once, to the cluster.
+/// The number of concurrent requests to the cluster.
 const AT_ONCE: usize = 16;
 
 /// A bucket and a key.
 type Name = (String, String);
 
-/// A bucket that has rules for the target, or had some when it went away.
+/// A bucket that has rules for the target, or had such rules when it was deleted.
 struct Bucket {
     node: Node,
     rules: Vec<Rule>,
     is_present: bool,
-    /// The stamp at which its last rule was removed. The changes before it are still sent.
+    /// The stamp at which the bucket's last rule for the target was removed. Changes up to that stamp are still sent.
     until: Option<u64>,
 }
 
-/// What a removal has removed.
+/// The kind of removal that an event reports.
 enum Removed {
-    /// The key, or nothing.
+    /// The key was removed without a version id, or the event is not a removal.
     Key,
-    /// The key, by the delete marker with this id.
+    /// The key was hidden by the delete marker with this id.
     ByMarker(String),
-    /// The version with this id.
+    /// The version with this id was deleted.
     Version(String),
 }
 
-/// A file that may be half written.
+/// A change whose event is held back because the file may be only partly written.
 struct Waiting {
     change: Change,
     since: Instant,
@@ -87,13 +91,15 @@ pub(crate) struct Sender<'a> {
     pub(crate) target: &'a Target,
     region: &'a str,
     cursor: Cursor,
-    /// Each change up to this stamp is sent, or waits. `None`: the stored cursor is not read yet.
+    /// Each change up to this stamp has been put into the outbox or into `waiting`. `None` until the stored cursor has
+    /// been read.
     done: Option<u64>,
-    /// When the cursor is stored next, although no event is sent.
+    /// The time at which the cursor is stored next. Queuing an event moves this time closer.
     store_due: Instant,
     buckets: HashMap<String, Bucket>,
     waiting: HashMap<Name, Waiting>,
-    /// The stamps of sent events that are later than `done`. The watch will name them, too.
+    /// The stamps of changes after `done` whose events are already queued. The watch will report these changes too, and
+    /// this map prevents duplicate events.
     ahead: HashMap<Name, u64>,
 }
 
@@ -126,7 +132,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// It does not return, and can be cancelled at any moment.
+    /// Follows the changes and delivers their events forever. The future can be cancelled at any moment.
     pub(crate) async fn run(&mut self) {
         let target = self.target;
         let follow = async {
@@ -143,7 +149,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Another gateway goes on.
+    /// Stores the cursor and empties the outbox, so that another gateway can take over.
     pub(crate) async fn finish(&mut self) {
         self.target.note_progress();
         self.store_cursor().await;
@@ -249,7 +255,8 @@ impl<'a> Sender<'a> {
             };
     }
 
-    /// Notes the rules of the directory that has the name of a bucket, or had it.
+    /// Updates the known rules of a bucket from its directory `node`. `is_present` is false if `node` comes from the
+    /// history.
     fn note_bucket(&mut self, node: Node, is_present: bool) {
         if node.kind() != Kind::Directory || !self.target.takes(&node.name) {
             return;
@@ -257,12 +264,14 @@ impl<'a> Sender<'a> {
         let mut rules = rules::of(&node);
         rules.retain(|rule| rule.target_name() == self.target.name);
         match self.buckets.get_mut(&node.name) {
-            // The removals in the bucket that it has replaced are still to be sent.
+            // A new directory without rules has replaced the bucket. Keep the old rules, because the removals of the
+            // old bucket's keys must still be sent.
             Some(old) if rules.is_empty() && old.node.inode != node.inode => old.is_present = false,
             Some(old) if rules.is_empty() => old.until = old.until.or(Some(node.version)),
             None if rules.is_empty() => {}
             old => {
-                // `mc` changes a rule by removing it and adding another one.
+                // Keep the earliest `since`, because MinIO's client `mc` changes a rule by removing it and adding
+                // another one.
                 let since = old.iter().flat_map(|it| &it.rules).map(|rule| rule.since).min();
                 rules
                     .iter_mut()
@@ -280,8 +289,8 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Reads the rules of all buckets, as they were at the cursor and as they are. Returns the names that have the same directory
-    /// in both.
+    /// Reads the rules of all buckets, both at the cursor and at present. Returns the names of the buckets whose
+    /// directory has not been replaced in between.
     async fn read_buckets(&mut self) -> Result<HashSet<String>> {
         let (after, mut same) = (self.after(), HashSet::new());
         let then = match self
@@ -310,7 +319,8 @@ impl<'a> Sender<'a> {
         Ok(same)
     }
 
-    /// No server remembers the names that have changed, so all keys are listed.
+    /// Finds the changes since the cursor by listing all keys. This is the fallback when no MetaServer remembers which
+    /// paths have changed.
     async fn catch_up(&mut self, same: &HashSet<String>) -> Result<()> {
         let began = Instant::now();
         for (change, versions) in self.erased().await? {
@@ -359,7 +369,7 @@ impl<'a> Sender<'a> {
         Ok(is_known)
     }
 
-    /// The stamp after which the changes of a bucket are still to be sent.
+    /// Returns the stamp after which the changes of a bucket still have to be sent.
     fn after_in(&self, bucket: &str) -> u64 {
         let rules = self.buckets.get(bucket).into_iter().flat_map(|it| &it.rules);
         rules
@@ -369,7 +379,8 @@ impl<'a> Sender<'a> {
             .max(self.after())
     }
 
-    /// Notes a loss unless the history has had all removals that were looked for in these buckets.
+    /// Reports a possible loss of removal events for each of `buckets` whose history has expired for part of the
+    /// searched time.
     async fn check_history(&self, buckets: &[String]) -> Result<()> {
         if !buckets.is_empty() {
             let past = self.client.snapshots().await?;
@@ -386,7 +397,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Sends what these paths mean.
+    /// Turns one batch of changed paths from the watch into events.
     async fn step(&mut self, paths: Vec<ChangedPath>) -> Result<()> {
         let gone = paths.iter().filter(|it| it.had_content || it.node.is_none());
         let gone = gone
@@ -431,7 +442,8 @@ impl<'a> Sender<'a> {
             }
         }
         for (change, versions) in erased {
-            // The watch has named the key, too. Unless it is back, that is the same removal.
+            // The watch has also reported this key. Unless the key exists again, both reports describe one removal, so
+            // drop the duplicate.
             let name = name_of(&change);
             if changes.get(&name).is_some_and(|it| it.node.is_none()) {
                 changes.remove(&name);
@@ -485,7 +497,7 @@ impl<'a> Sender<'a> {
             self.waiting.remove(&name_of(change));
         }
         for mut change in partial {
-            // The attributes of a file can have 64 KiB.
+            // Drop the extended attributes to save memory: they can take 64 KiB for each file.
             change.node.iter_mut().for_each(|node| node.extended.clear());
             let since = Instant::now();
             self.waiting.insert(
@@ -504,7 +516,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Sends the files that are complete.
+    /// Sends the held-back events of the files that have been written completely.
     async fn release(&mut self) -> Result<()> {
         let (own, now) = (&*self, Instant::now());
         let due = Vec::from_iter(
@@ -540,10 +552,10 @@ impl<'a> Sender<'a> {
                 Some(node) if node.is_being_written && waiting.since.elapsed() < QUIET_IF_OPEN => {
                     waiting.due = now + 2 * TICK
                 }
-                // The watch will name it again.
+                // The file has changed again. The watch will report that newer change.
                 Some(node) if node.kind() == Kind::File && !is_same(&node) => outdated.push(name),
                 None => outdated.push(name),
-                // It may have got its checksum meanwhile, and with it another ETag.
+                // Use the fresh entry: the file may have received its checksum in the meantime, which changes its ETag.
                 Some(node) if is_same(&node) => complete.push(Change {
                     node: Some(node),
                     ..waiting.change.clone()
@@ -558,7 +570,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Puts their events into the outbox. No two are about one key.
+    /// Puts the events for `changes` into the outbox. Each change must be about a different key.
     async fn send(&mut self, changes: &[Change]) -> Result<()> {
         let markers = Vec::from_iter(changes.iter().map(|change| self.marker_of(change).boxed()));
         let markers: Vec<_> = stream::iter(markers).buffered(AT_ONCE).try_collect().await?;
@@ -574,7 +586,8 @@ impl<'a> Sender<'a> {
                 }
                 (Some(_), _) => self.enqueue(change, &[CREATED], Removed::Key).await,
                 (None, None) => self.enqueue(change, &[DELETED], Removed::Key).await,
-                // The marker was announced already. A version below it has gone.
+                // The event for this delete marker was already sent. Only an older version of the key has been removed
+                // since.
                 (None, Some(marker)) if marker.stored <= self.after() => {}
                 (None, Some(marker)) => {
                     self.enqueue(change, &[MARKED], Removed::ByMarker(marker.id))
@@ -600,7 +613,7 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Puts the first of `events` that a rule wants into the outbox.
+    /// Puts the first of `events` that matches a rule of the bucket into the outbox.
     async fn enqueue(&mut self, change: &Change, events: &[&str], removed: Removed) {
         let rules = self
             .buckets
@@ -626,14 +639,15 @@ impl<'a> Sender<'a> {
         }
         self.store_due = self.store_due.min(Instant::now() + STORE_EVERY.0);
         let (bucket, key) = name_of(change);
-        // The change may be older than its stamp, so the cursor stays where it is now.
+        // The change may have happened before its stamp, so hold the cursor at its current position until the event is
+        // delivered.
         let stamp = change.stamp.min(self.after() + 1);
         self.target
             .outbox
             .replace(Subject { bucket, key, erased }, message, Some(stamp));
     }
 
-    /// The delete marker that hides a removed key.
+    /// Returns the delete marker that hides a removed key, if there is one.
     async fn marker_of(&self, change: &Change) -> Result<Option<ObjectVersion>> {
         let versioning = self
             .buckets

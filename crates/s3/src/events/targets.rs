@@ -1,6 +1,7 @@
-//! The operator's webhooks, and how an event gets there.
+//! Reads the webhooks that the operator has configured, and posts events to them.
 //!
-//! Invariant: only this file gives an address. No URL, token or answer reaches a log or a client.
+//! Invariant: the address of a request comes only from the operator's configuration, which this module reads. No URL,
+//! token or response body appears in a log or is shown to a client.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,10 +22,11 @@ use crate::events::outbox::{Outbox, Receiver};
 use crate::events::pace::Trouble;
 use crate::store::clock::now_ms;
 
-/// Each request gets its own limit, which is shorter.
+/// The default timeout of the HTTP client. Each request sets its own, shorter timeout.
 const LONGEST_REQUEST: Duration = Duration::from_secs(3600);
 
-/// The most targets without a place in the file that are reported.
+/// The maximum number of reported targets that a rule names although the webhooks file does not allow them for that
+/// bucket.
 const MAX_ORPHANS: usize = 32;
 
 #[derive(Deserialize)]
@@ -48,7 +50,7 @@ struct Entry {
 #[derive(Default)]
 pub struct Webhooks {
     targets: Vec<Target>,
-    /// The buckets whose rules name a target that does not take them, by the name of that target.
+    /// Maps a target name to the buckets whose rules use it although that target is missing or does not accept them.
     orphans: Mutex<BTreeMap<String, Vec<String>>>,
 }
 
@@ -63,7 +65,7 @@ impl std::fmt::Debug for Webhooks {
 pub(crate) struct Target {
     pub(crate) name: String,
     url: reqwest::Url,
-    /// Names, or their beginnings with `*`.
+    /// The buckets that may send to this target: exact names, or prefixes followed by `*`.
     buckets: Vec<String>,
     token: Option<Secret>,
     http: outbound::Http,
@@ -71,18 +73,19 @@ pub(crate) struct Target {
     failed: AtomicU64,
     /// When events were last lost, in Unix seconds.
     pub(crate) lost: AtomicU64,
-    /// Since when the changes of the cluster cannot be read.
+    /// The time since which reading the cluster's changes has been failing.
     stuck: Mutex<Option<Instant>>,
-    /// Whether the last request has found the receiver away. Only the first one in a row is logged.
+    /// Whether the receiver was unavailable at the last request. Only the first of several consecutive failures is
+    /// logged.
     is_away: AtomicBool,
     pub(crate) outbox: Outbox,
 }
 
 impl Webhooks {
-    /// Reads and checks the operator's file.
+    /// Reads and validates the operator's webhooks file.
     ///
     /// # Errors
-    /// The message names the file and the target.
+    /// Fails if the file is unreadable or invalid. The message names the file and the invalid target.
     pub fn read(path: &Path) -> Result<Self, String> {
         let (File { targets }, document) = yaml::read(path)?;
         let target = |(name, entry): (String, Entry)| {
@@ -101,8 +104,8 @@ impl Webhooks {
             })
     }
 
-    /// The tokens and the files of CAs that cannot be read now. The events of these targets wait. Also the rules whose events go
-    /// nowhere.
+    /// Returns a message for each target whose token or CA file cannot be read at the moment. The events for such a
+    /// target wait. Also returns messages about the rules whose events no target accepts.
     pub fn problems(&self) -> Vec<String> {
         let problem = |target: &Target| {
             let token = target.token.as_ref().and_then(|token| token.read().err());
@@ -193,7 +196,7 @@ impl Webhooks {
 
 impl Target {
     fn new(path: &Path, name: &str, entry: Entry) -> Result<Self, String> {
-        // MinIO calls a target without a name `_`.
+        // Allow `_` anywhere, because MinIO uses `_` as the name of an unnamed target.
         if !is_bucket_name(&name.replace('_', "x")) {
             return Err(
                 "its name must have only letters, digits, -, _ and ., and must not begin with - or ."
@@ -238,7 +241,7 @@ impl Target {
         self.stuck.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Only the first failure in a row is logged.
+    /// Records that the sender cannot make progress. Only the first of several consecutive failures is logged.
     pub(crate) fn note_failure(&self, why: &str) {
         let mut stuck = self.stuck();
         if stuck.is_none() {
@@ -247,7 +250,7 @@ impl Target {
         }
     }
 
-    /// Nothing waits any more, at least not in this gateway.
+    /// Records that the sender in this gateway is not stuck any more.
     pub(crate) fn note_progress(&self) {
         if let Some(since) = self.stuck().take() {
             log::info!(
@@ -258,7 +261,8 @@ impl Target {
         }
     }
 
-    /// `what` names the events that may be lost, such as "removals in the bucket photos".
+    /// Logs a possible loss of events, and records its time. `what` describes the events, such as "removals in the
+    /// bucket photos".
     pub(crate) fn note_loss(&self, what: &str, why: &str) {
         log::error!(
             "{} may have missed {}: {}",
@@ -274,7 +278,8 @@ impl Target {
         let request = self.http.client().map_err(away)?.post(self.url.clone());
         let mut request = request.timeout(limit).header("content-type", "application/json");
         if let Some(token) = self.token.as_ref().map(Secret::read).transpose().map_err(away)? {
-            // As in MinIO, a token with a space brings its own scheme.
+            // As in MinIO, a token that contains a space is assumed to begin with its authentication scheme, such as
+            // `Basic`.
             request = match token.contains(' ') {
                 true => request.header("authorization", token),
                 false => request.bearer_auth(token),
@@ -306,7 +311,7 @@ impl Target {
     }
 }
 
-/// The header has a number of seconds, or a date.
+/// Parses a `Retry-After` header, which contains either a number of seconds or a date.
 fn retry_after(header: &http::HeaderValue) -> Option<Duration> {
     let text = header.to_str().ok()?.trim();
     let until_date = || {

@@ -14,7 +14,7 @@ use crate::policy::actions::Action;
 use crate::store::error::StoreError;
 use crate::store::{access, buckets, fields};
 
-/// The most grants of a list, as in AWS.
+/// The maximum number of grants in an ACL, as in AWS.
 const MAX_GRANTS: usize = 100;
 
 const GROUPS: [(acl::Grantee, &str); 3] = [
@@ -32,7 +32,7 @@ const GROUPS: [(acl::Grantee, &str); 3] = [
     ),
 ];
 
-/// Each with its name in XML, and its header.
+/// Each permission, with its name in XML and the request header that grants it.
 const PERMISSIONS: [(acl::Permission, &str, &str); 5] = [
     (acl::Permission::Read, Permission::READ, "x-amz-grant-read"),
     (acl::Permission::Write, Permission::WRITE, "x-amz-grant-write"),
@@ -53,7 +53,7 @@ const PERMISSIONS: [(acl::Permission, &str, &str); 5] = [
     ),
 ];
 
-/// `kind`: `id`, `uri` or `emailAddress`.
+/// Parses a grantee. `kind` says how `value` identifies the grantee: `id`, `uri` or `emailAddress`.
 fn grantee(kind: &str, value: &str) -> S3Result<acl::Grantee> {
     match kind.to_ascii_lowercase().as_str() {
         "id" => Ok(acl::Grantee::User(value.to_owned())),
@@ -71,7 +71,7 @@ fn grantee(kind: &str, value: &str) -> S3Result<acl::Grantee> {
     }
 }
 
-/// The list in the headers of a request. `None`: they have none.
+/// Parses the ACL in the headers of a request. Returns `None` if the headers specify no ACL.
 pub(crate) fn acl_in(headers: &HeaderMap) -> S3Result<Option<Acl>> {
     let mut grants = Vec::new();
     for (permission, _, header) in PERMISSIONS {
@@ -93,7 +93,8 @@ pub(crate) fn acl_in(headers: &HeaderMap) -> S3Result<Option<Acl>> {
     }
 }
 
-/// The list that a request sets for something of this `owner`.
+/// Parses the ACL that a request sets, from either its headers or its body. `owner` is the owner of the bucket or
+/// object.
 fn acl_of(headers: &HeaderMap, body: Option<AccessControlPolicy>, owner: &str) -> S3Result<Acl> {
     let body = match (acl_in(headers)?, body) {
         (Some(acl), None) => return Ok(acl),
@@ -142,7 +143,8 @@ fn acl_of(headers: &HeaderMap, body: Option<AccessControlPolicy>, owner: &str) -
     grants.collect::<S3Result<_>>().map(Acl)
 }
 
-/// The same list in its stored form, if all whom it names exist.
+/// Converts an ACL to its stored form, in which the owner is not named. Fails if the ACL names a user who does not
+/// exist.
 pub(crate) async fn resolved(call: &Call, mut acl: Acl, owner: &str) -> S3Result<Acl> {
     if acl.0.len() > MAX_GRANTS {
         return Err(s3_error!(
@@ -164,7 +166,7 @@ pub(crate) async fn resolved(call: &Call, mut acl: Acl, owner: &str) -> S3Result
     }
 }
 
-/// Fails if no ACL can be set in a bucket.
+/// Fails if the bucket's object ownership setting disables ACLs.
 fn check_has_acls(bucket: &Stored) -> S3Result<()> {
     match bucket.has_acls() {
         true => Ok(()),
@@ -175,7 +177,7 @@ fn check_has_acls(bucket: &Stored) -> S3Result<()> {
     }
 }
 
-/// Checks that the settings of a bucket let it, or one of its objects, have this list.
+/// Checks that the settings of a bucket permit `acl` on the bucket or on one of its objects.
 fn check_allowed(bucket: &Stored, acl: &Acl) -> S3Result<()> {
     if acl.names_others() {
         check_has_acls(bucket)?;
@@ -189,7 +191,7 @@ fn check_allowed(bucket: &Stored, acl: &Acl) -> S3Result<()> {
     }
 }
 
-/// What an object stores for this list.
+/// Checks that an object may have `acl`, and returns the value to store in the object's attributes.
 pub(crate) async fn for_object(
     call: &Call,
     bucket: &Stored,
@@ -215,7 +217,8 @@ pub(crate) async fn for_object(
     Ok(stored)
 }
 
-/// A bucket is its own bucket: the canned lists that name the owner of that mean nothing.
+/// Adapts an ACL for use on a bucket. Grants to "the bucket's owner", which some canned ACLs contain, only make sense
+/// on objects, so they are removed.
 pub(crate) fn for_bucket(mut acl: Acl) -> Acl {
     acl.0.retain(|(grantee, _)| *grantee != acl::Grantee::BucketOwner);
     acl
@@ -286,7 +289,8 @@ pub(crate) async fn put_bucket_acl(
     check_has_acls(&present)?;
     let owner = call.owners(bucket).await?.of_bucket();
     let acl = for_bucket(resolved(call, acl_of(&request.headers, input, &owner)?, &owner).await?);
-    // Programs set `private` as a matter of course, also for users who do not administer the bucket.
+    // Skip the write if the ACL stays private. Many clients routinely set `private`, even for users who do not
+    // administer the bucket, and that must not fail.
     if !(acl.is_private() && present.acl.is_private()) {
         let set = |stored: &mut Stored| check_allowed(stored, &acl).map(|()| stored.acl = acl.clone());
         access::change(&call.session, bucket, set).await?;

@@ -1,14 +1,15 @@
-//! The one place that applies the policy and the ACLs of a bucket to a request.
+//! Authorizes requests. This is the only module that applies the policy and the ACLs of a bucket to a request.
 //!
-//! | the bucket | the request |
+//! | the policy and the ACLs | the result |
 //! |---|---|
-//! | denies one of its actions | is refused |
-//! | allows all of them | gets the right that they need, at that bucket |
-//! | else | has the user's own rights. Without a signature it is refused |
+//! | deny any action of the request | The request is refused. |
+//! | allow all actions of the request | The request gets the right that those actions need, in that bucket. |
+//! | do neither | The request runs with the user's own rights. An unsigned request is refused. |
 //!
-//! The MetaServers then check each call, as for any client.
+//! The MetaServers then check each call against those rights, as they do for any client. The crate's `policy` module
+//! explains how a single action is evaluated.
 //!
-//! Invariant: a handler gets a session only from here.
+//! Invariant: a handler can get a session for the cluster only from this module, so it cannot skip the authorization.
 
 use std::sync::Arc;
 
@@ -28,14 +29,15 @@ use crate::store::session::Store;
 use crate::store::settings::{BucketSettings, Versioning};
 use crate::store::versions;
 
-/// A request of which it is not known yet whether it is allowed.
+/// The caller of a request that has not been authorized yet.
 pub(crate) struct Asker {
-    /// With the user's own rights.
+    /// The handler's context with only the user's own rights, before a policy adds any.
     call: Call,
     pub(crate) facts: Facts,
 }
 
-/// The same for each bucket, so that it tells nothing about one.
+/// Returns the error for a refused unsigned request. The error is identical for all buckets, so that it reveals nothing
+/// about a bucket.
 pub(crate) fn not_public() -> S3Error {
     s3_error!(
         AccessDenied,
@@ -43,7 +45,8 @@ pub(crate) fn not_public() -> S3Error {
     )
 }
 
-/// The settings of a bucket. One that does not exist allows and denies nothing.
+/// Returns the settings of a bucket. A missing or inaccessible bucket yields the default settings, which neither allow
+/// nor deny anything.
 pub(crate) async fn settings_of(store: &Arc<Store>, bucket: &str) -> S3Result<Arc<BucketSettings>> {
     match store.bucket(bucket).await {
         Err(StoreError::NoSuchBucket(_)) => Ok(Arc::default()),
@@ -52,7 +55,7 @@ pub(crate) async fn settings_of(store: &Arc<Store>, bucket: &str) -> S3Result<Ar
     }
 }
 
-/// A request in one bucket.
+/// A request together with the settings of the bucket against which it is authorized.
 pub(crate) struct InBucket<'a> {
     asker: &'a Asker,
     name: &'a str,
@@ -66,7 +69,8 @@ impl Asker {
         Self { call, facts }
     }
 
-    /// For a request that no bucket has a say in.
+    /// Returns a context with the user's own rights, for a request that no bucket policy or ACL decides. Fails for an
+    /// unsigned request.
     pub(crate) fn as_user(&self) -> S3Result<Call> {
         self.call.user().map(|_| self.call.clone()).ok_or_else(not_public)
     }
@@ -80,7 +84,8 @@ impl Asker {
         })
     }
 
-    /// The same for the source of a copy.
+    /// Loads the settings of the source bucket of a copy, like `in_bucket`. A different header names the expected owner
+    /// of that bucket.
     pub(crate) async fn in_source<'a>(&'a self, name: &'a str) -> S3Result<InBucket<'a>> {
         Ok(InBucket {
             expected_owner: "x-amz-source-expected-bucket-owner",
@@ -88,12 +93,13 @@ impl Asker {
         })
     }
 
-    /// Allows one action on a bucket, or on a key in it.
+    /// Authorizes one action on a bucket, or on a key in the bucket.
     pub(crate) async fn allow(&self, action: Action, bucket: &str, key: Option<&str>) -> S3Result<Call> {
         self.in_bucket(bucket).await?.allow(&[(action, key)]).await
     }
 
-    /// [`InBucket::object`] for one action, without the content.
+    /// Finds an object and authorizes one action on it, like [`InBucket::object`]. Only the attributes are fetched, not
+    /// the content.
     pub(crate) async fn object(
         &self,
         action: Action,
@@ -112,7 +118,8 @@ impl InBucket<'_> {
         self.asker.call.user()
     }
 
-    /// `object`: the one at `key`, if it was looked for and found.
+    /// Evaluates the policy and the ACLs for one action. `object` is the object at `key`, if it has been looked up and
+    /// exists.
     fn verdict(&self, action: Action, key: Option<&str>, object: Option<&Object>) -> Verdict {
         let (access, user) = (&self.settings.access, self.user());
         let resource = key.map(|key| format!("{}/{key}", self.name));
@@ -132,7 +139,8 @@ impl InBucket<'_> {
         access.decide(&question, acl.as_ref())
     }
 
-    /// The same for a request that may name a `version`. Also returns the action that it is then.
+    /// Evaluates one action for a request that may name a `version`. Also returns the action that was evaluated,
+    /// because S3 has separate actions for versions, such as `GetObjectVersion`.
     pub(crate) fn about(
         &self,
         action: Action,
@@ -141,14 +149,15 @@ impl InBucket<'_> {
     ) -> (Verdict, Action) {
         let action = action.of_version(version);
         let verdict = self.verdict(action, Some(key), object);
-        // Without versioning, the other versions are the history. What was deleted there must not stay public.
+        // In a bucket without versioning, older versions come from the MinFS history. A policy never grants access to
+        // them, because a deleted object must not stay public.
         match self.settings.versioning == Versioning::Never && version.is_some_and(|id| id != NULL) {
             true => (verdict.min(Verdict::Silent), action),
             false => (verdict, action),
         }
     }
 
-    /// Allows all of these actions, each on the bucket or on a key.
+    /// Authorizes all of `actions`. Each action applies to its key, or to the bucket if the key is `None`.
     pub(crate) async fn allow(&self, actions: &[(Action, Option<&str>)]) -> S3Result<Call> {
         let is_put = |(action, _): &(Action, _)| *action == Action::PutObject;
         let may_put =
@@ -156,7 +165,8 @@ impl InBucket<'_> {
         let verdicts = actions
             .iter()
             .map(|&(action, key)| match (self.verdict(action, key, None), action) {
-                // No permission of an ACL is for these.
+                // A bucket ACL has no permission for these two actions. So allow them as part of a put that the ACL
+                // allows.
                 (Verdict::Silent, Action::PutObjectAcl | Action::PutObjectTagging) if may_put => {
                     (Verdict::Allow, action)
                 }
@@ -164,7 +174,8 @@ impl InBucket<'_> {
             });
         let verdicts = Vec::from_iter(verdicts);
         let call = match self.call_for(&verdicts) {
-            // Else a wrong policy could never be mended.
+            // An administrator of the bucket may always read and change its policy. Otherwise a wrong policy could
+            // never be corrected.
             Err(_) if is_about_policy(actions) && self.is_administered().await? => self.asker.as_user()?,
             call => call?,
         };
@@ -172,7 +183,7 @@ impl InBucket<'_> {
         Ok(call)
     }
 
-    /// Whether the user has the right to administer the bucket, without its policy.
+    /// Returns whether the user's own rights include administering the bucket. The bucket policy is ignored.
     pub(crate) async fn is_administered(&self) -> S3Result<bool> {
         let Ok(call) = self.asker.as_user() else {
             return Ok(false);
@@ -183,7 +194,8 @@ impl InBucket<'_> {
         }
     }
 
-    /// The call for actions with these verdicts.
+    /// Combines the verdicts for all actions of a request, as the table in the module's header shows. Returns the
+    /// context for the handler, or the refusal.
     pub(crate) fn call_for(&self, verdicts: &[(Verdict, Action)]) -> S3Result<Call> {
         match verdicts.iter().min_by_key(|(verdict, _)| *verdict) {
             Some((Verdict::Allow, _)) => Ok(self.with_right_for(verdicts.iter().map(|(_, action)| *action))),
@@ -207,7 +219,7 @@ impl InBucket<'_> {
         }
     }
 
-    /// Fails if the client expects another owner of the bucket.
+    /// Fails if the request names an expected bucket owner who is not the actual owner.
     pub(crate) async fn check_owner(&self, call: &Call) -> S3Result<()> {
         match text_of(&self.asker.facts.headers, self.expected_owner) {
             Some(name) if name != ANY_OWNER && name != call.owners(self.name).await?.of_bucket() => {
@@ -217,7 +229,8 @@ impl InBucket<'_> {
         }
     }
 
-    /// Finds an object or a version, and allows these actions on it. Its tags and its ACL count as they are in what is returned.
+    /// Finds an object or a version, and authorizes `actions` on it. The decision uses the tags and the ACL of exactly
+    /// the object that is returned.
     pub(crate) async fn object(
         &self,
         actions: &[Action],
@@ -257,7 +270,8 @@ impl InBucket<'_> {
         if !may_miss && !looks_at_tags && !actions().any(|action| access.looks_at_acl(action)) {
             return Err(refusal);
         }
-        // The object itself may allow it. And who may list its key learns that it is missing.
+        // Look the object up with a temporary read right, because its own ACL or tags may allow the request. Also, a
+        // user who may list the key is told if the object is missing.
         let reader = self.with_right_for([Action::GetObject].into_iter());
         match versions::existing(&reader.session, self.name, key, version, what).await {
             Ok(object) => match call_for(Some(&object)) {
@@ -285,7 +299,8 @@ impl InBucket<'_> {
         self.settings.access.decide(&question, None) == Verdict::Allow
     }
 
-    /// What a client is told about an object that was not found. A stranger who may not list learns of no key, as in AWS.
+    /// Chooses the error to report when an object was not found. As in AWS, an anonymous client that may not list the
+    /// bucket gets `AccessDenied`, so it cannot learn which keys exist.
     fn told(&self, key: &str, failure: StoreError, refusal: Option<S3Error>) -> S3Error {
         match refusal {
             Some(refusal) => refusal,
@@ -305,7 +320,8 @@ fn is_about_policy(actions: &[(Action, Option<&str>)]) -> bool {
     )
 }
 
-/// Whether it comes from the state of the cluster, and not from what a bucket has.
+/// Returns whether a failure is caused by the condition of the cluster, such as an outage, rather than by the contents
+/// of the bucket.
 fn is_passing(failure: &StoreError) -> bool {
     matches!(failure, StoreError::Cluster(failure) if !failure.is_user_mistake())
 }

@@ -15,7 +15,7 @@ use crate::store::buckets;
 use crate::store::error::StoreError;
 use crate::store::settings::Versioning;
 
-/// The most buckets of one answer, as in AWS.
+/// The maximum number of buckets in one response, as in AWS.
 const MAX_BUCKETS: i32 = 10_000;
 
 pub(crate) async fn list_buckets(
@@ -55,10 +55,12 @@ pub(crate) async fn list_buckets(
     }))
 }
 
-/// Whether creating a bucket again succeeds. In AWS it does for its owner in the default region. Here it never changes a setting.
+/// Returns whether a request to create an existing bucket should succeed. AWS lets it succeed for the bucket's owner in
+/// the default region. MinFS also requires that the bucket already has the requested settings, because the request
+/// never changes them.
 async fn is_as_wanted(call: &Call, bucket: &str, wanted: &Stored, has_lock: bool) -> S3Result<bool> {
     let present = match buckets::settings_of(&call.session, bucket).await {
-        // A file has its name.
+        // The name is taken by a file, not by a bucket.
         Err(StoreError::NoSuchBucket(_)) => return Ok(false),
         present => present?,
     };
@@ -76,7 +78,7 @@ pub(crate) async fn create_bucket(
 ) -> S3Result<S3Response<CreateBucketOutput>> {
     let (call, input) = (asker.as_user()?, request.input);
     let bucket = input.bucket.as_str();
-    // Each part of the name must be able to stand in a host name.
+    // Each dot-separated part of the name must be a valid label in a host name.
     if !s3s::path::check_bucket_name(bucket) || bucket.contains(".-") || bucket.contains("-.") {
         return Err(s3_error!(
             InvalidBucketName,
@@ -176,7 +178,7 @@ pub(crate) async fn get_bucket_location(
 ) -> S3Result<S3Response<GetBucketLocationOutput>> {
     call.session.bucket_node(&request.input.bucket).await?;
     let region = call.settings.region.clone();
-    // AWS answers with nothing for this region.
+    // AWS reports an empty location for the default region.
     let region = Some(region).filter(|region| region != DEFAULT_REGION);
     Ok(S3Response::new(GetBucketLocationOutput {
         location_constraint: region.map(BucketLocationConstraint::from),

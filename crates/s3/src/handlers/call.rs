@@ -1,4 +1,4 @@
-//! What a handler knows beside the request.
+//! The context that a handler gets in addition to its request.
 
 use std::sync::Arc;
 
@@ -15,35 +15,38 @@ use crate::store::objects::Object;
 use crate::store::session::Session;
 use crate::store::settings::BucketSettings;
 
-/// Who calls, and which gateway. A handler gets it from [`Asker`](super::asker::Asker), when its request is allowed.
+/// The context of an authorized request: the caller's session and the gateway's settings. A handler gets it from
+/// [`Asker`](super::asker::Asker).
 #[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) session: Session,
     pub(crate) settings: Arc<Settings>,
-    /// For the work and the answer.
+    /// The memory reserved for handling the request and for its response.
     pub(crate) memory: Reserved,
     /// The host of the request names the bucket: `photos.localhost`.
     pub(crate) is_virtual_host: bool,
     /// The client has used TLS.
     pub(crate) is_tls: bool,
-    /// [`Extras::allows_sse_c`](crate::Extras::allows_sse_c).
+    /// A copy of the gateway's option [`Extras::allows_sse_c`](crate::Extras::allows_sse_c).
     pub(crate) allows_sse_c: bool,
     pub(crate) webhooks: Arc<crate::events::targets::Webhooks>,
-    /// The headers behind the content.
+    /// The trailing headers, which the client sends after the content.
     pub(crate) trailers: Option<Trailers>,
 }
 
-/// The value of a header behind the content, when that has been read.
+/// Looks up a trailing header by its name. The values are available only after the content has been read.
 pub(crate) type Trailers = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
-/// What releases up to 0.3.0 call the owner of everything. Programs may still name it.
+/// The owner name that releases up to 0.3.0 report for all buckets and objects. Clients may still send it, so it
+/// matches any owner.
 pub(crate) const ANY_OWNER: &str = "minfs";
 
-/// Names the owners of a bucket and of its objects.
+/// Resolves the user names of the owners of a bucket and of its objects.
 pub(crate) struct Owners {
     users: Arc<Users>,
     bucket: Arc<BucketSettings>,
-    /// An open cluster does not know the user of the gateway's key. Everything is that user's then.
+    /// If set, this user is reported as the owner of everything. That is needed in a cluster without authentication,
+    /// which does not know the user of the gateway's access key.
     only: Option<String>,
 }
 
@@ -69,11 +72,11 @@ impl Owners {
 /// The memory for the addresses and the ticket of a block, in bytes.
 const BYTES_PER_BLOCK: usize = 1024;
 
-/// The memory of each request has room for so many blocks.
+/// The number of blocks that the basic memory reservation of a request already covers.
 const USUAL_BLOCKS: usize = 32;
 
 impl Call {
-    /// The user. `None`: the request is not signed.
+    /// Returns the name of the user, or `None` if the request is not signed.
     pub(crate) fn user(&self) -> Option<&str> {
         Some(self.session.user.as_str()).filter(|user| *user != ANONYMOUS)
     }
@@ -84,7 +87,7 @@ impl Call {
             self.session.store.users().await?,
         );
         let is_unknown = |users: &Users| self.user().is_some_and(|user| !users.has(user));
-        // A user may be a moment old.
+        // The user may have been created after the list of users was cached, so read the list again.
         if is_unknown(&users) && self.session.client().options().tls.mode() != Mode::Off {
             users = self.session.store.present_users().await?;
         }
@@ -95,7 +98,7 @@ impl Call {
         })
     }
 
-    /// The first of these names that is not that of a user.
+    /// Returns the first of `names` that is not the name of an existing user.
     pub(crate) async fn unknown_user(&self, names: Vec<String>) -> s3s::S3Result<Option<String>> {
         if names.is_empty() {
             return Ok(None);
@@ -109,7 +112,7 @@ impl Call {
     /// Reserves memory for the list of an object's blocks and their extents.
     ///
     /// # Errors
-    /// `SlowDown`
+    /// Fails with `SlowDown` if the memory is not available.
     pub(crate) fn reserve_for(&self, object: &Object) -> s3s::S3Result<()> {
         let blocks = object.opened.iter().flat_map(|opened| opened.blocks());
         let (mut count, mut contents) = (0_usize, 0);
@@ -122,10 +125,11 @@ impl Call {
             .grow(count.saturating_sub(USUAL_BLOCKS) * BYTES_PER_BLOCK + contents)
     }
 
-    /// Where an object is, on the host of the request with these headers.
+    /// Returns the URL of an object, using the host name from the request's `headers`.
     pub(crate) fn url_of(&self, headers: &HeaderMap, bucket: &str, key: &str) -> Option<String> {
         let host = headers.get(header::HOST)?.to_str().ok()?;
-        // Whoever lies here only gets a wrong answer.
+        // The proxy headers need not be trusted here: a client that forges them only gets a wrong URL in its own
+        // response.
         let scheme = forwarded_scheme(headers);
         let scheme = scheme.unwrap_or(self.session.client().options().tls.http_scheme());
         let key = url_encoded(key);
@@ -136,7 +140,7 @@ impl Call {
     }
 }
 
-/// With which scheme the client has reached a proxy, as the proxy says.
+/// Returns the scheme (`http` or `https`) that the client used to reach a proxy, according to the proxy's headers.
 fn forwarded_scheme(headers: &HeaderMap) -> Option<&'static str> {
     let said = text_of(headers, "x-forwarded-proto").or_else(|| {
         let forwarded = text_of(headers, "forwarded")?.to_ascii_lowercase();
@@ -148,10 +152,10 @@ fn forwarded_scheme(headers: &HeaderMap) -> Option<&'static str> {
         .find(|scheme| scheme.eq_ignore_ascii_case(first))
 }
 
-/// The answer to a form sends the browser to another page.
+/// Marks a form upload whose response redirects the browser to another page.
 #[derive(Clone)]
 pub(crate) struct Redirects;
 
-/// The content of a form.
+/// The content of the file that was uploaded with a browser form.
 #[derive(Clone)]
 pub(crate) struct FormFile(pub(crate) bytes::Bytes);

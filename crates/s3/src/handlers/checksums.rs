@@ -5,7 +5,7 @@ use s3s::dto::{Checksum, ChecksumType, CompletedPart};
 
 use crate::store::checksums::{StoredChecksum, algorithm_named};
 
-/// The algorithm whose header this is.
+/// Returns the algorithm that a header name such as `x-amz-checksum-crc32` refers to.
 pub(crate) fn algorithm_of(header: &str) -> Option<&'static str> {
     algorithm_named(
         header
@@ -29,7 +29,7 @@ pub(crate) fn checksums_in(headers: &HeaderMap) -> Vec<StoredChecksum> {
     sent.collect()
 }
 
-/// The checksums that the end of an upload names for a part.
+/// Returns the checksums that a `CompleteMultipartUpload` request lists for one part.
 pub(crate) fn checksums_of_part(part: &CompletedPart) -> Vec<StoredChecksum> {
     let fields = [
         ("CRC32", &part.checksum_crc32),
@@ -54,7 +54,7 @@ fn kind_of(checksum: &StoredChecksum) -> &'static str {
     }
 }
 
-/// The headers of an answer with a checksum.
+/// Returns the response headers that report `checksum`.
 pub(crate) fn checksum_headers(checksum: Option<StoredChecksum>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     if let Some(checksum) = checksum
@@ -70,7 +70,8 @@ pub(crate) fn checksum_headers(checksum: Option<StoredChecksum>) -> HeaderMap {
     headers
 }
 
-/// The fields of an answer in XML. s3s knows only five algorithms.
+/// Returns the XML response fields that report `checksum`. s3s has fields for only five algorithms, so the value is
+/// omitted for any other algorithm.
 pub(crate) fn checksum_fields(checksum: Option<StoredChecksum>) -> Checksum {
     let mut sums = Checksum::default();
     let Some(checksum) = checksum else {

@@ -1,4 +1,4 @@
-//! Conditions and ranges, as RFC 9110 has them in sections 13 and 14.
+//! Conditional requests and byte ranges, as specified in sections 13 and 14 of RFC 9110.
 
 use http::HeaderMap;
 use minfs_client::ByteRange;
@@ -13,16 +13,17 @@ use crate::store::conditions::{ETags, Expected};
 use crate::store::error::StoreError;
 use crate::store::objects::Object;
 
-/// Whether a weak ETag can match. No object has one, but a proxy that compresses makes them.
+/// Whether a weak ETag (`W/"..."`) can match. The gateway issues only strong ETags, but a compressing proxy turns them
+/// into weak ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Comparison {
     Strong,
     Weak,
 }
 
-/// The ETags in a list. Like AWS, it takes them without quotes, too.
+/// Parses a comma-separated list of ETags. As in AWS, the quotes around an ETag are optional.
 fn etags_in(list: &str, comparison: Comparison) -> ETags {
-    // A header may come twice.
+    // A repeated header is joined with commas, so `*,*` also means any ETag.
     if list.split(',').all(|entry| entry.trim() == "*") {
         return ETags::Any;
     }
@@ -42,9 +43,9 @@ fn etags_in(list: &str, comparison: Comparison) -> ETags {
     ETags::OneOf(etags.collect())
 }
 
-/// A date in one of the three forms of HTTP, in Unix seconds.
+/// Parses a date in any of the three HTTP formats, and returns it in Unix seconds.
 fn seconds_in(date: &str) -> Option<i64> {
-    // Only s3s takes years before 1970, and only httpdate the two old forms.
+    // Both parsers are needed: only s3s accepts years before 1970, and only httpdate accepts the two obsolete formats.
     let time = Timestamp::parse(TimestampFormat::HttpDate, date).ok();
     time.or_else(|| Some(httpdate::parse_http_date(date).ok()?.into()))
         .map(seconds)
@@ -54,22 +55,23 @@ pub(crate) fn seconds(time: Timestamp) -> i64 {
     OffsetDateTime::from(time).unix_timestamp()
 }
 
-/// Whether `Last-Modified` is in the future. The object was then stored while a clock was ahead, and later versions have earlier dates.
+/// Returns whether the object's `Last-Modified` is in the future. Such an object was stored while a clock was fast, so
+/// a later version can have an earlier date.
 fn is_ahead(object: &Object) -> bool {
     seconds(last_modified(&object.node)) > now_ms() / 1000
 }
 
-/// The header `If-Match`.
+/// Parses the `If-Match` header.
 pub(crate) fn if_match(headers: &HeaderMap) -> Option<ETags> {
     text_of(headers, "if-match").map(|list| etags_in(&list, Comparison::Strong))
 }
 
-/// The header `If-None-Match`.
+/// Parses the `If-None-Match` header.
 pub(crate) fn if_none_match(headers: &HeaderMap) -> Option<ETags> {
     text_of(headers, "if-none-match").map(|list| etags_in(&list, Comparison::Weak))
 }
 
-/// What a write expects at its key.
+/// Returns the precondition that the headers of a write place on the existing object.
 pub(crate) fn expected_by(headers: &HeaderMap) -> Expected {
     match (if_match(headers), if_none_match(headers)) {
         (None, None) => Expected::Anything,
@@ -78,14 +80,18 @@ pub(crate) fn expected_by(headers: &HeaderMap) -> Expected {
     }
 }
 
-/// Whether the client lacks this version of the object. `prefix`: what comes before `if-` in the names of the headers. ETags
-/// count more than dates, and a date that is not valid is ignored.
+/// Evaluates the conditional headers of a request. Returns `false` if the client already has this version of the
+/// object.
+///
+/// `prefix` is the text before `if-` in the header names, such as `x-amz-copy-source-`. ETags take precedence over
+/// dates, and an invalid date is ignored.
 ///
 /// # Errors
-/// `PreconditionFailed`
+/// Fails with `PreconditionFailed` if `If-Match` or `If-Unmodified-Since` does not hold.
 pub(crate) fn is_modified(headers: &HeaderMap, prefix: &str, object: &Object) -> S3Result<bool> {
     let text = |name: &str| text_of(headers, &format!("{prefix}{name}"));
-    // While the stamps are ahead of the clock, all versions have the same date.
+    // While the cluster's timestamps are ahead of the clock, all new versions get the same date. An equal date then
+    // does not prove that the object is unchanged, so add a second.
     let modified = seconds(last_modified(&object.node));
     let latest = modified + i64::from(modified > (now_ms() + MAX_CLOCK_SKEW_MS) / 1000);
     let is_later_than = |date: String| Some(latest > seconds_in(&date)?);
@@ -104,9 +110,11 @@ pub(crate) fn is_modified(headers: &HeaderMap, prefix: &str, object: &Object) ->
     })
 }
 
-/// Checks the conditions for the source of a copy, or for one end of a rename. `prefix`: as in [`is_modified`].
+/// Checks the conditional headers for the source of a copy, or for the source or target of a rename. [`is_modified`]
+/// explains `prefix`.
 pub(crate) fn check_all(headers: &HeaderMap, prefix: &str, object: &Object) -> S3Result<()> {
-    // No standard says to ignore these dates.
+    // HTTP requires ignoring an invalid date in a read. No standard requires that for these requests, so reject the
+    // date.
     for name in ["if-modified-since", "if-unmodified-since"] {
         if text_of(headers, &format!("{prefix}{name}")).is_some_and(|date| seconds_in(&date).is_none()) {
             return Err(s3_error!(InvalidArgument, "{prefix}{name} is not a date of HTTP"));
@@ -118,8 +126,8 @@ pub(crate) fn check_all(headers: &HeaderMap, prefix: &str, object: &Object) -> S
     }
 }
 
-/// The range that a read gets. `None`: the whole object, also if the header is not one valid range of bytes, or if
-/// `If-Range` names another version.
+/// Returns the byte range to send. Returns `None` for the whole object: when the `Range` header is missing or is not a
+/// single valid byte range, or when `If-Range` names another version.
 pub(crate) fn range_of(headers: &HeaderMap, object: &Object) -> Option<Range> {
     let range = range_in(&text_of(headers, "range")?)?;
     let is_this_version = |validator: String| match seconds_in(&validator) {
@@ -131,7 +139,7 @@ pub(crate) fn range_of(headers: &HeaderMap, object: &Object) -> Option<Range> {
         .then_some(range)
 }
 
-/// The bytes that a request will get, if that is known before the object is found.
+/// Returns the byte range that a request will read, if that is known before the object is looked up.
 pub(crate) fn expected_range(headers: &HeaderMap) -> Option<ByteRange> {
     let range = text_of(headers, "range").filter(|_| !headers.contains_key("if-range"))?;
     let (offset, length) = match range_in(&range)? {
@@ -148,7 +156,7 @@ fn range_in(header: &str) -> Option<Range> {
     let (_, ranges) = header
         .split_once('=')
         .filter(|(unit, _)| unit.eq_ignore_ascii_case("bytes"))?;
-    // A number that is too large is valid, and behind the end.
+    // A number that overflows `u64` is still valid. It means a position beyond the end of the object.
     let number = |digits: &str| {
         let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
         is_number.then(|| digits.parse().unwrap_or(u64::MAX))

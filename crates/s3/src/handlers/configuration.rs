@@ -1,4 +1,5 @@
-//! The CORS rules and the lifecycle rules of buckets, and the settings that no bucket has.
+//! The handlers for the CORS rules and the lifecycle rules of buckets, and for bucket settings that MinFS does not
+//! support.
 
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
@@ -15,13 +16,15 @@ use crate::store::settings::{Cors, bucket_attributes};
 
 const MAX_CORS_RULES: usize = 100;
 
-/// Turns a configuration of s3s into that of the store, or back. Their fields have the same names.
+/// Converts a configuration between its s3s type and its type in `store`. The conversion goes through JSON, because
+/// both types use the same field names.
 pub(crate) fn translated<T: DeserializeOwned>(from: impl Serialize) -> S3Result<T> {
     let translated = serde_json::to_value(from).and_then(serde_json::from_value);
     translated.map_err(|why| s3_error!(MalformedXML, "the configuration is not understood: {why}"))
 }
 
-/// Settings that no bucket has. Programs ask for them before they begin, and take these errors of AWS for an answer.
+/// Defines the GET handlers for unsupported bucket settings. Clients query these settings before they start their work,
+/// and understand AWS's "not found" errors to mean that the setting is off.
 macro_rules! never_set {
     ($($name:ident: $input:ident => $output:ident, $code:literal;)*) => {
         $(
@@ -132,7 +135,7 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
         .iter_mut()
         .filter_map(|rule| rule.expiration.as_mut()?.date.as_mut())
     {
-        // s3s writes the local time of a date as if it were UTC.
+        // Convert to UTC first, because s3s would serialize the local time of the date and label it as UTC.
         let utc = OffsetDateTime::from(date.clone()).checked_to_offset(UtcOffset::UTC);
         *date = utc
             .ok_or_else(|| s3_error!(InvalidArgument, "a Date is out of range"))?

@@ -1,4 +1,4 @@
-//! Content that a client sends: its length, its time limit and its checksums.
+//! Receives the content that a client uploads, and enforces its maximum length, its timeout and its checksums.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,20 +25,21 @@ use crate::handlers::fields::text_of;
 use crate::store::checksums::{StoredChecksum, Summing};
 use crate::store::write::{Content, MAX_PUT};
 
-/// What the client says about the content, in headers before or behind it.
+/// The checksums that the client declares for the content, in headers or in trailing headers.
 pub(crate) struct Announced {
-    /// In Base64.
+    /// The value of `Content-MD5`, in Base64.
     md5: Option<String>,
-    /// Each with its value, if that comes before the content.
+    /// The checksums being computed, each with its expected value if the client sent that before the content.
     checksums: Vec<(Summing, Option<String>)>,
-    /// What comes behind the content.
+    /// The trailing headers, which can contain the remaining expected values.
     trailer: Option<Trailers>,
 }
 
 impl Announced {
     pub(crate) fn new(headers: &HeaderMap, trailer: Option<Trailers>) -> Self {
         let mut checksums: Vec<(Summing, Option<String>)> = Vec::new();
-        // Some clients name the algorithm, and send the value as well.
+        // Some clients name the algorithm in one header and send its value in another. Compute each algorithm only
+        // once.
         let mut add = |algorithm: &str, value: Option<String>| {
             let is_known = |(known, _): &&mut (Summing, _)| known.algorithm().eq_ignore_ascii_case(algorithm);
             match checksums.iter_mut().find(is_known) {
@@ -64,7 +65,8 @@ impl Announced {
         }
     }
 
-    /// For a request whose other checksums are not about its body.
+    /// Drops all checksums except `Content-MD5`. This is for requests whose other checksums describe the object instead
+    /// of the request body.
     pub(crate) fn only_md5(self) -> Self {
         Self {
             checksums: Vec::new(),
@@ -72,7 +74,7 @@ impl Announced {
         }
     }
 
-    /// Verifies the checksums of a body that is not content.
+    /// Verifies the checksums of a body that is completely in memory, such as an XML document.
     pub(crate) fn verify_whole(mut self, body: &[u8]) -> S3Result<()> {
         self.add(body);
         self.verify(&hex(&Md5::digest(body))).map(drop)
@@ -84,7 +86,8 @@ impl Announced {
         }
     }
 
-    /// Compares the checksums of what has arrived with those that the client sent. Returns the one to keep.
+    /// Compares the checksums of the received content with the values that the client sent. Returns the checksum to
+    /// store with the object.
     fn verify(self, arrived_md5: &str) -> S3Result<Option<StoredChecksum>> {
         let Announced {
             md5,
@@ -121,7 +124,8 @@ impl Announced {
     }
 }
 
-/// Reads the rest of a body, behind what has arrived of it. `None`: it has more than `most` bytes.
+/// Reads the rest of a body, and appends it to the bytes already in `whole`. Returns `None` if the total exceeds `most`
+/// bytes.
 ///
 /// # Errors
 /// `RequestTimeout`: the client makes no progress for `stall`.
@@ -152,8 +156,8 @@ pub(crate) async fn whole_body(
     Ok(Some(whole))
 }
 
-/// The length of the content, when all transfer encodings are removed. `announced`: the header `Content-Length`, which programs
-/// leave out when they send content in chunks.
+/// Returns the length of the content without any transfer encoding. `announced` is the `Content-Length` header, which
+/// clients omit when they send the content in chunks.
 fn length_of(announced: Option<i64>, content: Option<&StreamingBlob>) -> Option<u64> {
     let of_chunks = || content.map_or(Some(0), |content| content.remaining_length().exact());
     match announced {
@@ -169,34 +173,36 @@ fn too_large() -> S3Error {
     )
 }
 
-/// So many bytes count as progress.
+/// The number of bytes that a client must send to reset the stall timeout.
 const PROGRESS: usize = 64 << 10;
 
-/// The time for progress has so many steps. While memory is short, a client has only one.
+/// The stall timeout is divided into this many steps. While memory is short, a stalled upload fails after the first
+/// step.
 const STEPS: u32 = 6;
 
-/// Content that arrives from a client. It ends with an error when the client makes no progress for `stall`. It holds memory
-/// for a whole block, so it ends earlier if others wait for memory.
+/// The stream of content that a client uploads. The stream fails when the client makes no progress for `stall`. An
+/// upload holds the memory for a whole block, so a stalled upload fails sooner if other requests are waiting for
+/// memory.
 pub(crate) struct Arriving {
     blob: StreamingBlob,
-    /// In bytes: what the client has announced, and what has arrived.
+    /// The length that the client has announced, in bytes. `total` counts the bytes received so far.
     size: Option<u64>,
     total: u64,
     announced: Announced,
     stall: Duration,
     files: Arc<Files>,
-    /// Since the last progress: the bytes that came, and how long the gateway has waited for them.
+    /// The bytes received since the stall timeout was last reset. `waited` is the time spent waiting for those bytes.
     arrived: usize,
     waited: Duration,
-    /// Since when the gateway waits, and when it checks again.
+    /// The start of the current wait for the client, and the timer for the next check.
     waiting: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
 impl Arriving {
-    /// `length`: the header `Content-Length`.
+    /// Wraps the body of an upload. `length` is the value of the `Content-Length` header.
     ///
     /// # Errors
-    /// `EntityTooLarge`
+    /// Fails with `EntityTooLarge` if the announced length exceeds `MAX_PUT`.
     pub(crate) fn new(
         call: &Call,
         blob: Option<StreamingBlob>,
@@ -220,7 +226,7 @@ impl Arriving {
         })
     }
 
-    /// Waits for the client. Is ready when the client is too slow.
+    /// Polls the stall timeout while no content arrives. Returns `Ready` when the client has been too slow.
     fn poll_too_slow(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let step = self.stall / STEPS;
         while self.waited < self.stall && (self.waited < step || !self.files.is_short_of_memory()) {
@@ -284,7 +290,8 @@ impl Stream for Arriving {
     }
 }
 
-/// What is wrong with a body. s3s keeps these errors to itself, except for their texts.
+/// Converts an error from reading a request body into an S3 error. The error types of s3s are private, so this function
+/// matches on their text.
 pub(crate) fn of_body(failure: &StdError) -> S3Error {
     let why = failure.to_string();
     if why.contains("Sha256Mismatch") {

@@ -1,4 +1,4 @@
-//! Copies objects, and ranges of them into parts.
+//! The handlers for `CopyObject` and `UploadPartCopy`.
 
 use std::time::SystemTime;
 
@@ -32,8 +32,8 @@ fn source_of(source: &CopySource) -> S3Result<(&str, &str, Option<&str>)> {
     }
 }
 
-/// Finds the source of a copy, and checks the conditions for it. Also returns the right that a policy gives for it, and the id of
-/// its version, if it has one.
+/// Finds the source of a copy, and checks its conditional headers. Returns the rights that a bucket policy grants for
+/// reading the source, the source object, and its version id if it has one.
 async fn source(
     asker: &Asker,
     source: &CopySource,
@@ -47,7 +47,8 @@ async fn source(
         .object(&[Action::GetObject], key, version, what)
         .await
     {
-        // Not as for a read: the method is about the target.
+        // A read of a delete marker fails with `MethodNotAllowed`. That error would mislead here, because the HTTP
+        // method of a copy applies to the target.
         Err(failure) if *failure.code() == S3ErrorCode::MethodNotAllowed => {
             let id = version.unwrap_or_default();
             return Err(s3_error!(
@@ -67,7 +68,8 @@ async fn source(
     Ok((call.session.by_policy, object, version))
 }
 
-/// Whether a directive says that the copy gets what the request has, not what the source has.
+/// Parses a metadata or tagging directive. Returns `true` if the copy takes its values from the request, and `false` if
+/// it takes them from the source.
 fn is_replaced(what: &str, directive: Option<&str>) -> S3Result<bool> {
     match directive {
         None | Some("COPY") => Ok(false),
@@ -76,7 +78,8 @@ fn is_replaced(what: &str, directive: Option<&str>) -> S3Result<bool> {
     }
 }
 
-/// What is stored with a copy. `sent`: what the request says.
+/// Returns the attributes to store with a copy, by combining the source's attributes with the attributes `sent` in the
+/// request.
 fn attributes_of_copy(
     input: &CopyObjectInput,
     mut sent: Attributes,
@@ -91,7 +94,8 @@ fn attributes_of_copy(
         input.tagging_directive.as_ref().map(TaggingDirective::as_str),
     )?;
     if !has_new_metadata {
-        // They are not metadata, so the directive is not about them.
+        // The `x-amz-*` headers, such as the storage class, are not metadata. They apply regardless of the metadata
+        // directive.
         sent.headers.retain(|name, _| name.starts_with("x-amz-"));
     }
     let is_same = source_of(&input.copy_source)? == (&input.bucket, &input.key, None);

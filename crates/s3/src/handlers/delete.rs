@@ -17,11 +17,13 @@ use crate::store::conditions::ETags;
 use crate::store::delete::{self, Deleted, Deletion};
 use crate::store::session::ByPolicy;
 
-/// The most objects of one request, as in AWS.
+/// The maximum number of objects in one `DeleteObjects` request, as in AWS.
 const MAX_DELETED: usize = 1000;
 
-/// Allows a deletion. Clients ask to bypass a retention as a matter of course, so without that right it goes on as a plain one.
-/// `administers`: the user's own right, once it is known.
+/// Authorizes a deletion. Clients routinely ask to bypass governance retention, so a user without that right is not
+/// refused: the deletion proceeds without the bypass.
+///
+/// `administers` caches whether the user's own rights include administering the bucket.
 async fn allow(
     bucket: &InBucket<'_>,
     deletion: &mut Deletion,
@@ -35,7 +37,8 @@ async fn allow(
             (Verdict::Deny, _) => false,
             (Verdict::Allow, _) => true,
             (Verdict::Silent, _) if call.session.by_policy.is_empty() => true,
-            // The right that the policy gives for a version would be enough for this, too.
+            // The right that the policy grants for deleting a version would also let the bypass succeed in the
+            // MetaServers. So check the user's own right here.
             (Verdict::Silent, Some(known)) => known,
             (Verdict::Silent, None) => *administers.insert(bucket.is_administered().await?),
         };
@@ -112,14 +115,14 @@ pub(crate) async fn delete_objects(
     }))
 }
 
-/// Deletes those that are allowed. The result of each is at its position.
+/// Authorizes and performs each deletion. Returns the results in the order of `deletions`.
 async fn delete_each(
     asker: &Asker,
     name: &str,
     deletions: Vec<Deletion>,
 ) -> S3Result<Vec<S3Result<Deleted>>> {
     let bucket = asker.in_bucket(name).await?;
-    // Those that get the same rights go together.
+    // Deletions that get the same rights from the policy are performed as one batch.
     let mut groups: BTreeMap<ByPolicy, (Call, Vec<usize>, Vec<Deletion>)> = BTreeMap::new();
     let (mut results, mut administers) = (BTreeMap::new(), None);
     for (position, mut deletion) in deletions.into_iter().enumerate() {

@@ -19,14 +19,15 @@ use crate::store::{access, buckets};
 const SSE: &str = "x-amz-server-side-encryption";
 const AES256: &str = "AES256";
 
-/// s3s does not know `BlockedEncryptionTypes`. They go around it in this header, with commas. It never reaches a client.
+/// An internal header that carries `BlockedEncryptionTypes` as a comma-separated list, because s3s does not know that
+/// XML element. The header is never sent to a client.
 pub(crate) const BLOCKED_TYPES: &str = "minfs-blocked-encryption-types";
 
 fn no_kms() -> S3Error {
     not_implemented("SSE-KMS: use SSE-S3 (AES256) or SSE-C")
 }
 
-/// Fails unless `algorithm` is that of SSE-S3.
+/// Fails unless `algorithm` is `AES256`, the algorithm of SSE-S3.
 fn check_algorithm(algorithm: &str) -> S3Result<()> {
     match algorithm {
         AES256 => Ok(()),
@@ -38,10 +39,10 @@ fn check_algorithm(algorithm: &str) -> S3Result<()> {
     }
 }
 
-/// Fails unless all that the cluster stores is encrypted.
+/// Fails unless the cluster requires encryption at rest, which is how MinFS provides SSE-S3.
 async fn check_rule(call: &Call, bucket: &str) -> S3Result<()> {
     if !call.session.bucket(bucket).await?.requires_encryption {
-        // The rule may be a moment old.
+        // The requirement may have been switched on after the bucket's settings were cached, so read them again.
         call.session.store.forget_bucket(bucket);
         if !call.session.bucket(bucket).await?.requires_encryption {
             return Err(s3_error!(
@@ -53,7 +54,7 @@ async fn check_rule(call: &Call, bucket: &str) -> S3Result<()> {
     Ok(())
 }
 
-/// The customer's key in the headers that begin with `prefix`.
+/// Parses and validates the SSE-C key in the headers whose names begin with `prefix`.
 fn key_behind(prefix: &str, headers: &HeaderMap, is_tls: bool) -> S3Result<Option<CustomerKey>> {
     let name = |end: &str| format!("{prefix}-server-side-encryption-customer-{end}");
     let (algorithm, key, md5) = match ["algorithm", "key", "key-md5"].map(|end| text_of(headers, &name(end)))
@@ -99,7 +100,7 @@ fn md5_of(key: &CustomerKey) -> String {
     BASE64_STANDARD.encode(Md5::digest(key.0))
 }
 
-/// The key of the object that a request reads.
+/// Returns the SSE-C key that a read request supplies, if any.
 pub(crate) fn key_to_read(headers: &HeaderMap, is_tls: bool) -> S3Result<Option<CustomerKey>> {
     match text_of(headers, SSE) {
         Some(_) => Err(s3_error!(InvalidArgument, "a read cannot have the header {SSE}")),
@@ -107,12 +108,13 @@ pub(crate) fn key_to_read(headers: &HeaderMap, is_tls: bool) -> S3Result<Option<
     }
 }
 
-/// The key of the source of a copy.
+/// Returns the SSE-C key that a copy request supplies for its source, if any.
 pub(crate) fn key_of_source(call: &Call, headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
     key_behind("x-amz-copy-source", headers, call.is_tls)
 }
 
-/// Checks that a write gets the encryption that it asks for. Returns the customer's key.
+/// Checks that the gateway can provide the encryption that a write requests. Returns the SSE-C key, if the request has
+/// one.
 pub(crate) async fn key_to_write(
     call: &Call,
     bucket: &str,
@@ -169,7 +171,8 @@ pub(crate) async fn encryption_headers(call: &Call, bucket: &str, key: Option<&C
         .await
         .is_ok_and(|settings| settings.requires_encryption)
     {
-        // A write is done by now, so it must not fail for this.
+        // An error from reading the bucket's settings is ignored above: a write has already succeeded at this point,
+        // and must not fail because of a header.
         headers.insert(SSE, algorithm);
     }
     headers
@@ -180,7 +183,7 @@ pub(crate) async fn get_bucket_encryption(
     request: S3Request<GetBucketEncryptionInput>,
 ) -> S3Result<S3Response<GetBucketEncryptionOutput>> {
     let settings = buckets::settings_of(&call.session, &request.input.bucket).await?;
-    // The rule may have ended.
+    // Report the default encryption only while the cluster still requires encryption at rest.
     let configured = settings.access.stored.encryption.map(|it| Encryption {
         has_default: it.has_default && settings.requires_encryption,
         ..it
@@ -255,7 +258,7 @@ pub(crate) async fn put_bucket_encryption(
         stored.encryption = Some(Encryption {
             has_default: rule.apply_server_side_encryption_by_default.is_some(),
             bucket_key: rule.bucket_key_enabled,
-            // Older programs do not know this setting.
+            // Older clients do not know `BlockedEncryptionTypes`, so keep the stored value if the request omits it.
             allows_sse_c: allows_sse_c.or(stored.encryption.and_then(|it| it.allows_sse_c)),
         });
         Ok::<_, S3Error>(())

@@ -1,4 +1,5 @@
-//! Errors as S3 programs expect them. Their libraries decide by the code whether they try again.
+//! Converts errors into the S3 errors that clients expect. The choice of the error code matters, because SDKs use it to
+//! decide whether to retry.
 
 use std::fmt::Display;
 
@@ -9,19 +10,19 @@ use s3s::{S3Error, S3ErrorCode, s3_error};
 
 use crate::store::error::StoreError;
 
-/// An error with a message for people.
+/// Creates an S3 error with a human-readable message.
 pub(crate) fn error(code: S3ErrorCode, message: impl Display) -> S3Error {
     S3Error::with_message(code, message.to_string())
 }
 
-/// An error of AWS that s3s does not know.
+/// Creates an error with an AWS error code that s3s does not define.
 pub(crate) fn custom_error(code: &'static str, status: StatusCode, message: impl Display) -> S3Error {
     let mut custom = error(S3ErrorCode::Custom(code.into()), message);
     custom.set_status_code(status);
     custom
 }
 
-/// What S3 has and this gateway has not. `docs/reference/s3.md` has the reasons.
+/// Returns the error for an S3 feature that this gateway does not support. `docs/reference/s3.md` gives the reasons.
 pub(crate) fn not_implemented(what: &str) -> S3Error {
     s3_error!(NotImplemented, "MinFS has no {what}")
 }
@@ -63,7 +64,7 @@ impl From<StoreError> for S3Error {
     }
 }
 
-/// What an answer says of a delete marker that is there instead of an object.
+/// Returns the response headers that tell the client that it has hit a delete marker instead of an object.
 fn headers_of_marker(id: &str) -> HeaderMap {
     let headers = [("x-amz-delete-marker", "true"), ("x-amz-version-id", id)];
     let headers = headers.into_iter().filter_map(|(name, value)| {
@@ -73,7 +74,8 @@ fn headers_of_marker(id: &str) -> HeaderMap {
     headers.collect()
 }
 
-/// An answer of the MetaServers that the store has no word for. What cannot succeed when it is repeated is never a 5xx.
+/// Converts an error of the MetaServers for which `StoreError` has no specific variant. An error that a retry cannot
+/// fix must never become a 5xx status.
 fn of_client(failure: Error) -> S3Error {
     let code = match failure.reason() {
         Some(Reason::PermissionDenied | Reason::ObjectLocked) => S3ErrorCode::AccessDenied,
@@ -92,7 +94,8 @@ fn of_client(failure: Error) -> S3Error {
             | Reason::NotSupported
             | Reason::TooManyLinks,
         ) => S3ErrorCode::InvalidRequest,
-        // The state of the cluster: too few DataServers, for example. That may be over soon.
+        // The remaining reasons describe the condition of the cluster, such as too few DataServers. A retry may succeed
+        // soon.
         Some(_) => S3ErrorCode::ServiceUnavailable,
         None => match &failure {
             Error::OutcomeUnknown(_) => S3ErrorCode::ServiceUnavailable,
@@ -107,7 +110,7 @@ fn of_client(failure: Error) -> S3Error {
     error(code, failure)
 }
 
-/// Why content could not be read or written.
+/// Converts an error from reading or writing content into an S3 error.
 fn of_transfer(failure: TransferError) -> S3Error {
     match failure {
         TransferError::Meta(failure) => of_client(failure),
@@ -119,7 +122,8 @@ fn of_transfer(failure: TransferError) -> S3Error {
     }
 }
 
-/// The error of a transfer, and of the content that arrives for it.
+/// The common error type of an upload. The failure can come from the transfer to the cluster, or from receiving the
+/// client's content.
 #[derive(Debug)]
 pub(crate) struct Failed(pub(crate) S3Error);
 

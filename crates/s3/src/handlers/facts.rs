@@ -1,4 +1,4 @@
-//! The values that the condition keys of a policy have for a request.
+//! Supplies the values of a policy's condition keys, such as `aws:SourceIp`, for a request.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,24 +14,25 @@ use crate::store::conditions::ETags;
 /// Where a request comes from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
-    /// `None`: a trusted proxy has named something that is no address.
+    /// The client's IP address. `None` if a trusted proxy has forwarded a value that is not an IP address.
     pub(crate) address: Option<IpAddr>,
     pub(crate) is_encrypted: bool,
 }
 
-/// A request as conditions see it.
+/// The properties of a request that the conditions of a policy can test.
 pub(crate) struct Facts {
-    /// As in the API reference of S3.
+    /// The name of the operation in the S3 API reference, such as `PutObject`.
     pub(crate) operation: &'static str,
     pub(crate) peer: Peer,
     /// The values of `s3:authType` and `s3:signatureversion`.
     pub(crate) signature: Option<(&'static str, &'static str)>,
     pub(crate) uri: Uri,
-    /// A handler adds what the body has in their place.
+    /// The request headers. If a request carries a value such as tags in its body, the handler adds the equivalent
+    /// header here.
     pub(crate) headers: HeaderMap,
 }
 
-/// Whether the key is about what a new object gets.
+/// Returns whether a condition key tests a property of a new object, such as its ACL, tags or retention.
 fn describes_object(key: &Key) -> bool {
     match key {
         Key::Header(name) => {
@@ -43,7 +44,7 @@ fn describes_object(key: &Key) -> bool {
 }
 
 impl Facts {
-    /// The request gives an object these tags.
+    /// Records the tags that the request sets on an object, so that conditions can test them.
     pub(crate) fn set_tags(&mut self, tags: &BTreeMap<String, String>) {
         let header = form_urlencoded::Serializer::new(String::new())
             .extend_pairs(tags)
@@ -53,7 +54,8 @@ impl Facts {
         }
     }
 
-    /// `tags`: those of the object that the request is about.
+    /// Returns the value of the condition key `key`. `tags` are the tags of the existing object that the request
+    /// addresses.
     pub(crate) fn of(&self, key: &Key, user: Option<&str>, tags: Option<&BTreeMap<String, String>>) -> Fact {
         let is_part = ["UploadPart", "UploadPartCopy"].contains(&self.operation);
         let creates = !is_part && self.operation != "CreateMultipartUpload";
@@ -72,13 +74,14 @@ impl Facts {
             {
                 Fact::of((if_none_match(&self.headers) == Some(ETags::Any)).then_some("*"))
             }
-            // One object has many spellings.
+            // The same source can be written in several ways, so normalize it before the comparison.
             Key::Header(name @ "x-amz-copy-source") => Fact::of(text_of(&self.headers, name).map(|source| {
                 let source = percent_encoding::percent_decode_str(&source).decode_utf8_lossy();
                 source.strip_prefix('/').unwrap_or(&source).to_owned()
             })),
             Key::Header(name) => Fact::of(text_of(&self.headers, name)),
-            // Other reads ignore these parameters.
+            // Only listings use these parameters. Other operations ignore them, so there they must not satisfy a
+            // condition.
             Key::Parameter(name) if *name != "versionId" && !self.operation.starts_with("List") => {
                 Fact::Values(Vec::new())
             }

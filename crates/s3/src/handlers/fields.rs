@@ -1,4 +1,4 @@
-//! Fields that many requests and answers have.
+//! Helpers for the fields and headers that many requests and responses share.
 
 use http::{HeaderMap, Uri};
 use minfs_client::files::time_of;
@@ -9,10 +9,10 @@ use s3s::{S3Result, s3_error};
 
 use crate::store::objects::last_modified_ms;
 
-/// The most objects of one answer, as in AWS.
+/// The maximum number of objects in one page of a listing, as in AWS.
 const MAX_KEYS: i32 = 1000;
 
-/// What `encoding-type=url` leaves as it is.
+/// The characters that `encoding-type=url` percent-encodes: all except letters, digits and the ones removed here.
 const ENCODED: AsciiSet = NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -20,7 +20,7 @@ const ENCODED: AsciiSet = NON_ALPHANUMERIC
     .remove(b'~')
     .remove(b'/');
 
-/// The number of objects that a request wants.
+/// Returns the page size of a listing: the requested number of entries, limited to `MAX_KEYS`.
 ///
 /// # Errors
 /// `InvalidArgument` for a negative number.
@@ -39,7 +39,8 @@ pub(crate) fn parameters_of(uri: &Uri) -> form_urlencoded::Parse<'_> {
     form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
 }
 
-/// The value of a header. Several lines are one list (RFC 9110, section 5.3). `None`: it is missing or empty.
+/// Returns the value of a header, or `None` if it is missing or empty. The values of a repeated header are joined with
+/// commas (RFC 9110, section 5.3).
 pub(crate) fn text_of(headers: &HeaderMap, name: &str) -> Option<String> {
     let lines = headers.get_all(name).iter().filter(|line| !line.is_empty());
     let lines: Vec<_> = lines
@@ -48,20 +49,20 @@ pub(crate) fn text_of(headers: &HeaderMap, name: &str) -> Option<String> {
     (!lines.is_empty()).then(|| lines.join(","))
 }
 
-/// A key as it is in a URL.
+/// Percent-encodes a key for use in a URL.
 pub(crate) fn url_encoded(text: &str) -> String {
     utf8_percent_encode(text, &ENCODED).to_string()
 }
 
-/// Whether XML 1.0 lacks this character. It cannot be escaped either.
+/// Returns whether XML 1.0 forbids this character, even in escaped form.
 pub(crate) fn is_forbidden_in_xml(c: char) -> bool {
     c < ' ' && !matches!(c, '\t' | '\n' | '\r') || matches!(c, '\u{fffe}' | '\u{ffff}')
 }
 
-/// Begins a marker that has its key in percent-encoding.
+/// The prefix of a pagination marker whose key is percent-encoded.
 const ESCAPED_MARKER: &str = "\u{fffd}%";
 
-/// The key behind which a page begins. See [`Encoding::marker`].
+/// Decodes a pagination marker into the key after which the page begins. This reverses [`Encoding::marker`].
 pub(crate) fn key_of_marker(marker: Option<&String>) -> Option<String> {
     Some(match marker?.strip_prefix(ESCAPED_MARKER) {
         Some(escaped) => percent_decode_str(escaped).decode_utf8_lossy().into_owned(),
@@ -69,7 +70,7 @@ pub(crate) fn key_of_marker(marker: Option<&String>) -> Option<String> {
     })
 }
 
-/// Texts as the client wants them.
+/// Whether the client has asked for percent-encoded keys in a listing (`encoding-type=url`).
 #[derive(Clone, Copy)]
 pub(crate) struct Encoding(bool);
 
@@ -82,7 +83,9 @@ impl Encoding {
         }
     }
 
-    /// The marker for the page behind `key`. XML replaces some characters, and the next page would leave out keys then.
+    /// Returns the pagination marker for the page after `key`. A key with characters that XML forbids is
+    /// percent-encoded. Otherwise those characters would be replaced in the response, and the next page would skip
+    /// keys.
     pub(crate) fn marker(self, key: String) -> String {
         self.of(
             match key.starts_with(ESCAPED_MARKER) || !self.0 && key.contains(is_forbidden_in_xml) {
@@ -100,7 +103,7 @@ impl Encoding {
     }
 }
 
-/// A user as the owner of something.
+/// Returns the `Owner` element of a response for the user `name`.
 pub(crate) fn owner(name: &str) -> Owner {
     Owner {
         display_name: Some(name.to_owned()),
@@ -119,12 +122,12 @@ pub(crate) fn tags_in(headers: &HeaderMap) -> Vec<(String, String)> {
     form_urlencoded::parse(header.as_bytes()).into_owned().collect()
 }
 
-/// When an object, a version or a part was stored.
+/// Returns the time at which an object, a version or a part was stored.
 pub(crate) fn last_modified(node: &Node) -> Timestamp {
     time_of(last_modified_ms(node)).into()
 }
 
-/// When the change with this stamp was made.
+/// Returns the time of the change with this stamp.
 pub(crate) fn time_of_change(stamp: u64) -> Timestamp {
     time_of(Moment::of_change(stamp).unix_ms()).into()
 }

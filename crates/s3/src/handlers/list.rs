@@ -1,4 +1,4 @@
-//! Lists objects.
+//! The handlers for `ListObjects` and `ListObjectsV2`. `store::list` explains how a listing works.
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -34,7 +34,7 @@ fn position_of(token: &str) -> S3Result<Position> {
     }
 }
 
-/// Objects and common prefixes.
+/// One page of a listing: its objects, its common prefixes, and the position of the next page.
 struct Listed {
     objects: Vec<Object>,
     prefixes: Vec<CommonPrefix>,
@@ -144,7 +144,7 @@ pub(crate) async fn list_objects_v2(
         prefix: Some(encoding.of(wanted.prefix)),
         max_keys: Some(wanted.limit),
         key_count: i32::try_from(count).ok(),
-        // s3s takes an empty parameter for a missing one.
+        // Echo the token from the raw query, because s3s treats an empty parameter as missing.
         continuation_token: parameters_of(&request.uri)
             .find_map(|(name, token)| (name == "continuation-token").then(|| token.into_owned())),
         is_truncated: Some(listed.next.is_some()),

@@ -1,4 +1,4 @@
-//! Object lock: the default of a bucket, retentions and legal holds.
+//! The handlers for object lock: the default retention of a bucket, and the retention and legal hold of an object.
 
 use http::{HeaderMap, HeaderValue, StatusCode};
 use minfs_client::files::time_of;
@@ -53,7 +53,8 @@ fn status_of(is_on: bool) -> &'static str {
     if is_on { "ON" } else { "OFF" }
 }
 
-/// As [`Lock::retention`] has it.
+/// Converts a retention to the pair in [`Lock::retention`]: the mode, and the end in Unix milliseconds. Fails unless
+/// the end is in the future.
 fn retention(mode: RetentionMode, until: Timestamp) -> S3Result<(i32, i64)> {
     let until_ms = OffsetDateTime::from(until).unix_timestamp_nanos() / 1_000_000;
     match i64::try_from(until_ms) {
@@ -62,7 +63,7 @@ fn retention(mode: RetentionMode, until: Timestamp) -> S3Result<(i32, i64)> {
     }
 }
 
-/// The lock that the headers of a request want for a new object.
+/// Parses the retention and the legal hold that the request headers specify for a new object.
 pub(crate) fn lock_in(headers: &HeaderMap) -> S3Result<Lock> {
     let retention = match (text_of(headers, MODE), text_of(headers, UNTIL)) {
         (None, None) => None,
@@ -91,7 +92,7 @@ fn headers_with(retention: Option<(&str, Timestamp)>, hold: Option<bool>) -> Hea
     let mut values = Vec::from_iter(hold.map(|is_on| (HOLD, status_of(is_on).as_bytes().to_vec())));
     if let Some((mode, until)) = retention {
         let mut date = Vec::new();
-        // s3s writes the local time of a date as if it were UTC.
+        // Convert to UTC first, because s3s would format the local time of the date and label it as UTC.
         let utc = OffsetDateTime::from(until).checked_to_offset(time::UtcOffset::UTC);
         if utc.is_some_and(|utc| {
             Timestamp::from(utc)
@@ -110,7 +111,7 @@ fn headers_with(retention: Option<(&str, Timestamp)>, hold: Option<bool>) -> Hea
     values.into_iter().filter_map(header).collect()
 }
 
-/// What the answer to a read says about the lock of an object.
+/// Returns the response headers that report the retention and the legal hold of an object.
 pub(crate) fn lock_headers(object: &Object) -> HeaderMap {
     headers_with(
         retention_of(object),
@@ -194,7 +195,7 @@ pub(crate) async fn put_object_lock_configuration(
     Ok(S3Response::new(PutObjectLockConfigurationOutput::default()))
 }
 
-/// Finds a version in a bucket with object lock.
+/// Finds a version and authorizes `actions` on it. Fails if the bucket does not have object lock enabled.
 async fn lockable(
     asker: &Asker,
     actions: &[Action],
@@ -245,7 +246,7 @@ pub(crate) async fn put_object_retention(
         .retention
         .ok_or_else(|| s3_error!(MalformedXML, "the request has no Retention"))?;
     let retention = match (sent.mode, sent.retain_until_date) {
-        // It removes the retention.
+        // An empty `Retention` element removes the retention.
         (None, None) => (RetentionMode::None.into(), 0),
         (Some(name), Some(until)) => {
             let mode = mode_named(name.as_str()).ok_or_else(|| s3_error!(MalformedXML, "{NO_MODE}"))?;

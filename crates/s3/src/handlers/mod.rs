@@ -1,16 +1,18 @@
-//! One function for each operation of S3. It translates the types of s3s, and calls the store.
+//! The handlers of the S3 operations, one function for each operation. The `http` module calls them. A handler
+//! translates the request and response types of the `s3s` crate, and calls `store` to do the work. Begin with `call`,
+//! then `read` and `write`.
 //!
 //! A module imports only modules before it in this list.
 //!
-//! 1. `errors`: the one map from errors of the store to those of S3
-//! 2. `fields`: what many requests and answers have
-//! 3. `call`: what a handler knows beside the request
+//! 1. `errors`: converts the errors of the store into S3 errors
+//! 2. `fields`: the fields that many requests and responses share
+//! 3. `call`: the context that a handler gets in addition to the request
 //! 4. `checksums`: checksums in headers and in XML
-//! 5. `conditions`: conditions and ranges
-//! 6. `facts`: the values of condition keys
-//! 7. `content`: what arrives from a client
+//! 5. `conditions`: conditional requests and byte ranges
+//! 6. `facts`: the values of the condition keys in policies
+//! 7. `content`: the content that a client uploads
 //! 8. `encryption`: server-side encryption, of objects and of buckets
-//! 9. `asker`: the one place that applies policies and ACLs
+//! 9. `asker`: the only module that applies policies and ACLs to the caller of a request
 //! 10. `acl`: access control lists
 //! 11. `policy`: bucket policies, the public access block and ownership controls
 //! 12. `lock`: object lock
@@ -26,7 +28,7 @@
 //! 22. `multipart`: multipart uploads
 //! 23. `buckets`: buckets and their versioning
 //! 24. `configuration`: CORS rules and lifecycle rules
-//! 25. `notifications`: which events a bucket sends
+//! 25. `notifications`: the rules that select which events a bucket sends
 
 pub(crate) mod acl;
 pub(crate) mod asker;

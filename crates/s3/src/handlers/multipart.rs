@@ -1,4 +1,4 @@
-//! Multipart uploads.
+//! The handlers that create, list, complete and abort multipart uploads, and that upload and list their parts.
 
 use std::collections::BTreeMap;
 
@@ -197,7 +197,8 @@ pub(crate) async fn list_multipart_uploads(
         key_of_marker(input.key_marker.as_ref()),
         input.upload_id_marker.clone(),
     );
-    // The first entries by key and id, and one more. A common prefix has no id and no upload.
+    // Collect the first `most` entries in the order of key and upload id, plus one that shows whether the page is
+    // truncated. The entry of a common prefix has an empty id and no upload.
     let (mut page, owners) = (BTreeMap::new(), call.owners(&input.bucket).await?);
     let add = |upload: Upload, directory: Node| {
         let (id, began) = (directory.name, directory.version);
@@ -211,7 +212,7 @@ pub(crate) async fn list_multipart_uploads(
         };
         let ends = rest.find(delimiter.as_str()).filter(|_| !delimiter.is_empty());
         match ends.map(|at| upload.key[..prefix.len() + at + delimiter.len()].to_owned()) {
-            // The page before has ended with it.
+            // The previous page ended with this common prefix, so do not repeat it.
             Some(common) if Some(&common) == after.as_ref() => None,
             Some(common) => page.insert((common, String::new()), None),
             None => page.insert(
@@ -271,7 +272,8 @@ pub(crate) async fn abort_multipart_upload(
     ))
 }
 
-/// `began`: the stamp of its beginning. `name`: that of its owner.
+/// Builds the entry for one upload in a listing. `began` is the stamp at which the upload was created, and `name` is
+/// the name of its owner.
 fn listed_upload(
     key: String,
     id: String,

@@ -1,4 +1,5 @@
-//! Which events a bucket sends, and to which of the operator's webhooks.
+//! The handlers that get and set a bucket's notification rules, which select the events to send and the webhooks that
+//! receive them.
 
 use minfs_client::proto::object_keys::NOTIFICATION;
 use s3s::dto::*;
@@ -82,7 +83,8 @@ pub(crate) async fn put_bucket_notification_configuration(
         .queue_configurations
         .unwrap_or_default();
     let sent = sent.into_iter().map(rule_of).collect::<S3Result<Vec<_>>>()?;
-    // The answer does not tell which targets there are for other buckets.
+    // An unknown webhook and a forbidden one get the same error, so that the response does not reveal the webhooks of
+    // other buckets.
     if let Some(rule) = sent
         .iter()
         .find(|rule| !call.webhooks.allow(rule.target_name(), bucket))

@@ -60,9 +60,9 @@ pub(crate) async fn put_bucket_policy(
 ) -> S3Result<S3Response<PutBucketPolicyOutput>> {
     let PutBucketPolicyInput { bucket, policy, .. } = &request.input;
     call.session.bucket_node(bucket).await?;
-    // Else the answer would tell anybody which users there are.
+    // Check the right first. Otherwise the error about an unknown principal would tell anybody which users exist.
     call.session.check_administers(bucket).await?;
-    // Editors of Windows begin a file with this mark.
+    // Windows editors begin a file with a byte order mark.
     let text = policy.trim_start_matches('\u{feff}');
     let policy =
         document::Policy::new(text, Some(bucket)).map_err(|why| s3_error!(MalformedPolicy, "{why}"))?;

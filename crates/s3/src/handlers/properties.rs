@@ -1,4 +1,5 @@
-//! What is stored with an object: headers, metadata, tags, an ACL, an owner and a lock.
+//! Converts between HTTP headers and the properties stored with an object: headers, metadata, tags, ACL, owner and
+//! lock.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ use crate::policy::actions::Action;
 use crate::store::attributes::{Attributes, MAX_METADATA};
 use crate::store::lock::{self, Lock};
 
-/// The headers that are stored as they come, and sent back with the object.
+/// The request headers that are stored with an object, and sent back when it is read.
 pub(crate) const STORED_HEADERS: [&str; 8] = [
     "cache-control",
     "content-disposition",
@@ -30,10 +31,11 @@ pub(crate) const STORED_HEADERS: [&str; 8] = [
     "x-amz-website-redirect-location",
 ];
 
-/// The type of an object whose writer has named none, as in AWS.
+/// The default `Content-Type` of an object, as in AWS.
 const NO_TYPE: &str = "binary/octet-stream";
 
-/// Everything is stored in the same way. But a program that puts something into an archive expects that it must be restored.
+/// The accepted storage classes. MinFS stores all of them in the same way. The archive classes are rejected, because a
+/// client expects that an archived object must be restored before it can be read.
 const STORAGE_CLASSES: [&str; 6] = [
     "STANDARD",
     "REDUCED_REDUNDANCY",
@@ -43,7 +45,8 @@ const STORAGE_CLASSES: [&str; 6] = [
     "GLACIER_IR",
 ];
 
-/// Allows the write of a new object, and returns what the request says about it. s3s decodes the `metadata`.
+/// Authorizes the write of a new object, and returns the attributes and the lock that the request specifies. `metadata`
+/// is the user metadata, which s3s has already decoded.
 pub(crate) async fn new_object(
     asker: &Asker,
     (bucket, key): (&str, &str),
@@ -83,7 +86,7 @@ pub(crate) async fn new_object(
         (owner, acl) = (call.owners(bucket).await?.of_bucket(), Acl::default());
     }
     attributes.acl = for_object(&call, stored, (bucket, key), resolved(&call, acl, &owner).await?).await?;
-    // A file keeps its uid when another user overwrites it.
+    // Store the owner's name explicitly, because a file keeps its uid when another user overwrites it.
     if call.user().is_none() || call.session.store.users().await?.are_several() {
         attributes.owner = Some(owner);
     }
@@ -116,13 +119,14 @@ fn stored_headers(headers: &HeaderMap) -> S3Result<BTreeMap<String, String>> {
     Ok(stored)
 }
 
-/// `aws-chunked` says how the content was sent, not what it is.
+/// Removes `aws-chunked` from a `Content-Encoding`. That value describes how the content was sent, so it must not be
+/// stored with the object.
 fn without_chunks(encoding: &str) -> Option<String> {
     let others = Vec::from_iter(encoding.split(',').filter(|name| name.trim() != "aws-chunked"));
     Some(others.join(",").trim().to_owned()).filter(|others| !others.is_empty())
 }
 
-/// The user's metadata, if there is not too much.
+/// Returns the user metadata. Fails if its names and values exceed `MAX_METADATA` bytes.
 fn metadata_of(metadata: Option<Metadata>) -> S3Result<BTreeMap<String, String>> {
     let metadata: BTreeMap<_, _> = metadata.unwrap_or_default().into_iter().collect();
     let bytes: usize = metadata
@@ -138,8 +142,9 @@ fn metadata_of(metadata: Option<Metadata>) -> S3Result<BTreeMap<String, String>>
     }
 }
 
-/// The stored headers of an object. Other programs may have stored what cannot be a header: that is left out. Only S3
-/// stores a type, so other files get theirs from the `key`.
+/// Returns the stored headers of an object. A value that is not a valid header is omitted, since other programs can
+/// store anything in the attributes. Only S3 stores a content type, so for other files the type is guessed from the
+/// extension of `key`.
 pub(crate) fn headers_of(attributes: &Attributes, key: &str) -> HeaderMap {
     let stored = STORED_HEADERS.into_iter().filter_map(|name| {
         let value = attributes
@@ -158,7 +163,8 @@ pub(crate) fn headers_of(attributes: &Attributes, key: &str) -> HeaderMap {
     headers
 }
 
-/// The same for the user's metadata.
+/// Returns the stored user metadata of an object, without the entries that have an invalid header name or exceed the
+/// size limit.
 pub(crate) fn metadata_in(attributes: &Attributes) -> Option<Metadata> {
     let (all, mut bytes) = (attributes.metadata.clone().into_iter(), 0);
     let valid = all.filter(|(name, value)| {

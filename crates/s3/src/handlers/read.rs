@@ -1,4 +1,4 @@
-//! Returns objects and what is known about them.
+//! The handlers for `GetObject`, `HeadObject` and `GetObjectAttributes`.
 
 use std::ops::Range;
 use std::pin::Pin;
@@ -30,10 +30,10 @@ use crate::store::sealed::CustomerKey;
 use crate::store::settings::Versioning;
 use crate::store::uploads::part_number;
 
-/// Smaller objects are read whole before the answer begins.
+/// Content of up to this many bytes is read completely before the response begins. Larger content is streamed.
 const SMALL: u64 = 256 << 10;
 
-/// The part of an object that a request wants. `None`: all of it.
+/// Returns the byte range that a request selects by a `range` or a `part` number, or `None` for the whole object.
 fn wanted_part(
     object: &Object,
     range: Option<s3s::dto::Range>,
@@ -99,7 +99,8 @@ macro_rules! describe {
     }};
 }
 
-/// The headers that describe an object, and those that the query wants in their place: `response-expires`, for example.
+/// Returns the response headers that describe an object. Query parameters such as `response-expires` override the
+/// stored values.
 fn wanted_headers(call: &Call, object: &Object, key: &str, uri: &Uri) -> S3Result<HeaderMap> {
     let mut headers = headers_of(&object.attributes, key);
     if call.user().is_some() {
@@ -113,7 +114,8 @@ fn wanted_headers(call: &Call, object: &Object, key: &str, uri: &Uri) -> S3Resul
             .strip_prefix("response-")
             .filter(|header| !header.starts_with("x-amz-"));
         if let Some(header) = STORED_HEADERS.into_iter().find(|stored| Some(*stored) == header) {
-            // Else a link could make a page of any public object.
+            // Overrides need a signature. Otherwise anybody could craft a link that serves any public object as a web
+            // page.
             if call.user().is_none() {
                 return Err(s3_error!(
                     InvalidRequest,
@@ -127,7 +129,7 @@ fn wanted_headers(call: &Call, object: &Object, key: &str, uri: &Uri) -> S3Resul
     Ok(headers)
 }
 
-/// Checks the conditions of a read. `headers`: those that the answer would have.
+/// Checks the conditional headers of a read. `headers` are the headers that a full response would have.
 ///
 /// # Errors
 /// `PreconditionFailed`, or `NotModified` with the headers that a cache needs (RFC 9110, section 15.4.5).
@@ -162,7 +164,8 @@ fn check_conditions(
     Err(answer)
 }
 
-/// The checksum of what the client gets, if the client wants it: that of the object, or of the part with this number.
+/// Returns the checksum headers for a read, if the client has asked for them. They contain the checksum of the part
+/// `number`, or else of the whole object. A byte range has no checksum.
 fn wanted_checksum(
     object: &Object,
     is_wanted: bool,
@@ -175,7 +178,7 @@ fn wanted_checksum(
         (None, None) => object.checksum(),
     };
     let mut headers = checksum_headers(checksum.filter(|_| is_wanted));
-    // The type is that of the object, also for a part.
+    // The checksum type always describes the whole object, even in the response for a single part.
     if !headers.is_empty() && object.checksum().is_some_and(|whole| whole.is_composite()) {
         headers.insert(
             "x-amz-checksum-type",
@@ -185,7 +188,7 @@ fn wanted_checksum(
     headers
 }
 
-/// Finds an object, allows the actions, and checks the customer's key.
+/// Finds an object, authorizes `actions` on it, and checks the SSE-C key of the request.
 async fn unlocked(
     asker: &Asker,
     actions: &[Action],
@@ -194,7 +197,8 @@ async fn unlocked(
     what: Find,
 ) -> S3Result<(Call, Object, Option<CustomerKey>)> {
     let customer_key = key_to_read(&asker.facts.headers, asker.facts.peer.is_encrypted)?;
-    // A range of the plaintext is elsewhere in the file.
+    // In an encrypted file, the offsets differ from the offsets of the plaintext. So locate all blocks instead of the
+    // requested range.
     let what = customer_key.as_ref().map_or(what, |_| Find::Content);
     let (call, mut object) = asker
         .in_bucket(bucket)
@@ -289,7 +293,7 @@ pub(crate) async fn get_object_attributes(
         input
             .object_attributes
             .iter()
-            // s3s takes the whole header for one name.
+            // s3s treats the whole comma-separated header as one name, so split it here.
             .flat_map(|names| names.as_str().split(','))
             .any(|wanted| wanted.trim() == name)
     };
@@ -317,7 +321,8 @@ pub(crate) async fn get_object_attributes(
     }))
 }
 
-/// The parts behind number `after` of an object that was uploaded in parts.
+/// Returns up to `most` parts with numbers above `after`. Returns `None` if the object does not come from a multipart
+/// upload.
 fn parts_of(object: &Object, after: PartNumberMarker, most: i32) -> Option<GetObjectAttributesParts> {
     let sizes = object.attributes.part_sizes();
     let count = i32::try_from(sizes.len()).ok().filter(|count| *count > 0)?;
@@ -349,11 +354,12 @@ fn parts_of(object: &Object, after: PartNumberMarker, most: i32) -> Option<GetOb
     })
 }
 
-/// The bytes `part` of an object.
+/// Returns a response body with the byte range `part` of an object.
 async fn content_of(call: &Call, object: &Object, part: Range<u64>) -> S3Result<StreamingBlob> {
     let length = part.end - part.start;
     if length > SMALL {
-        // Once the answer has begun, a failure can only cut it off. A client that asks for the rest then gets the error.
+        // Read the first chunk before responding, because a later failure can only cut the response short. A client
+        // that then requests the remaining bytes gets a proper error from this first read.
         let mut rest = object.read(part);
         let first = rest.try_next().await.map_err(StoreError::from)?;
         return Ok(StreamingBlob::new(Outgoing {
@@ -376,7 +382,7 @@ async fn content_of(call: &Call, object: &Object, part: Range<u64>) -> S3Result<
     Ok(s3s::Body::from(content).into())
 }
 
-/// Content on its way to a client. Its length is known.
+/// A response body of known length that streams an object's content to the client.
 struct Outgoing {
     stream: SyncWrapper<BoxStream<'static, Result<Bytes, TransferError>>>,
     left: u64,

@@ -1,4 +1,5 @@
-//! Renames objects. s3s does not know the operation, and takes it for a put.
+//! The handler for `RenameObject`. s3s does not know this operation and parses it as `PutObject`, whose handler
+//! forwards it here.
 
 use md5::{Digest, Md5};
 use minfs_security::hex;
@@ -15,7 +16,8 @@ use crate::store::objects::{self, Find};
 use crate::store::session::TRIES;
 use crate::store::{rename, versions};
 
-/// The key in `x-amz-rename-source`. The documentation of AWS has it with and without its bucket.
+/// Returns the source key from `x-amz-rename-source`. The bucket name before the key is optional, because the AWS
+/// documentation shows both forms.
 fn source_in(header: &str, bucket: &str) -> S3Result<String> {
     let source = percent_decode_str(header).decode_utf8();
     let source = source.map_err(|_| s3_error!(InvalidArgument, "x-amz-rename-source is not UTF-8"))?;
@@ -49,14 +51,16 @@ pub(crate) async fn rename_object(
     let renamed = token.map(|token| hex(&Md5::digest(format!("{token}\n{from}"))));
     for _ in 0..TRIES {
         let there = objects::find(&writer.session, bucket, key, Find::Attributes).await?;
-        // The answer to the first request may have been lost.
+        // The target already carries this request's token. So this is a retry of a successful rename, whose response
+        // may have been lost.
         if there
             .as_ref()
             .is_some_and(|there| renamed.is_some() && there.attributes.renamed == renamed)
         {
             return Ok(S3Response::new(PutObjectOutput::default()));
         }
-        // Else whoever may read the new key could read any object that it may delete.
+        // Require the right to read the source. Otherwise a user could read any object that they may delete, by
+        // renaming it to a key that they may read.
         let (_, source) = in_bucket
             .object(&[Action::GetObject], &from, None, Find::Attributes)
             .await?;

@@ -13,7 +13,8 @@ use crate::policy::actions::Action;
 use crate::store::settings::bucket_attributes;
 use crate::store::{buckets, fields};
 
-/// The limits of AWS: tags of an object and of a bucket, and characters of a name and of a value.
+/// These four limits match AWS: the number of tags on an object and on a bucket, and the number of characters in a
+/// tag's name and in its value.
 const MAX_TAGS: usize = 10;
 
 const MAX_BUCKET_TAGS: usize = 50;
@@ -39,7 +40,7 @@ fn checked(
     }
     match checked.len() <= most {
         true => Ok(checked),
-        // AWS has this code for objects and for buckets.
+        // AWS uses the error code `InvalidTag` for too many tags on both objects and buckets.
         false => Err(s3_error!(InvalidTag, "there can be {most} tags at most")),
     }
 }
@@ -84,7 +85,7 @@ pub(crate) async fn get_object_tagging(
     }))
 }
 
-/// Gives a version other tags. Returns its id.
+/// Replaces the tags of a version. Returns the id of that version.
 async fn set_tags(
     (asker, action): (Asker, Action),
     at: (&str, &str),

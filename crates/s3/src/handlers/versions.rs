@@ -35,7 +35,8 @@ pub(crate) async fn list_object_versions(
     let (page, next) =
         versions::page_of_versions(&call.session, &input.bucket, wanted.clone(), behind).await?;
     let owners = call.owners(&input.bucket).await?;
-    // A page that has run out of time goes on behind the keys that it has skipped. A full one goes on behind its last entry.
+    // After a full page, the next page starts after the last entry. After a page that hit the time limit, it starts
+    // after the last key that was scanned, even if that key was not listed.
     let last = page.last().filter(|last| {
         next.as_ref()
             .is_some_and(|next| page.len() == wanted.limit as usize || next.key == last.key)
@@ -50,7 +51,8 @@ pub(crate) async fn list_object_versions(
         key_marker: Some(encoding.of(input.key_marker.unwrap_or_default())),
         version_id_marker: input.version_id_marker,
         next_key_marker: marker.as_ref().map(|(key, _)| encoding.marker(key.clone())),
-        // This id never means another version. `null` does, when that version is deleted.
+        // Always use the stamp-based id as the marker. The id `null` could refer to a different version once the
+        // present `null` version is deleted.
         next_version_id_marker: marker
             .filter(|(_, stored)| *stored > 0)
             .map(|(_, stored)| version_id(stored)),

@@ -23,7 +23,7 @@ use crate::store::objects::{self, Find};
 use crate::store::write::{self, Stored};
 use crate::store::{append, versions};
 
-/// Appends to an object, or begins one at the offset 0.
+/// Appends to an object. If the object does not exist and the offset is 0, creates the object.
 async fn append(
     call: &Call,
     (at, offset): ((&str, &str), i64),
@@ -57,7 +57,7 @@ async fn append(
         None => return Err(versions::missing(session, at.0, at.1).await.into()),
     };
     written.map_err(|Failed(failure)| match failure.code() {
-        // Another append has begun the object.
+        // A concurrent append has created the object first, so the offset 0 is wrong.
         S3ErrorCode::PreconditionFailed if *expected == Expected::Anything => {
             StoreError::InvalidWriteOffset.into()
         }
@@ -77,7 +77,7 @@ pub(crate) async fn put_object(
     if let Some(FormFile(file)) = request.extensions.get() {
         (input.body, input.content_length) = (Some(s3s::Body::from(file.clone()).into()), None);
     }
-    // The key of a form is not in a path, so s3s has not looked at it.
+    // s3s validates only keys in the URL path. The key of a form upload is in a field, so validate it here.
     match input.key.len() {
         0 => return Err(s3_error!(InvalidArgument, "the key is empty")),
         1..=MAX_KEY_BYTES => (),

@@ -1,6 +1,7 @@
-//! Finds the operation of a request, and refuses the request if a part of it would be dropped.
+//! Identifies the operation of a request, and refuses the request if the gateway would ignore a meaningful part of it.
 //!
-//! s3s skips what it does not know. So `PUT /bucket/key?annotation` would replace the object.
+//! s3s silently skips unknown query parameters and headers. Without this check, `PUT /bucket/key?annotation` would be
+//! treated as a plain put, and would replace the object.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use s3s::{S3Error, S3Result, s3_error};
@@ -12,7 +13,7 @@ use crate::http::operations::{
 };
 use crate::store::checksums::{algorithm_named, checksum_of};
 
-/// The query parameters of presigned URLs, version 4 and version 2.
+/// The query parameters that carry the signature of a presigned URL, for Signature Version 4 and Version 2.
 const SIGNATURE: &[&str] = &[
     "X-Amz-Algorithm",
     "X-Amz-Credential",
@@ -25,7 +26,7 @@ const SIGNATURE: &[&str] = &[
     "Signature",
 ];
 
-/// The headers beside `x-amz-*` that SDKs move into the query of a presigned URL.
+/// The headers, other than `x-amz-*`, that SDKs move into the query of a presigned URL.
 const MOVED: &[&str] = &[
     "cache-control",
     "content-disposition",
@@ -35,7 +36,7 @@ const MOVED: &[&str] = &[
     "content-type",
 ];
 
-/// The most parameters of a query.
+/// The maximum number of parameters in a query.
 const MAX_PARAMETERS: usize = 500;
 
 /// Whether a query parameter belongs to the signature.
@@ -52,13 +53,14 @@ fn header_in_query(name: &str) -> Option<HeaderName> {
     is_header.then_some(header)
 }
 
-/// Whether a header may change what a request means, also if nobody knows it yet.
+/// Returns whether a header may change the meaning of a request. The test uses prefixes, so it also covers headers that
+/// S3 adds in the future.
 fn is_meaningful(header: &str) -> bool {
     header.starts_with("x-amz-") || header.starts_with("if-")
 }
 
-/// Adds the headers that a presigned URL has in its query. Comes before the signature is verified: version 4 signs them in the
-/// query, and version 2 as headers.
+/// Copies the headers that a presigned URL carries in its query into `headers`. This must happen before the signature
+/// is verified: Signature Version 4 signs them as part of the query, but Version 2 signs them as headers.
 pub(crate) fn add_headers_of_query(uri: &Uri, headers: &mut HeaderMap) -> S3Result<()> {
     if parameters_of(uri).nth(MAX_PARAMETERS).is_some() {
         return Err(s3_error!(
@@ -70,9 +72,10 @@ pub(crate) fn add_headers_of_query(uri: &Uri, headers: &mut HeaderMap) -> S3Resu
         let Some(header) = header_in_query(&name) else {
             continue;
         };
-        // The SDK for JavaScript presigns a put with the checksum of no content. AWS does not look at it.
+        // The JavaScript SDK presigns a put with the checksum of empty content. AWS ignores that checksum, and so does
+        // MinFS.
         let of_nothing = algorithm_of(&name).and_then(|algorithm| checksum_of(algorithm, b""));
-        // They describe the URL, not the content that is sent to it.
+        // These two parameters describe how the URL was signed, not the content that is later sent to it.
         let is_of_url = ["x-amz-content-sha256", "x-amz-sdk-checksum-algorithm"].contains(&header.as_str());
         if is_of_url || of_nothing.is_some_and(|checksum| checksum.value == value) {
             continue;
@@ -110,7 +113,8 @@ pub(crate) fn operation_of(
     possible.find(|operation| operation.selectors.iter().all(is_there))
 }
 
-/// The operation of a request, if the gateway understands all of its query and its headers.
+/// Returns the operation of a request. Fails if the request has a query parameter or header that the gateway does not
+/// support for that operation.
 pub(crate) fn admit(
     method: &Method,
     level: Level,
@@ -137,13 +141,14 @@ fn not_understood(operation: &Operation, what: &str, name: &str) -> S3Error {
     )
 }
 
-/// Refuses a query parameter that may change the meaning of the operation.
+/// Refuses any unsupported query parameter that may change the meaning of the operation.
 pub(crate) fn check_query(operation: &Operation, uri: &Uri) -> S3Result<()> {
     for (name, value) in parameters_of(uri) {
         let is_known = [operation.selectors, operation.parameters]
             .iter()
             .any(|list| has(list, &name, value.as_bytes()));
-        // AWS leaves `x-` to its users. It has no name that begins with a digit or a sign.
+        // AWS reserves the prefix `x-` for its users' own parameters, and all parameters of AWS begin with a letter. So
+        // these names cannot mean anything in S3.
         let is_free = name.starts_with("x-") || !name.starts_with(|first: char| first.is_ascii_alphabetic());
         let is_harmless = is_free
             || is_of_signature(&name)
@@ -152,7 +157,7 @@ pub(crate) fn check_query(operation: &Operation, uri: &Uri) -> S3Result<()> {
         if !is_known && !is_harmless {
             return Err(not_understood(operation, "query parameter", &name));
         }
-        // The answer repeats it in a header.
+        // The response repeats the version id in a header, which cannot contain control characters.
         if name == "versionId" && value.contains(char::is_control) {
             return Err(s3_error!(
                 InvalidArgument,
@@ -163,8 +168,9 @@ pub(crate) fn check_query(operation: &Operation, uri: &Uri) -> S3Result<()> {
     Ok(())
 }
 
-/// Whether a read can ignore a parameter that it does not know, as it does in AWS. A word without a value is a subresource,
-/// unless it is an empty parameter of another operation.
+/// Returns whether a read can ignore an unknown query parameter, as AWS does. Clients add such parameters to bypass
+/// caches. A word without a value, like `?acl`, names a subresource and cannot be ignored, unless it is a known
+/// parameter of another operation.
 fn is_cache_buster(name: &str, value: &str) -> bool {
     let is_word = name
         .bytes()
@@ -176,9 +182,9 @@ fn is_cache_buster(name: &str, value: &str) -> bool {
     }
 }
 
-/// Refuses a header that may change the meaning of the operation.
+/// Refuses any unsupported header that may change the meaning of the operation.
 pub(crate) fn check_headers(operation: &Operation, headers: &HeaderMap) -> S3Result<()> {
-    // RFC 9110, section 14.5.
+    // A server that does not support partial puts should refuse `Content-Range` (RFC 9110, section 14.5).
     if operation.method == Method::PUT && headers.contains_key(header::CONTENT_RANGE) {
         return Err(s3_error!(
             InvalidRequest,

@@ -1,10 +1,10 @@
-//! Completes the errors that s3s writes, as programs know them from AWS.
+//! Adds the missing details to the error responses of s3s, so that they look like the errors of AWS.
 
 use http::{HeaderValue, StatusCode, header};
 use quick_xml::escape::escape;
 use s3s::HttpResponse;
 
-/// The message for an error that s3s has written without one.
+/// Returns the default message for an error code, for errors that s3s has written without a message.
 fn message_of(code: &str) -> &'static str {
     match code {
         "IncompleteBody" => "the content is shorter than Content-Length says",
@@ -24,7 +24,7 @@ fn message_of(code: &str) -> &'static str {
     }
 }
 
-/// Gives an error a message and the id of the request. `host`: the header of the request.
+/// Adds the request id to an error response, and a message if it has none. `host` is the `Host` header of the request.
 pub(crate) fn complete(answer: &mut HttpResponse, id: &str, host: Option<&HeaderValue>) {
     let body = answer.body().bytes().filter(|_| answer.status().as_u16() >= 400);
     let text = body.as_deref().map(std::str::from_utf8);
@@ -34,7 +34,7 @@ pub(crate) fn complete(answer: &mut HttpResponse, id: &str, host: Option<&Header
     ) else {
         return;
     };
-    // Messages have keys in them, and XML 1.0 cannot have all that a key can.
+    // Messages can quote object keys, and a key can contain characters that XML 1.0 forbids.
     let is_forbidden = |c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}');
     let mut text = text.replace(is_forbidden, "\u{fffd}");
     if !text.contains("<Message>") {
@@ -48,7 +48,8 @@ pub(crate) fn complete(answer: &mut HttpResponse, id: &str, host: Option<&Header
         );
         text = text.replacen("</Message>", &hint, 1);
     }
-    // What breaks the policy of a form is forbidden. s3s tells that from a policy that is not valid only by its text.
+    // A form that violates its upload policy must get `AccessDenied`. s3s uses the error code of a malformed policy for
+    // that case, so only the message distinguishes the two.
     let begins = |start: &str| text.contains(&format!("<Code>InvalidPolicyDocument</Code><Message>{start}"));
     if begins("Policy condition") || begins("Bucket in form field") {
         text = text.replacen("InvalidPolicyDocument", "AccessDenied", 1);

@@ -1,7 +1,9 @@
-//! Content that s3s does not get while it verifies a signature.
+//! Handles request bodies that are kept away from s3s ("taken aside") while it verifies the signature.
 //!
-//! s3s decodes chunks only with a signature of version 4 in the headers, and refuses content of unknown length. Invariant: what
-//! is taken aside is checked against `x-amz-content-sha256` all the same.
+//! This is necessary because s3s decodes chunks only if the headers contain a Version 4 signature, and refuses content
+//! of unknown length.
+//!
+//! Invariant: a body that is taken aside is still checked against `x-amz-content-sha256`.
 
 use std::sync::Arc;
 
@@ -33,7 +35,8 @@ pub(crate) fn has_unknown_length(body: &Body) -> bool {
     body.remaining_length().exact().is_none()
 }
 
-/// The content of a body that was taken aside. `headers` get its length.
+/// Returns the content of a body that was kept away from s3s. Chunked content is decoded, and its decoded length is put
+/// into `headers`. Other content is checked against its declared SHA-256 as it is read.
 pub(crate) fn content_of(
     body: Body,
     headers: &mut HeaderMap,

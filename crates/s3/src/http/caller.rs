@@ -1,6 +1,7 @@
-//! Who sends a request.
+//! Identifies the user who sends a request.
 //!
-//! Invariant: a request has one identity. Its key is looked up once, and the user is the one whose secret verified the signature.
+//! Invariant: a request has exactly one identity. The access key is looked up only once, so the request always runs as
+//! the user whose secret verified the signature.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -14,7 +15,7 @@ use crate::handlers::facts::Peer;
 use crate::store::error::StoreError;
 use crate::store::session::Scope;
 
-/// The sender of one request. Clones share what is known.
+/// The sender of one request. All clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Caller(Arc<Known>);
 
@@ -47,7 +48,8 @@ impl Caller {
         match (credentials, self.claimed()) {
             (Some(_), Some(user)) => {
                 self.0.is_proven.store(true, Ordering::Relaxed);
-                // A bucket policy that names the user would still let such a key in.
+                // Refuse a key without any rights here. Otherwise a bucket policy that names the user would still give
+                // it access.
                 match self.scope().is_some_and(|grants| grants.is_empty()) {
                     true => Err(s3_error!(
                         AccessDenied,
@@ -61,28 +63,29 @@ impl Caller {
         }
     }
 
-    /// The user whose key the request names.
+    /// Returns the user whose access key the request names. The signature may not have been verified yet.
     pub(crate) fn claimed(&self) -> Option<&str> {
         self.0.key.get().map(|(_, key)| key.user.as_str())
     }
 
-    /// Which rights of that user the key has. `None`: all.
+    /// Returns the rights to which the access key is restricted, or `None` if the key has all rights of its user.
     pub(crate) fn scope(&self) -> Scope {
         self.0.key.get().and_then(|(_, key)| key.scope.clone())
     }
 
-    /// Whether the signature was that of [`Self::claimed`].
+    /// Returns whether the signature has proved that the request comes from the user in [`Self::claimed`].
     pub(crate) fn is_proven(&self) -> bool {
         self.0.is_proven.load(Ordering::Relaxed)
     }
 
-    /// Notes why the body is refused, and returns an error for its stream. s3s keeps only the text of such an error.
+    /// Saves the reason for refusing the body, and returns a generic error for the body's stream. The reason must be
+    /// saved here, because s3s keeps only the text of a stream error.
     pub(crate) fn refuse_body(&self, failure: S3Error) -> std::io::Error {
         *self.0.body_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure);
         std::io::Error::other("the body is refused")
     }
 
-    /// What [`Self::refuse_body`] has noted.
+    /// Takes the error that [`Self::refuse_body`] has saved, if any.
     pub(crate) fn body_failure(&self) -> Option<S3Error> {
         self.0
             .body_failure

@@ -1,7 +1,8 @@
-//! Content in chunks (`aws-chunked`), before s3s decodes it.
+//! Limits the size of the chunks in `aws-chunked` content, before s3s decodes it.
 //!
-//! s3s keeps each chunk in memory until it is complete, and a chunk may announce 4 GiB. Some SDKs send a whole object as one
-//! unsigned chunk, so these are cut into small ones. A signed chunk cannot be cut: it has a limit, and its memory is reserved.
+//! s3s keeps each chunk in memory until it is complete, and a chunk may announce 4 GiB. Some SDKs send a whole object
+//! as one unsigned chunk, so unsigned chunks are split into small ones. A signed chunk cannot be split. Instead its
+//! size is limited, and memory is reserved for it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,18 +17,18 @@ use crate::handlers::content::of_body;
 use crate::http::caller::Caller;
 use crate::memory::Memory;
 
-/// The most bytes of a signed chunk, as in MinIO. SDKs send 64 KiB to 1 MiB.
+/// The maximum size of a signed chunk in bytes, as in MinIO. SDKs send chunks of 64 KiB to 1 MiB.
 const MAX_SIGNED: usize = 16 << 20;
 
-/// A signed chunk up to this size needs no reservation.
+/// A signed chunk of up to this many bytes needs no memory reservation.
 const SMALL: usize = 64 << 10;
 
-/// The most bytes of the line before a chunk, as in s3s.
+/// The maximum length of a chunk's header line in bytes, as in s3s.
 const MAX_LINE: usize = 1024;
 
 const LINE_END: Bytes = Bytes::from_static(b"\r\n");
 
-/// The same content, in chunks that s3s can keep in memory.
+/// Re-encodes a chunked body so that each chunk is small enough for s3s to keep in memory.
 pub(crate) fn bounded(body: Body, caller: &Caller, memory: &Arc<Memory>) -> Body {
     let groups = stream::try_unfold(Chunks::new(body, caller, memory), |mut chunks| async move {
         match chunks.next().await {
@@ -38,7 +39,8 @@ pub(crate) fn bounded(body: Body, caller: &Caller, memory: &Arc<Memory>) -> Body
     StreamingBlob::wrap::<_, std::io::Error>(groups.try_flatten()).into()
 }
 
-/// The content itself, and the headers behind it. For requests whose chunks s3s does not decode: their signatures cannot be verified.
+/// Decodes a chunked body into its content and its trailing headers. This is for requests whose chunks s3s does not
+/// decode. The signatures of such chunks cannot be verified.
 pub(crate) fn decoded(body: Body, caller: &Caller, memory: &Arc<Memory>) -> (Body, Trailers) {
     let trailer = Arc::new(OnceLock::<String>::new());
     let state = (Chunks::new(body, caller, memory), trailer.clone());
@@ -61,15 +63,15 @@ pub(crate) fn decoded(body: Body, caller: &Caller, memory: &Arc<Memory>) -> (Bod
 
 enum Place {
     BeforeChunk,
-    /// So many bytes of an unsigned chunk are still to come.
+    /// Inside an unsigned chunk, with this many bytes left to read.
     InChunk(usize),
-    /// Behind the last chunk. s3s limits what follows.
+    /// After the last chunk. s3s limits the size of the trailing headers that follow.
     InTrailer,
 }
 
 struct Chunks {
     source: StreamingBlob,
-    /// What has arrived and is not passed on yet.
+    /// The bytes that have been received but not yet passed on.
     rest: Bytes,
     place: Place,
     caller: Caller,
@@ -91,7 +93,8 @@ impl Chunks {
         }
     }
 
-    /// The next bytes of the content. `None`: it has ended, and `trailer` has what follows it.
+    /// Returns the next bytes of the decoded content. At the end, stores the trailing headers in `trailer` and returns
+    /// `None`.
     async fn next_content(&mut self, trailer: &OnceLock<String>) -> S3Result<Option<Bytes>> {
         let mut behind = Vec::new();
         while let Some(pieces) = self.next().await? {
@@ -110,7 +113,8 @@ impl Chunks {
         }
     }
 
-    /// The next chunk with its line, or the next bytes of the trailer. `None`: the body has ended.
+    /// Returns the next chunk as its header line, content and line end, or the next bytes of the trailer. Returns
+    /// `None` at the end of the body.
     async fn next(&mut self) -> S3Result<Option<Vec<Bytes>>> {
         if !matches!(self.place, Place::InChunk(_)) && !self.has_more().await? {
             return Ok(None);
@@ -145,7 +149,7 @@ impl Chunks {
         ]))
     }
 
-    /// The whole content of a signed chunk.
+    /// Reads the whole content of a signed chunk.
     async fn signed(&mut self, size: usize) -> S3Result<Bytes> {
         if size > MAX_SIGNED {
             return Err(s3_error!(
@@ -162,7 +166,7 @@ impl Chunks {
             ),
             false => None,
         };
-        // One buffer: a list of tiny pieces would take many times their size.
+        // Copy into one buffer, because a list of tiny pieces could take many times the memory of their content.
         let mut chunk = BytesMut::with_capacity(size);
         while chunk.len() < size {
             chunk.extend_from_slice(&self.piece(size - chunk.len()).await?);
@@ -182,7 +186,7 @@ impl Chunks {
         }
     }
 
-    /// The next line, without its end.
+    /// Reads the next line, and returns it without the CRLF.
     async fn line(&mut self) -> S3Result<String> {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
@@ -196,7 +200,7 @@ impl Chunks {
         Ok(String::from_utf8_lossy(&line[..line.len() - 2]).into_owned())
     }
 
-    /// The next 1 to `most` bytes.
+    /// Reads at least one byte and at most `most` bytes.
     async fn piece(&mut self, most: usize) -> S3Result<Bytes> {
         match self.has_more().await? {
             true => Ok(self.rest.split_to(most.min(self.rest.len()))),

@@ -1,4 +1,5 @@
-//! Cross-origin requests: browsers ask whether a page of one site may use objects of another one.
+//! Cross-origin resource sharing (CORS): tells browsers whether a web page from another site may access the objects of
+//! a bucket.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use crate::http::gateway::Gateway;
 use crate::http::host::bucket_of;
 use crate::store::settings::{Cors, CorsRule};
 
-/// The most headers that a browser can ask for. A request cannot have more, and each is compared with all patterns.
+/// The maximum number of headers that a preflight request can ask about. A real request cannot have more headers, and
+/// the limit bounds the cost of comparing each header with all patterns.
 const MAX_ASKED: usize = 100;
 
 /// Whether a text fits a pattern with up to one `*`.
@@ -55,7 +57,7 @@ fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     }
 }
 
-/// What the browser learns from a rule.
+/// Adds the CORS response headers for the rule that allows a request.
 fn describe(rule: &CorsRule, origin: &str, answer: &mut HeaderMap) {
     let any = rule.allowed_origins.iter().any(|origin| origin == "*");
     set(
@@ -86,12 +88,12 @@ pub(crate) struct CrossOrigin {
     bucket: String,
     origin: String,
     method: String,
-    /// Those that the browser wants to send.
+    /// The names of the headers that the browser wants to send, from `Access-Control-Request-Headers`.
     headers: Option<String>,
 }
 
 impl CrossOrigin {
-    /// `None`: the request has no `Origin`, or names no bucket.
+    /// Extracts the CORS details of a request. Returns `None` if the request has no `Origin`, or names no bucket.
     pub(crate) fn of<B>(request: &Request<B>, gateway: &Gateway) -> Option<Self> {
         let text = |name: HeaderName| Some(request.headers().get(name)?.to_str().ok()?.to_owned());
         let method = match request.method() {
@@ -106,7 +108,7 @@ impl CrossOrigin {
         })
     }
 
-    /// Adds what the browser must know to an answer.
+    /// Adds the CORS headers to a response. Returns whether a CORS rule of the bucket allows the request.
     pub(crate) async fn allow(&self, gateway: &Arc<Gateway>, answer: &mut HeaderMap) -> bool {
         let Ok(bucket) = gateway.store.bucket(&self.bucket).await else {
             return false;
@@ -117,7 +119,7 @@ impl CrossOrigin {
             .as_ref()
             .and_then(|cors| rule_for(cors, &self.origin, &self.method, headers));
         if bucket.cors.is_some() {
-            // Else a cache would give an answer for one site to another one.
+            // Without `Vary`, a cache could serve the response for one origin to a different origin.
             set(answer, header::VARY, "Origin");
         }
         if let Some(rule) = rule {
@@ -130,7 +132,8 @@ impl CrossOrigin {
     }
 }
 
-/// Answers the question whether a page may send a request. It is not signed.
+/// Answers a preflight request, in which a browser asks whether a page may send a certain request. Preflight requests
+/// are not signed.
 pub(crate) async fn preflight<B>(request: &Request<B>, gateway: &Arc<Gateway>) -> S3Result<HttpResponse> {
     let Some(asked) = CrossOrigin::of(request, gateway) else {
         let why = "the headers Origin and Access-Control-Request-Method are missing";

@@ -1,4 +1,4 @@
-//! Which handler gets which request. s3s parses the input of the operation, and writes its output.
+//! Routes each request to its handler. s3s parses the input of the operation, and serializes its output.
 
 use std::sync::Arc;
 
@@ -18,31 +18,32 @@ use crate::memory::Reserved;
 use crate::policy::actions::Action;
 use crate::store::session::Scope;
 
-/// Comes with each request that has a verified signature or none, and which is understood.
+/// The extension attached to a request that has passed admission: the gateway supports all of it, and its signature, if
+/// any, is verified.
 #[derive(Clone)]
 pub(crate) struct Admitted {
     pub(crate) user: String,
     pub(crate) scope: Scope,
     pub(crate) operation: &'static Operation,
-    /// With the parameters that s3s does not get.
+    /// The original URI, including the query parameters that are hidden from s3s.
     pub(crate) uri: Uri,
-    /// The headers that s3s does not get.
+    /// The headers that are hidden from s3s, because the handlers parse them.
     pub(crate) headers: HeaderMap,
     pub(crate) trailers: Option<Trailers>,
     pub(crate) peer: Peer,
-    /// See [`Facts::signature`].
+    /// The kind and the version of the signature, for [`Facts::signature`].
     pub(crate) signature: Option<(&'static str, &'static str)>,
     pub(crate) memory: Reserved,
 }
 
-/// Carries out requests that have [`Admitted`] as an extension.
+/// Builds the s3s service that calls the handlers. Each request to it must have [`Admitted`] as an extension.
 pub(crate) fn dispatcher(gateway: &Arc<Gateway>) -> S3Service {
     gateway
         .set_up(S3ServiceBuilder::new(Handlers(gateway.clone())), None)
         .build()
 }
 
-/// What s3s answers.
+/// Passes a request to an s3s service, and returns the response.
 pub(crate) async fn answer_of(service: &S3Service, request: Request<Body>) -> S3Result<HttpResponse> {
     service.call(request).await.map_err(|failure| {
         log::error!("an answer could not be written: {failure:?}");
@@ -50,7 +51,7 @@ pub(crate) async fn answer_of(service: &S3Service, request: Request<Body>) -> S3
     })
 }
 
-/// For an s3s that only verifies signatures.
+/// An empty set of handlers, for an s3s service that only verifies signatures.
 pub(crate) struct NoHandlers;
 
 impl S3 for NoHandlers {}
@@ -58,7 +59,8 @@ impl S3 for NoHandlers {}
 struct Handlers(Arc<Gateway>);
 
 impl Handlers {
-    /// Gives the request all that the client has sent. `input`: the name of its type.
+    /// Restores the headers and query parameters that were hidden from s3s, and returns the caller to authorize.
+    /// `input` is the name of the input type that s3s has chosen, which must match the admitted operation.
     fn begin<T>(&self, request: &mut S3Request<T>, input: &str) -> S3Result<Asker> {
         let Some(admitted) = request.extensions.remove::<Admitted>() else {
             return Err(s3_error!(AccessDenied, "the request is not signed"));
@@ -104,7 +106,8 @@ impl Handlers {
     }
 }
 
-/// A handler with an action gets its request when that action is allowed: on the bucket, or on the `key`. The others ask themselves.
+/// Generates the routing to the handlers. For an entry with `if ACTION`, the action is authorized before the handler
+/// runs: on the bucket, or with `at key` on the object's key. All other handlers authorize their requests themselves.
 macro_rules! requests {
     ($($module:ident::$name:ident: $input:ident => $output:ident $(if $action:ident $(at $key:ident)?)?,)*) => {
         #[async_trait::async_trait]

@@ -1,8 +1,9 @@
-//! Forms that browsers send. The fields before the file say what headers say in a put.
+//! Uploads through browser forms (`PostObject`). The form fields before the file correspond to the headers of a put.
 //!
-//! s3s gets the fields of each form twice, like other requests (see `service`). First it verifies the signature and the policy.
-//! Then it gets only the fields that it reads correctly. It never gets the file: it would keep that also of a form without a
-//! signature, and in pieces that can take many times its size.
+//! Like other requests (see `service`), each form passes through s3s twice. In the first pass, s3s verifies the
+//! signature and the upload policy. In the second pass, it gets only the fields that it parses correctly. s3s never
+//! gets the file. It would buffer the file even for an unsigned form, and in pieces that can take many times the file's
+//! size in memory.
 
 use std::sync::{Arc, OnceLock};
 
@@ -32,13 +33,14 @@ use crate::http::operations::{FORM, Operation, TAG_ELEMENTS};
 use crate::http::xml::{make_well_formed, plain_xml};
 use crate::memory::{Budget, Reserved};
 
-/// The most bytes before the file, as in AWS together with their headers.
+/// The maximum total size of the fields before the file, in bytes. As in AWS, the headers of the fields count too.
 const MAX_FIELDS: usize = 64 << 10;
 
-/// Fewer bytes before the file need no reservation. So those without a key cannot keep usual forms out.
+/// Fields smaller than this many bytes need no memory reservation. So unauthenticated clients cannot block ordinary
+/// forms by exhausting the memory budget.
 const USUAL_FIELDS: usize = 16 << 10;
 
-/// The most bytes behind the file. They are ignored.
+/// The maximum number of bytes after the file. These bytes are ignored.
 const MAX_BEHIND: usize = 64 << 10;
 
 /// The fields of a signature of version 4.
@@ -47,7 +49,8 @@ const SIGNATURE: [&str; 3] = ["x-amz-algorithm", "x-amz-credential", "x-amz-sign
 /// The fields that name the page to which the browser goes afterwards.
 const REDIRECTS: [&str; 2] = ["success_action_redirect", "redirect"];
 
-/// Whether a request is a form. True of all that s3s takes for one, because only [`answer`] has the policy checked.
+/// Returns whether a request is a form upload. This must be true for every request that s3s treats as a form, because
+/// only [`answer`] makes s3s check the upload policy.
 pub(crate) fn is_form<B>(request: &Request<B>) -> bool {
     let is_form = |value: &HeaderValue| {
         value
@@ -64,7 +67,8 @@ pub(crate) fn is_form<B>(request: &Request<B>) -> bool {
             .any(is_form)
 }
 
-/// Notes whose form the signature and the policy allow, and keeps s3s from going on.
+/// The hook that s3s calls after it has verified a form's signature and upload policy. The hook records the user, and
+/// then returns an error to end the first pass.
 struct AfterPolicy(Caller, Arc<OnceLock<String>>);
 
 #[async_trait::async_trait]
@@ -81,7 +85,7 @@ impl S3Access for AfterPolicy {
     }
 }
 
-/// The file of a form, while it has not arrived.
+/// The file of a form upload, before it has been read from the connection.
 struct Awaited {
     gateway: Arc<Gateway>,
     boundary: String,
@@ -91,7 +95,7 @@ struct Awaited {
 }
 
 impl Awaited {
-    /// Reads it into memory of this user.
+    /// Reads the file into memory, which is charged to the budget of `user`.
     async fn read(mut self, user: &str) -> S3Result<(Bytes, Reserved)> {
         drop(self.of_fields);
         let too_large = || s3_error!(EntityTooLarge, "the file of a form has {MAX_FORM} bytes at most");
@@ -117,14 +121,15 @@ impl Awaited {
     }
 }
 
-/// So many zeros. They stand for the file when s3s compares its size with the policy.
+/// Returns a stream of `length` zero bytes. s3s gets this stream instead of the file, so that it can check the size
+/// against the upload policy.
 fn zeros(length: usize) -> impl Stream<Item = std::io::Result<Bytes>> {
     static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
     let pieces = (0..length).step_by(ZEROS.len());
     stream::iter(pieces.map(move |at| Ok(Bytes::from_static(&ZEROS[..ZEROS.len().min(length - at)]))))
 }
 
-/// Answers a form.
+/// Handles a form upload, and returns the response.
 pub(crate) async fn answer(
     gateway: &Arc<Gateway>,
     dispatcher: &S3Service,
@@ -167,13 +172,14 @@ pub(crate) async fn answer(
             None
         }
     };
-    // s3s asks for the file only behind a valid signature, or if the form names no key.
+    // The file is read lazily: s3s polls this stream only after it has verified the signature, or if the form names no
+    // access key.
     let stand_in = stream::once(async move {
         let read = awaited.read(sender.claimed().unwrap_or(ANONYMOUS)).await;
         let read = read.map_err(|failure| sender.refuse_body(failure))?;
         std::io::Result::Ok(zeros(arrived.get_or_init(|| read).0.len()))
     });
-    // Only its policy says how long a form is valid.
+    // Disable the age limit for signatures, because only the upload policy determines how long a form is valid.
     let mut policies = gateway.set_up(S3ServiceBuilder::new(NoHandlers), Some(u32::MAX));
     policies.set_auth(caller.clone());
     let user = Arc::new(OnceLock::new());
@@ -212,7 +218,7 @@ pub(crate) async fn answer(
     let second = Request::from_parts(parts, form.body(is_for_s3s, stream::empty()));
     let mut answer = answer_of(dispatcher, second).await?;
     make_well_formed(answer.body_mut());
-    // s3s leaves the quotes of the ETag out. It is the last parameter.
+    // s3s omits the quotes around the ETag in the redirect URL, so add them. The ETag is the last query parameter.
     let redirect = answer
         .headers()
         .get(header::LOCATION)
@@ -228,12 +234,13 @@ pub(crate) async fn answer(
     Ok(answer)
 }
 
-/// What comes before the file.
+/// The fields of a form upload that precede the file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Form {
-    /// With its two dashes.
+    /// The multipart boundary, including the two leading dashes.
     boundary: String,
-    /// Names in lower case. The name of the file is in place of `${filename}`.
+    /// The names (in lower case) and values of the fields. In the values, `${filename}` has been replaced by the name
+    /// of the file.
     pub(crate) fields: Vec<(String, String)>,
 }
 
@@ -254,7 +261,8 @@ fn parameter<'h>(header: &'h str, name: &str) -> Option<&'h str> {
 }
 
 impl Form {
-    /// Reads the fields. Also returns the first bytes of the file, and the memory of unusually long fields.
+    /// Reads the fields. Also returns the first bytes of the file, and the memory reservation if the fields are
+    /// unusually long.
     async fn read(
         headers: &HeaderMap,
         body: &mut StreamingBlob,
@@ -271,7 +279,8 @@ impl Form {
             && let Some(bytes) = body.next().await
         {
             begun.extend_from_slice(&bytes.map_err(|failure| of_body(&failure))?);
-            // The file begins behind an empty line. Without this, each byte of a slow client would cost a whole pass.
+            // The file begins after an empty line, so parse only when a new empty line has arrived. Otherwise each byte
+            // from a slow client would cause the whole buffer to be parsed again.
             let has_empty_line = find(&begun[parsed..], b"\r\n\r\n").is_some();
             parsed = begun.len().saturating_sub(3);
             let head = &begun[..begun.len().min(MAX_FIELDS)];
@@ -289,7 +298,8 @@ impl Form {
         ))
     }
 
-    /// The fields and what follows them. `None`: the file has not begun.
+    /// Parses the fields, and returns them with the bytes that follow them. Returns `None` if `begun` does not reach
+    /// the start of the file.
     pub(crate) fn parse<'b>(begun: &'b [u8], boundary: &str) -> Option<(S3Result<Self>, &'b [u8])> {
         let boundary = format!("--{boundary}");
         let between = format!("\r\n{boundary}\r\n");
@@ -312,7 +322,7 @@ impl Form {
         }
     }
 
-    /// Puts the name of the file into the fields.
+    /// Builds the form, replacing `${filename}` in each field by the name of the file.
     fn filled(boundary: String, fields: Vec<(String, &str)>, file: &str) -> S3Result<Self> {
         const NAME: &str = "${filename}";
         let file = file.rsplit(['/', '\\']).next().unwrap_or_default();
@@ -327,7 +337,8 @@ impl Form {
             .into_iter()
             .map(|(name, value)| (name, value.replace(NAME, file)));
         let fields: Vec<_> = fields.collect();
-        // s3s must see these fields and no others when it checks the policy.
+        // The fields are serialized again for s3s, which must see exactly these fields when it checks the policy. A
+        // quote or a boundary could inject other fields.
         if let Some((name, _)) = fields
             .iter()
             .find(|(name, value)| name.contains('"') || value.contains(&boundary))
@@ -340,7 +351,8 @@ impl Form {
         Ok(Self { boundary, fields })
     }
 
-    /// The form with some of its fields. `file`: its content.
+    /// Serializes the form as a request body, with the fields that `is_wanted` selects and with `file` as the file's
+    /// content.
     pub(crate) fn body(
         &self,
         is_wanted: impl Fn(&str) -> bool,
@@ -361,7 +373,8 @@ impl Form {
         StreamingBlob::wrap(before.chain(file).chain(behind)).into()
     }
 
-    /// s3s also takes a space between the date and the time, as RFC 3339 does. ISO 8601 does not.
+    /// Refuses an expiration time with a space between the date and the time. s3s accepts that, following RFC 3339, but
+    /// the policy must use ISO 8601.
     fn check_expiration(&self) -> S3Result<()> {
         let policy = self.fields.iter().find(|(name, _)| name == "policy");
         let policy = policy.and_then(|(_, policy)| BASE64_STANDARD.decode(policy).ok());
@@ -379,7 +392,8 @@ impl Form {
         }
     }
 
-    /// [`Self::headers`], if the gateway understands all of them and of the request.
+    /// Returns [`Self::headers`], after checking that the gateway supports those headers, and also the query and
+    /// headers of the request itself.
     fn admitted_headers(&self, request: &http::request::Parts) -> S3Result<HeaderMap> {
         let headers = self.headers()?;
         check_query(&FORM, &request.uri)?;
@@ -393,7 +407,7 @@ impl Form {
         Ok(headers)
     }
 
-    /// The headers of a put that means the same.
+    /// Converts the fields into the headers of an equivalent `PutObject` request.
     pub(crate) fn headers(&self) -> S3Result<HeaderMap> {
         let mut headers = HeaderMap::new();
         for (name, value) in &self.fields {
@@ -401,7 +415,7 @@ impl Form {
                 "acl" => ("x-amz-acl", value.clone()),
                 "tagging" if !value.is_empty() => ("x-amz-tagging", tags_in(value)?),
                 name if SIGNATURE.contains(&name) => continue,
-                // s3s reads the value, which may have several lines.
+                // Leave the value empty, because it may span several lines. s3s reads it from the form instead.
                 name if name.starts_with("x-amz-meta-") => (name, String::new()),
                 name if name.starts_with("x-amz-")
                     || name.starts_with("if-")
@@ -421,7 +435,7 @@ impl Form {
     }
 }
 
-/// The field `tagging`, which is XML, as the header `x-amz-tagging`.
+/// Converts the XML in the form field `tagging` into the value of an `x-amz-tagging` header.
 fn tags_in(xml: &str) -> S3Result<String> {
     let xml = plain_xml(xml.as_bytes(), TAG_ELEMENTS)?;
     let tagging = Tagging::deserialize(&mut Deserializer::new(xml.as_bytes()));

@@ -1,4 +1,4 @@
-//! What all connections share.
+//! The state that all connections of a gateway share.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use minfs_client::keys::Keys;
 /// The largest object that a browser can send with a form, in bytes. It is in memory until it is complete.
 pub(crate) const MAX_FORM: usize = 64 << 20;
 
-/// See the [module](self).
+/// The settings, access keys, memory budgets and store of a running gateway.
 pub(crate) struct Gateway {
     pub(crate) settings: Arc<Settings>,
     pub(crate) keys: Arc<dyn Keys>,
@@ -38,7 +38,8 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    /// Refuses a request without a signature that no bucket can allow, before its body takes memory.
+    /// Refuses an unsigned request early, before its body takes any memory, if it names no bucket or writes to a bucket
+    /// that allows no anonymous writes.
     pub(crate) async fn admit_stranger(&self, method: &Method, bucket: Option<&str>) -> S3Result<()> {
         let bucket = bucket
             .filter(|name| is_bucket_name(name))
@@ -54,7 +55,8 @@ impl Gateway {
         }
     }
 
-    /// Whether a stranger is told why the gateway does not understand a request for this bucket.
+    /// Returns whether the bucket is public. Only then is an anonymous client told which part of its request is
+    /// unsupported.
     pub(crate) async fn is_public(&self, bucket: Option<&str>) -> S3Result<bool> {
         match bucket {
             Some(bucket) => Ok(settings_of(&self.store, bucket).await?.access.is_public()),
@@ -62,7 +64,8 @@ impl Gateway {
         }
     }
 
-    /// Gives s3s the hosts and the limits. `max_age`: how old a signature may be in seconds, if not 15 minutes.
+    /// Configures an s3s service with the gateway's domains and limits. `max_age` is the maximum age of a signature in
+    /// seconds; the default is 15 minutes.
     pub(crate) fn set_up(&self, mut service: S3ServiceBuilder, max_age: Option<u32>) -> S3ServiceBuilder {
         let mut config = S3Config::default();
         config.post_object_max_file_size = MAX_FORM as u64;

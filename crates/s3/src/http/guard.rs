@@ -1,7 +1,7 @@
-//! Requests with a wrong key or signature: they are recorded, and whoever guesses is slowed down.
+//! Writes requests with a wrong access key or signature to the audit log, and slows down clients that guess secrets.
 //!
-//! The requests of an address with too many wrong signatures take turns,
-//! except on connections that have signed correctly and never wrongly.
+//! Once an address has sent too many wrong signatures, its requests must wait in a queue. Connections that have sent a
+//! correct signature and never a wrong one are exempt.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::http::caller::Caller;
 
-/// A wrong signature is answered so long after its request came. s3s compares signatures of version 2 byte by byte, and the time
-/// of the answer must not show how many were right.
+/// The fixed delay between the arrival of a request with a wrong signature and the response. s3s compares Version 2
+/// signatures byte by byte, and the response time must not reveal how many bytes were right.
 const ANSWER_AFTER: Duration = Duration::from_millis(50);
 
-/// What all connections share.
+/// Counts the failed authentications of each address, across all connections.
 pub(crate) struct Guard {
     record: Recorder,
     guesses: Guesses,
@@ -31,10 +31,10 @@ impl Guard {
         }
     }
 
-    /// Waits until a request from this address may be looked at.
+    /// Waits until a request from this address may be processed.
     ///
     /// # Errors
-    /// `SlowDown`: too many wait.
+    /// Fails with `SlowDown` if too many requests are already waiting.
     pub(crate) async fn admit(&self, address: IpAddr) -> S3Result<()> {
         match self.guesses.take_turn(address).await {
             true => Ok(()),
@@ -45,12 +45,13 @@ impl Guard {
         }
     }
 
-    /// Counts a refused token.
+    /// Counts a refused single sign-on token as a failed authentication from `address`.
     pub(crate) fn note_guess(&self, address: IpAddr) {
         self.guesses.add(address);
     }
 
-    /// Records a request that was answered with 403 and this `code`. Returns whether it was a guess.
+    /// Writes a request that was refused with status 403 and the error `code` to the audit log. Returns whether the
+    /// cause was a wrong access key or signature.
     pub(crate) async fn forbidden(
         &self,
         (address, caller): (IpAddr, &Caller),

@@ -1,5 +1,5 @@
-//! Finds the bucket of a request: it is the beginning of the host's name (`photos.localhost`), or else that of the path. Also
-//! tells programs the region, if they have signed for one that cannot be.
+//! Finds the bucket of a request: either at the start of the host name (`photos.localhost`), or in the first segment of
+//! the path. Also tells a client the correct region if it has signed for an invalid region name.
 
 use http::{HeaderMap, Request, StatusCode, Uri, header};
 use minfs_client::proto::object_keys::is_bucket_name;
@@ -11,10 +11,10 @@ use s3s::{Body, HttpResponse, S3Result};
 use crate::http::operations::Level;
 use crate::settings::Settings;
 
-/// The names of this gateway below which each bucket has a name of its own.
+/// The domains of this gateway. Each bucket can be addressed as a subdomain of them.
 pub(crate) struct Domains(pub(crate) Vec<String>);
 
-/// Tells s3s which buckets there can be.
+/// Tells s3s which bucket names are valid.
 pub(crate) struct BucketNames;
 
 impl NameValidation for BucketNames {
@@ -23,7 +23,7 @@ impl NameValidation for BucketNames {
     }
 }
 
-/// The bucket in the name of a host.
+/// Returns the bucket in a host name of the form `BUCKET.DOMAIN`.
 fn bucket_in<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
     let buckets = domains.iter().filter_map(|domain| {
@@ -81,8 +81,8 @@ pub(crate) fn is_virtual_host(headers: &HeaderMap, settings: &Settings) -> bool 
     host.is_some_and(|host| bucket_in(host, &settings.domains).is_some())
 }
 
-/// The answer to a request that is signed for a region whose name cannot be one. s3cmd does that, and then signs for the region
-/// that it is told.
+/// Returns an error response that names the correct region, if the request is signed for a region with upper-case
+/// letters, which is invalid. s3cmd sends such a request first, and then signs again for the region in the response.
 pub(crate) fn other_region<B>(request: &Request<B>, settings: &Settings) -> Option<HttpResponse> {
     let signed = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
     let (_, credential) = signed.split_once("Credential=")?;

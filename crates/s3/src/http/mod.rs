@@ -1,27 +1,30 @@
-//! Connections, hosts, signatures and browsers: all that happens before a handler gets a request, and after it has answered.
+//! The HTTP layer of the gateway: everything that happens before a handler gets a request, and after the handler has
+//! answered.
+//!
+//! The crate's `serve_with` calls `server::serve`. To follow a request, read `server`, then `service`, then `dispatch`.
 //!
 //! A module imports only modules before it in this list.
 //!
-//! 1. `caller`: who sends a request
-//! 2. `peer`: where a request comes from
-//! 3. `signature`: what a signature covers, and how long it is valid
-//! 4. `chunks`: content in chunks
-//! 5. `aside`: content that s3s cannot verify or decode
-//! 6. `guard`: slows down those who guess secrets
-//! 7. `operations`: the operations, and what each understands
-//! 8. `admission`: refuses a query or a header that is not understood
-//! 9. `xml`: refuses a body that is not understood, and keeps answers well-formed
-//! 10. `host`: the bucket in the name of a host
-//! 11. `gateway`: what all connections share
+//! 1. `caller`: identifies the user who sends a request
+//! 2. `peer`: finds the client's address, also behind proxies
+//! 3. `signature`: checks what a signature covers, and whether it has expired
+//! 4. `chunks`: handles content in the `aws-chunked` encoding
+//! 5. `aside`: handles content that s3s cannot verify or decode
+//! 6. `guard`: slows down clients that guess secret keys
+//! 7. `operations`: the table of the supported operations, with their parameters and headers
+//! 8. `admission`: refuses unsupported query parameters and headers
+//! 9. `xml`: refuses unsupported XML elements, and keeps responses well-formed
+//! 10. `host`: finds the bucket in a host name
+//! 11. `gateway`: the state that all connections share
 //! 12. `cors`: cross-origin requests
-//! 13. `dispatch`: which handler gets which request
-//! 14. `form`: forms of browsers
-//! 15. `service`: the way from the signature to the handler
-//! 16. `answers`: completes errors
-//! 17. `unread`: content that is refused
-//! 18. `monitoring`: metrics, and whether the gateway can serve
-//! 19. `sts`: temporary keys for a token
-//! 20. `server`: the ports, and the limits of their connections
+//! 13. `dispatch`: routes each request to its handler
+//! 14. `form`: uploads through browser forms
+//! 15. `service`: takes a request from the signature check to the handler
+//! 16. `answers`: adds messages and request ids to error responses
+//! 17. `unread`: deals with the unread body of a refused request
+//! 18. `monitoring`: metrics and the readiness check
+//! 19. `sts`: exchanges a single sign-on token for temporary keys
+//! 20. `server`: the listening ports, and the limits of their connections
 
 mod admission;
 mod answers;

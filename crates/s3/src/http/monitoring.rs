@@ -1,6 +1,6 @@
-//! What a gateway shows for monitoring: its metrics, and whether a MetaServer answers it.
+//! The monitoring of a gateway: its metrics, and a readiness check that tests whether a MetaServer answers.
 //!
-//! Invariant: no label has a value that a client has chosen.
+//! Invariant: no metric label contains a value that a client has chosen.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,16 +16,16 @@ use minfs_daemon::monitoring::Monitored;
 
 use crate::http::gateway::Gateway;
 
-/// The name of the port for S3 in the metrics of connections.
+/// The label of the S3 port in the connection metrics.
 pub(crate) const PORT: &str = "s3";
 
-/// How long a MetaServer may take to answer. It is more than an election takes.
+/// How long the readiness check waits for a MetaServer. This is longer than a leader election takes.
 const READY_WITHIN: Duration = Duration::from_secs(2);
 
-/// The status of a request whose client left before the answer, as nginx has it.
+/// The status recorded when the client disconnects before the response. nginx uses the same number.
 const CLIENT_LEFT: u16 = 499;
 
-/// The answered requests by operation.
+/// The counts and durations of the finished requests, for each operation.
 #[derive(Default)]
 pub(crate) struct Requests(Mutex<BTreeMap<&'static str, Answers>>);
 
@@ -72,7 +72,7 @@ impl Requests {
     }
 }
 
-/// A request under way. It counts when it is dropped.
+/// A running request. Dropping this value adds the request to the metrics.
 pub(crate) struct Counted<'r> {
     requests: &'r Requests,
     operation: &'static str,
@@ -95,7 +95,7 @@ impl Drop for Counted<'_> {
     }
 }
 
-/// What the monitoring of a gateway asks.
+/// Supplies the metrics and the readiness of a gateway to its monitoring port.
 pub(crate) struct Monitor {
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) requests: Arc<Requests>,
@@ -103,12 +103,14 @@ pub(crate) struct Monitor {
 }
 
 impl Monitored for Monitor {
-    /// `minfs server --network` promises that the network gets nothing without a key.
+    /// The metrics are not public under `minfs server --network`, which promises that other machines get nothing
+    /// without an access key.
     fn has_public_metrics(&self) -> bool {
         self.gateway.tls.https().own.is_none()
     }
 
-    /// A linearizable read needs a leader, a majority, and a certificate that the cluster accepts.
+    /// Checks readiness with one linearizable read. That read succeeds only with a leader, a majority, and a
+    /// certificate that the cluster accepts.
     fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
             let client = self

@@ -1,13 +1,14 @@
-//! The operations that the gateway has, each with all that it understands. `admission` refuses everything else.
+//! The table of the supported S3 operations, with the query parameters, headers and XML elements that each one accepts.
+//! `admission` refuses everything else.
 //!
-//! An entry of a list is a name, `name=value` if only this value is understood, or `prefix-*`. Before a name is added here, a
-//! handler must carry it out, or it must be without meaning for MinFS.
+//! A list entry is a name, `name=value` if only this value is supported, or `prefix-*`. Add a name here only if a
+//! handler implements it, or if it has no meaning for MinFS.
 
 use http::Method;
 
 use self::Level::{Bucket, Object, Root};
 
-/// What the host and the path of a request name.
+/// The resource that a request addresses: the list of all buckets, a bucket, or an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Level {
     Root,
@@ -15,38 +16,38 @@ pub(crate) enum Level {
     Object,
 }
 
-/// See the [module](self).
+/// One S3 operation: how to recognize its requests, and which parameters, headers and XML elements it accepts.
 pub(crate) struct Operation {
-    /// As in the API reference of S3.
+    /// The name of the operation in the S3 API reference.
     pub(crate) name: &'static str,
     pub(crate) method: Method,
     pub(crate) level: Level,
-    /// The query parameters and `x-amz-*` headers that make a request this operation.
+    /// The query parameters and `x-amz-*` headers that identify a request as this operation.
     pub(crate) selectors: &'static [&'static str],
-    /// Other query parameters.
+    /// The accepted query parameters, in addition to the selectors.
     pub(crate) parameters: &'static [&'static str],
-    /// Conditions and `x-amz-*` headers, in groups.
+    /// The accepted `if-*` and `x-amz-*` headers, as a list of groups.
     pub(crate) headers: &'static [&'static [&'static str]],
-    /// The paths of the XML elements with text, below the root element. Those of integers end with `#`. Empty: the body is
-    /// not XML.
+    /// The accepted XML elements that contain text, as paths below the root element. The path of an integer element
+    /// ends with `#`. The list is empty if the body is not XML.
     pub(crate) elements: &'static [&'static str],
 }
 
 impl Operation {
-    /// Whether its body is a bucket policy.
+    /// Returns whether the request body of this operation is a bucket policy.
     pub(crate) fn is_policy(&self) -> bool {
         self.name == "PutBucketPolicy"
     }
 }
 
-/// What every operation takes.
+/// The headers that every operation accepts.
 pub(crate) const HARMLESS_HEADERS: &[&str] = &[
-    // Of signatures, and of content in chunks.
+    // These headers belong to signatures and to chunked content.
     "x-amz-content-sha256",
     "x-amz-date",
     "x-amz-decoded-content-length",
     "x-amz-security-token",
-    // What SDKs and proxies say about themselves.
+    // SDKs and proxies use these headers for information about themselves.
     "x-amz-api-version",
     "x-amz-cf-*",
     "x-amz-id-2",
@@ -55,24 +56,26 @@ pub(crate) const HARMLESS_HEADERS: &[&str] = &[
     "x-amz-te",
     "x-amz-trace-id",
     "x-amz-user-agent",
-    // True of all that is in MinFS. Programs that are set up with these send them with every request.
+    // These values match what MinFS does anyway. Clients that are configured with them send them with every request.
     "x-amz-acl=private",
     "x-amz-acl=bucket-owner-full-control",
     "x-amz-acl=bucket-owner-read",
     "x-amz-request-payer",
     "x-amz-server-side-encryption-bucket-key-enabled=false",
     "x-amz-storage-class=STANDARD",
-    // They have a meaning only where they are carried out.
+    // These headers matter only to the operations that implement them. Other operations can safely ignore them.
     "x-amz-checksum-mode",
     "x-amz-expected-bucket-owner",
     "x-amz-meta-*",
     "x-amz-source-expected-bucket-owner",
 ];
 
-/// What every read takes. Caches add them, and the whole answer is always a right one.
+/// The conditional headers that every read accepts. Caches add them, and ignoring them is safe, because the full
+/// response is always correct.
 pub(crate) const CACHE_CONDITIONS: &[&str] = &["if-modified-since", "if-none-match", "if-range"];
 
-/// Query parameters that name something else than the operation is about. No read takes them for a cache buster.
+/// The query parameters that change which resource a request addresses. A read that does not support one of them must
+/// refuse it, instead of ignoring it as a cache buster.
 pub(crate) const ADDRESSING: &[&str] = &["list-type", "partNumber", "uploadId", "versionId"];
 
 const READ_CONDITIONS: &[&str] = &["if-match", "if-unmodified-since"];
@@ -84,7 +87,7 @@ const SOURCE_CONDITIONS: &[&str] = &[
     "x-amz-copy-source-if-unmodified-since",
 ];
 
-/// Of the request's body, or of the object that it makes.
+/// The headers with checksums of the request body, or of the object that the request creates.
 const CHECKSUMS: &[&str] = &[
     "x-amz-checksum-algorithm",
     "x-amz-checksum-crc32",
@@ -128,7 +131,8 @@ const OF_RENAMES: &[&str] = &[
     "x-amz-rename-source-if-unmodified-since",
 ];
 
-/// Of a new object. Programs repeat them with each request of a multipart upload, where only those of the first one count.
+/// The headers with properties of a new object. Clients repeat them in each request of a multipart upload, but only the
+/// values in the first request take effect.
 const PROPERTIES: &[&str] = &[
     "x-amz-metadata-directive",
     "x-amz-storage-class",
@@ -137,13 +141,14 @@ const PROPERTIES: &[&str] = &[
     "x-amz-website-redirect-location",
 ];
 
-/// No object has annotations, so both are true of each copy.
+/// MinFS objects have no annotations, so every copy satisfies both directives.
 const ANNOTATIONS: &[&str] = &[
     "x-amz-object-annotation-directive=COPY",
     "x-amz-object-annotation-directive=EXCLUDE",
 ];
 
-/// Those of SSE-KMS are here so that its refusal names it.
+/// The server-side encryption headers of a write. The SSE-KMS headers are admitted only so that the handler can refuse
+/// them with a message that names SSE-KMS.
 const SSE: &[&str] = &[
     "x-amz-server-side-encryption",
     "x-amz-server-side-encryption-aws-kms-key-id",
@@ -167,7 +172,8 @@ const SSE_OF_SOURCE: &[&str] = &[
 
 const BYPASS: &[&str] = &["x-amz-bypass-governance-retention"];
 
-/// No object is being restored.
+/// A listing may ask for the restore status. There is nothing to report, because no object is ever restored from an
+/// archive.
 const RESTORE_STATUS: &[&str] = &["x-amz-optional-object-attributes=RestoreStatus"];
 
 const NEW_BUCKET: &[&str] = &[
@@ -260,7 +266,8 @@ macro_rules! operations {
     };
 }
 
-/// A request is the first operation whose selectors it has.
+/// All supported operations. The order matters: a request matches the first operation whose method, level and selectors
+/// it has.
 pub(crate) static OPERATIONS: &[Operation] = operations! {
     GetObjectAcl: GET Object ["acl"] .parameters(VERSION);
     GetObjectAttributes: GET Object ["attributes"] .parameters(VERSION)
@@ -335,13 +342,14 @@ pub(crate) static OPERATIONS: &[Operation] = operations! {
         "x-amz-transition-default-minimum-object-size=all_storage_classes_128K",
         "x-amz-transition-default-minimum-object-size=varies_by_storage_class",
     ]]);
-    // No test event is sent in any case.
+    // `x-amz-skip-destination-validation` can be ignored, because MinFS never sends a test event.
     PutBucketNotificationConfiguration: PUT Bucket ["notification"] .headers(&[CHECKSUMS, &["x-amz-skip-destination-validation"]]) .elements(&[
         "QueueConfiguration/Event", "QueueConfiguration/Filter/S3Key/FilterRule/Name", "QueueConfiguration/Filter/S3Key/FilterRule/Value",
         "QueueConfiguration/Id", "QueueConfiguration/Queue",
     ]);
     PutBucketOwnershipControls: PUT Bucket ["ownershipControls"] .headers(&[CHECKSUMS]) .elements(&["Rule/ObjectOwnership"]);
-    // An administrator can always change the policy.
+    // The confirmation header can be ignored: an administrator can always change the policy, and so cannot be locked
+    // out.
     PutBucketPolicy: PUT Bucket ["policy"] .headers(&[CHECKSUMS, &["x-amz-confirm-remove-self-bucket-access"]]);
     PutObjectLockConfiguration: PUT Bucket ["object-lock"] .headers(&[CHECKSUMS, &["x-amz-bucket-object-lock-token"]]) .elements(&[
         "ObjectLockEnabled", "Rule/DefaultRetention/Days#", "Rule/DefaultRetention/Mode", "Rule/DefaultRetention/Years#",
@@ -350,7 +358,7 @@ pub(crate) static OPERATIONS: &[Operation] = operations! {
         .elements(&["BlockPublicAcls", "BlockPublicPolicy", "IgnorePublicAcls", "RestrictPublicBuckets"]);
     PutBucketTagging: PUT Bucket ["tagging"] .headers(&[CHECKSUMS]) .elements(TAG_ELEMENTS);
     PutBucketVersioning: PUT Bucket ["versioning"] .headers(&[CHECKSUMS]) .elements(&["MfaDelete=Disabled", "Status"]);
-    // The gateway answers for every region.
+    // Any `LocationConstraint` is accepted, because the gateway serves requests for every region.
     CreateBucket: PUT Bucket [] .headers(&[ACL, CHECKSUMS, NEW_BUCKET]) .elements(&["LocationConstraint"]);
 
     DeleteBucketCors: DELETE Bucket ["cors"];

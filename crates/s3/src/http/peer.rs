@@ -1,6 +1,6 @@
-//! Where a request comes from, for the conditions of policies.
+//! Determines the client's address and whether it uses TLS, for the conditions of bucket policies.
 //!
-//! Invariant: a header counts only as far as trusted proxies have written it.
+//! Invariant: only the parts of an `X-Forwarded-*` header that trusted proxies have written are believed.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,7 +10,8 @@ use ipnet::IpNet;
 use crate::handlers::facts::Peer;
 use crate::handlers::fields::text_of;
 
-/// The client behind a `connection`, which may be that of a proxy.
+/// Returns the real client of a request. If `connection` comes from a trusted proxy, the client is taken from the
+/// `X-Forwarded-*` headers.
 pub(crate) fn peer_of(connection: Peer, headers: &HeaderMap, proxies: &[IpNet]) -> Peer {
     let is_proxy = |address: Option<IpAddr>| {
         address.is_some_and(|address| proxies.iter().any(|network| network.contains(&address)))
@@ -19,7 +20,8 @@ pub(crate) fn peer_of(connection: Peer, headers: &HeaderMap, proxies: &[IpNet]) 
         return connection;
     }
     let mut peer = connection;
-    // Each proxy appends. What stands before the last stranger is that stranger's word.
+    // Each proxy appends the address of its own client. So read from the right, and stop at the first address that is
+    // not a trusted proxy: everything to the left of it could be forged.
     let addresses = text_of(headers, "x-forwarded-for");
     for named in addresses.iter().flat_map(|list| list.rsplit(',')).map(str::trim) {
         let address = named

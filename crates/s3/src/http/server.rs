@@ -1,7 +1,9 @@
-//! The ports of a gateway, and what happens to each request before and after its service.
+//! Accepts connections on the ports of a gateway, and wraps each request with metrics, CORS and the protection against
+//! guessed secrets.
 //!
-//! A connection counts as verified from its first successful signed request on, unless it has ever sent a wrong key or signature.
-//! Unverified connections give way first when there are too many, and their requests wait while their address guesses secrets.
+//! A connection counts as verified after its first successful signed request, unless it has ever sent a wrong key or
+//! signature. When there are too many connections, unverified ones are closed first. Requests on an unverified
+//! connection are also delayed while their address keeps sending wrong signatures.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,13 +34,13 @@ use crate::http::unread::close_if_unread;
 
 const LIMITS: http1::Limits = http1::Limits {
     headers: Duration::from_secs(60),
-    // An answer may take 30 s.
+    // This limit must leave room for a response that takes 30 s to begin.
     silence: Duration::from_secs(120),
     linger: Some(Duration::from_secs(30)),
     keep_alive: true,
 };
 
-/// How long requests may take when the gateway stops.
+/// How long a stopping gateway waits for its running requests.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 
 /// Serves connections until `stop` completes. Then lets running requests finish.
@@ -82,7 +84,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// What the connections of the port for S3 share.
+/// The state that all connections to the S3 port share.
 struct Server {
     gateway: Arc<Gateway>,
     service: Service,

@@ -1,8 +1,9 @@
-//! The way of a request from its signature to its handler.
+//! Takes a request from the verification of its signature to its handler.
 //!
-//! s3s gets each request twice. First it verifies the signature, which is about the request as the client sent it. Then
-//! `admission` and `xml` check that all of the request is understood, and the headers that s3s reads wrongly are taken aside.
-//! Then s3s parses the rest for the handler.
+//! Each request passes through s3s twice. In the first pass, s3s verifies the signature, which covers the request
+//! exactly as the client sent it. Then `admission` and `xml` check that the gateway supports all of the request, and
+//! the headers that s3s would parse wrongly are set aside. In the second pass, s3s parses the rest and calls the
+//! handler.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -32,10 +33,10 @@ use crate::memory::Reserved;
 use crate::store::clock::now_ms;
 use crate::store::write::MAX_PUT;
 
-/// A longer XML body is checked on a thread of its own.
+/// An XML body longer than this many bytes is checked on a blocking thread, instead of in the async task.
 const CHECKED_HERE: usize = 64 << 10;
 
-/// A shorter answer keeps no memory reserved.
+/// A response of up to this many bytes does not keep its memory reservation while it is being sent.
 const SMALL_ANSWER: usize = 16 << 10;
 
 /// Answers all requests but those with the method `OPTIONS`.
@@ -54,7 +55,7 @@ impl Service {
     }
 
     pub(crate) async fn answer(&self, mut request: Request<Body>, caller: &Caller) -> S3Result<HttpResponse> {
-        // First, because the query may have the content type that makes the request a form.
+        // Do this first, because the query may contain the content type that makes the request a form upload.
         add_headers_of_query(&request.uri().clone(), request.headers_mut())?;
         let answer = match is_form(&request) {
             true => Box::pin(form::answer(&self.gateway, &self.dispatcher, request, caller)).await,
@@ -63,7 +64,8 @@ impl Service {
         caller.body_failure().map_or(answer, Err)
     }
 
-    /// Gives the request to an s3s of its own, which looks up the key through `caller`.
+    /// Verifies the signature with an s3s service built for this one request, which looks up the access key through
+    /// `caller`. The request then continues in `Verified::call`.
     async fn verify(&self, mut request: Request<Body>, caller: &Caller) -> S3Result<HttpResponse> {
         let authorization = request.headers().get(header::AUTHORIZATION);
         if authorization.is_some_and(|value| value.is_empty()) {
@@ -89,7 +91,8 @@ impl Service {
             Signature::V4Header(_) => is_aside = aside::has_unknown_length(request.body()),
             Signature::Missing | Signature::V2Url | Signature::V4Url(_) => (),
         }
-        // With version 2, some clients sign a slash behind the bucket that they do not send.
+        // With Signature Version 2, some clients sign `/bucket/` but send `/bucket`. If the first check fails, it is
+        // repeated with the slash.
         let may_lack_slash = matches!(signature, Signature::V2Header | Signature::V2Url)
             && !request.uri().path().ends_with('/')
             && level_of(request.uri(), request.headers(), settings) == Level::Bucket;
@@ -114,7 +117,8 @@ impl Service {
         answer_of(&s3s, Request::from_parts(parts, Body::empty())).await
     }
 
-    /// Reads and checks a body that is XML, or a policy. The memory for it and for its structs stays reserved.
+    /// Reads and checks a body that is XML or a bucket policy. The returned reservation covers the body and the structs
+    /// that are parsed from it.
     async fn xml_body(
         &self,
         (user, operation): (&str, &'static Operation),
@@ -153,32 +157,33 @@ impl Service {
     }
 }
 
-/// The most memory that a handler needs for its work and its answer, in bytes.
+/// Returns the number of bytes to reserve for a handler's work and its response.
 fn memory_for(operation: &Operation, uri: &Uri, headers: &HeaderMap) -> usize {
     let of_operation = match operation.name {
         "CompleteMultipartUpload" | "DeleteBucket" | "DeleteObjects" => 16 << 20,
         name if name.starts_with("List") => 16 << 20,
-        // One piece of the content.
+        // This leaves room for one buffer of the object's content.
         "GetObject" => 320 << 10,
         _ => 64 << 10,
     };
-    // Each directory on the way is named with its whole path.
+    // A request may handle each parent directory by its full path, so the memory grows with the path's length times its
+    // depth.
     let path: Vec<u8> = percent_decode_str(uri.path()).collect();
     let of_directories = 4 * path.len() * path.iter().filter(|byte| **byte == b'/').count();
-    // The addresses and tickets of new blocks.
+    // An upload also needs memory for the addresses and tickets of its new blocks.
     let length = text_of(headers, "content-length").and_then(|length| length.parse().ok());
     let of_blocks = length.unwrap_or(0).min(MAX_PUT) >> 14;
     of_operation + of_directories + usize::try_from(of_blocks).unwrap_or(0)
 }
 
-/// Gets a request whose signature s3s has verified, or that has none.
+/// The s3s route that receives a request after its signature has been verified. It also receives unsigned requests.
 struct Verified {
     service: Service,
     caller: Caller,
     signature: Signature,
-    /// That of a request without a signature.
+    /// The bucket that the request addresses. It is set only for an unsigned request.
     bucket: Option<String>,
-    /// The body, if s3s has not got it.
+    /// The request body, if it was kept away from s3s during the signature check.
     aside: Mutex<Option<Body>>,
 }
 
@@ -272,11 +277,11 @@ impl S3Route for Verified {
             _ => xml::make_well_formed(&mut body),
         }
         if let Some(bytes) = body.bytes().filter(|bytes| bytes.len() > SMALL_ANSWER) {
-            // Its buffer may have grown to twice its length.
+            // Keep twice the response's length reserved, because its buffer may have grown to that capacity.
             memory.shrink_to(2 * bytes.len());
             body = memory.held_by(bytes).into();
         }
-        // s3s answers a HEAD of a range with 200.
+        // s3s answers a HEAD request for a byte range with status 200, so correct that to 206.
         let is_partial = answer.status.is_success() && headers.contains_key(header::CONTENT_RANGE);
         Ok(S3Response {
             status: Some(if is_partial {
@@ -289,7 +294,8 @@ impl S3Route for Verified {
     }
 }
 
-/// Removes the signature, and the headers that handlers read themselves. s3s would refuse values that HTTP allows.
+/// Removes the signature from `headers`. Also removes and returns the headers that the handlers parse themselves,
+/// because s3s would refuse some values that HTTP allows.
 fn take_own_headers(headers: &mut HeaderMap) -> HeaderMap {
     headers.remove(header::AUTHORIZATION);
     let is_own = |name: &str| {
@@ -314,7 +320,8 @@ fn take_own_headers(headers: &mut HeaderMap) -> HeaderMap {
     own
 }
 
-/// The same for query parameters.
+/// Returns `uri` without the query parameters that s3s must not see: the signature, and the `response-*` parameters
+/// that the handlers parse themselves.
 fn without_own_parameters(uri: &Uri) -> Uri {
     let Some(query) = uri.query() else {
         return uri.clone();
@@ -324,7 +331,7 @@ fn without_own_parameters(uri: &Uri) -> Uri {
             .any(|(name, _)| is_of_signature(&name) || name.starts_with("response-"))
     };
     let kept: Vec<&str> = query.split('&').filter(|pair| !is_own(pair)).collect();
-    // Parts of a valid URI make a valid one.
+    // Parsing cannot fail, because a valid URI stays valid when parameters are removed.
     format!("{}?{}", uri.path(), kept.join("&"))
         .parse()
         .unwrap_or_else(|_| uri.clone())

@@ -1,6 +1,8 @@
-//! What a signature covers, and how long it is valid. s3s verifies signatures, and checks neither of these fully.
+//! Checks which parts of a request its signature covers, and how long the signature is valid. s3s verifies the
+//! signature itself, but checks neither of these fully.
 //!
-//! Invariant: whoever holds a signed request or a presigned URL cannot make it mean something else, or use it for ever.
+//! Invariant: someone who obtains a signed request or a presigned URL cannot change its meaning, and cannot use it
+//! forever.
 
 use std::collections::HashSet;
 
@@ -18,10 +20,11 @@ const MAX_SKEW: i64 = 15 * 60;
 /// The longest life of a presigned URL in seconds, as in AWS.
 const MAX_LIFE: i64 = 7 * 24 * 3600;
 
-/// Version 4 has the first one in its signature anyway. CloudFront adds the second one, and it has no meaning.
+/// The `x-amz-*` headers that need not be listed as signed. A Version 4 signature always includes the value of the
+/// first. CloudFront adds the second, which does not affect the request.
 const NEED_NO_SIGNATURE: [&str; 2] = ["x-amz-content-sha256", "x-amz-cf-id"];
 
-/// The subresources that version 2 does not sign, and that can change something.
+/// The subresources that can modify data but are not covered by a Version 2 signature.
 const UNKNOWN_TO_V2: [&str; 5] = [
     "legal-hold",
     "ownershipControls",
@@ -44,7 +47,8 @@ fn parameter(uri: &Uri, name: &str) -> Option<String> {
     parameters_of(uri).find_map(|(found, value)| (found == name).then(|| value.into_owned()))
 }
 
-/// The list behind `SignedHeaders=`. It is found by its position, as s3s does: the text may also stand in other parts.
+/// Returns the list after `SignedHeaders=` in an `Authorization` header. Like s3s, this function finds the list by its
+/// position, because the same text may also appear in other parts of the header.
 fn signed_headers_in(authorization: &str) -> Option<&str> {
     let (_algorithm, rest) = authorization.split_once(|c: char| c.is_ascii_whitespace())?;
     let rest = rest.splitn(5, '/').nth(4)?.strip_prefix("aws4_request,")?;
@@ -54,7 +58,8 @@ fn signed_headers_in(authorization: &str) -> Option<&str> {
         .next()
 }
 
-/// s3s would copy a header once for each time that it is named.
+/// Parses the list of signed headers. Duplicates are refused, because s3s would copy a header once for each time that
+/// it is listed.
 fn names_in(list: &str) -> S3Result<HashSet<String>> {
     let mut names = HashSet::new();
     match list.split(';').all(|name| names.insert(name.to_owned())) {
@@ -73,10 +78,10 @@ fn too_long() -> S3Error {
 }
 
 impl Signature {
-    /// The signature that s3s will verify.
+    /// Determines which kind of signature s3s will verify for this request.
     ///
     /// # Errors
-    /// `InvalidArgument`: there are several, or a header is named twice.
+    /// Fails with `InvalidArgument` if the request has several signatures, or lists a signed header twice.
     pub(crate) fn of(uri: &Uri, headers: &HeaderMap) -> S3Result<Self> {
         let authorization = text_of(headers, "authorization").unwrap_or_default();
         let [v2, v4] = ["Signature", "X-Amz-Signature"].map(|name| parameter(uri, name).is_some());
@@ -115,9 +120,9 @@ impl Signature {
         }
     }
 
-    /// Checks a request whose signature is verified. `now`: Unix seconds.
+    /// Checks the coverage and the lifetime of a signature that s3s has verified. `now` is in Unix seconds.
     pub(crate) fn check(&self, uri: &Uri, headers: &HeaderMap, now: i64) -> S3Result<()> {
-        // s3s leaves such a line out of what it verifies.
+        // s3s skips an `x-amz-*` header that is not UTF-8 when it verifies the signature, so such a header is unsigned.
         let is_skipped =
             |name: &str, value: &[u8]| name.starts_with("x-amz-") && str::from_utf8(value).is_err();
         if let Some((name, _)) = headers
@@ -134,7 +139,7 @@ impl Signature {
         match self {
             Self::Missing => Err(s3_error!(AccessDenied, "the request is not signed")),
             Self::V2Header => check_no_repeats(uri, headers).and_then(|()| check_date(headers, now)),
-            // It does not say when it was made.
+            // A Version 2 URL does not contain its creation time, so limit its remaining lifetime instead.
             Self::V2Url if seconds("Expires") > now + MAX_LIFE + MAX_SKEW => Err(too_long()),
             Self::V2Url => check_no_repeats(uri, headers),
             Self::V4Url(_) if seconds("X-Amz-Expires") > MAX_LIFE => Err(too_long()),
@@ -143,7 +148,8 @@ impl Signature {
     }
 }
 
-/// Refuses a header that version 4 must cover and does not. The query is always covered, and may stand for headers.
+/// Refuses a header that a Version 4 signature must cover but does not. The query is always signed, so a header also
+/// counts as covered if the query contains the same value.
 fn check_covered(signed: &HashSet<String>, uri: &Uri, headers: &HeaderMap) -> S3Result<()> {
     if !signed.contains("host") {
         return Err(not_signed("host"));
@@ -151,7 +157,8 @@ fn check_covered(signed: &HashSet<String>, uri: &Uri, headers: &HeaderMap) -> S3
     let in_query: HashSet<_> = parameters_of(uri)
         .map(|(name, value)| (name.to_ascii_lowercase(), value.as_bytes().to_vec()))
         .collect();
-    // As at AWS, a URL may sign only the algorithm of SSE-C. So its signer need not know the key.
+    // As in AWS, a presigned URL may sign only the SSE-C algorithm and leave the key headers unsigned. The creator of
+    // the URL then need not know the key.
     let algorithm = "x-amz-server-side-encryption-customer-algorithm";
     let is_sse_c = uri
         .query()
@@ -171,7 +178,8 @@ fn check_covered(signed: &HashSet<String>, uri: &Uri, headers: &HeaderMap) -> S3
     Ok(())
 }
 
-/// In version 2, s3s verifies what is there twice as if it were missing. So `?tagging&tagging` could be added to any request.
+/// Refuses repeated headers and query parameters in a Version 2 request. s3s verifies a repeated one as if it were
+/// absent, so `?tagging&tagging` could otherwise be added to any signed request.
 fn check_no_repeats(uri: &Uri, headers: &HeaderMap) -> S3Result<()> {
     let single = ["content-md5", "content-type", "date", "x-amz-date"];
     if let Some(name) = single
@@ -180,7 +188,7 @@ fn check_no_repeats(uri: &Uri, headers: &HeaderMap) -> S3Result<()> {
     {
         return Err(not_signed(name));
     }
-    // A put or a delete could be turned into one of these.
+    // These subresources are not signed, so adding one could turn a signed put or delete into a different operation.
     if let Some((name, _)) = parameters_of(uri).find(|(name, _)| UNKNOWN_TO_V2.contains(&name.as_ref())) {
         return Err(s3_error!(
             AccessDenied,
@@ -197,9 +205,9 @@ fn check_no_repeats(uri: &Uri, headers: &HeaderMap) -> S3Result<()> {
     }
 }
 
-/// Refuses a request of version 2 that is not of this time.
+/// Refuses a Version 2 request whose date is missing, or differs from `now` by more than `MAX_SKEW`.
 pub(crate) fn check_date(headers: &HeaderMap, now: i64) -> S3Result<()> {
-    // Beside `x-amz-date`, `Date` is not signed.
+    // Prefer `x-amz-date`: when it is present, the signature does not cover `Date`.
     let date = headers.get("x-amz-date").or(headers.get(header::DATE));
     let date = date.and_then(|date| date.to_str().ok()).unwrap_or_default();
     let time = OffsetDateTime::parse(&date.replace("UTC", "GMT"), &Rfc2822)

@@ -1,4 +1,5 @@
-//! `AssumeRoleWithWebIdentity`, the one action of AWS's Security Token Service that the gateway has. It has no signature.
+//! Implements `AssumeRoleWithWebIdentity`, which exchanges a single sign-on token for a temporary access key. This is
+//! the only supported action of AWS's Security Token Service (STS). Its requests are not signed.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -19,14 +20,15 @@ pub(crate) const ACTION: &str = "AssumeRoleWithWebIdentity";
 
 const NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 
-/// A token has 20,000 characters at most.
+/// The maximum size of the request body in bytes. This is enough for a token, which has at most 20,000 characters.
 const MAX_BODY: usize = 64 << 10;
 
-/// In seconds, as in AWS.
+/// The allowed lifetimes of a temporary key in seconds, as in AWS.
 const LIFETIMES: std::ops::RangeInclusive<u64> = 900..=43_200;
 const DEFAULT_LIFETIME: u64 = 3600;
 
-/// `Policy` and `PolicyArns` are not among them: to ignore these would give more than was asked for.
+/// The accepted parameters. `Policy` and `PolicyArns` are refused, because ignoring them would grant more rights than
+/// the client asked for.
 const PARAMETERS: [&str; 6] = [
     "Action",
     "DurationSeconds",
@@ -36,10 +38,10 @@ const PARAMETERS: [&str; 6] = [
     "WebIdentityToken",
 ];
 
-/// SDKs need a session token. The key alone proves all.
+/// A constant placeholder, because SDKs require a session token. The temporary key alone authenticates the user.
 const SESSION_TOKEN: &str = "minfs";
 
-/// The status, the code and the message.
+/// An STS error: the HTTP status, the error code and the message.
 type Failure = (StatusCode, &'static str, String);
 
 pub(crate) fn is_for_sts(request: &Request<Body>, gateway: &Gateway) -> bool {
@@ -69,14 +71,14 @@ fn element(name: &str, text: &str) -> String {
     )
 }
 
-/// `id`: that of the request.
+/// Handles an STS request, or the CORS preflight for one. `id` is the request id for the response.
 pub(crate) async fn answer(
     request: Request<Body>,
     gateway: &Gateway,
     address: IpAddr,
     id: &str,
 ) -> HttpResponse {
-    // Every web page may ask: the token is in the request, and no cookie counts.
+    // Allowing every origin is safe: the request must carry its own token, and cookies are ignored.
     let any = HeaderValue::from_static("*");
     if request.method() == Method::OPTIONS {
         let asked = request
@@ -200,7 +202,8 @@ async fn assume(request: Request<Body>, gateway: &Gateway, address: IpAddr) -> R
         subject,
         key,
     } = assumed.map_err(|why| {
-        // Pods repeat their requests while the provider is away. That must not slow down others behind the same proxy.
+        // Count only invalid tokens as guesses. Kubernetes pods keep retrying while the identity provider is down, and
+        // that must not slow down other clients behind the same proxy.
         if matches!(why, Refusal::Invalid(_)) {
             gateway.guard.note_guess(address);
         }

@@ -1,7 +1,8 @@
-//! Requests that are answered before their content is read.
+//! Closes the connection when a request is answered before its body has been read.
 //!
-//! A client that sent `Expect: 100-continue` and is refused never sends the content. Other clients send it all the same. The gateway
-//! cannot tell the content from the next request then, so the answer ends the connection (RFC 9110, section 10.1.1).
+//! A client that sent `Expect: 100-continue` and is refused never sends the body, but other clients send it anyway. The
+//! gateway then cannot tell whether the next bytes are the body or the next request, so the response ends the
+//! connection (RFC 9110, section 10.1.1).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ pub(crate) async fn close_if_unread<F: Future<Output = HttpResponse>>(
     answer: impl FnOnce(Request<s3s::Body>) -> F,
 ) -> HttpResponse {
     let (has_content, is_begun) = (!request.body().is_end_stream(), Arc::new(AtomicBool::new(false)));
-    // Empty content gets no `100 Continue`. boto3 would then wait for the second answer to its next request.
+    // A request with an empty body gets no `100 Continue`. If the connection stayed open, boto3 would then wait for a
+    // second response to its next request.
     let waits_in_vain = !has_content && request.headers().contains_key(EXPECT);
     let watched = |content| {
         s3s::Body::http_body(Watched {
@@ -38,7 +40,7 @@ pub(crate) async fn close_if_unread<F: Future<Output = HttpResponse>>(
     answer
 }
 
-/// Content that notes when it is first read.
+/// A request body that records whether reading has begun.
 struct Watched {
     content: Incoming,
     is_begun: Arc<AtomicBool>,

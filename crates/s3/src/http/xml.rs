@@ -1,7 +1,8 @@
-//! Checks the XML body of a request before s3s reads it, and that of an answer after s3s has written it.
+//! Validates the XML body of a request before s3s parses it, and corrects the XML of a response after s3s has written
+//! it.
 //!
-//! s3s skips some unknown elements, all CDATA sections and text between elements, and it reads `1.5` as 1. In a lifecycle
-//! rule, each of these would delete objects that nobody meant.
+//! s3s skips some unknown elements, all CDATA sections and text between elements, and it reads `1.5` as 1. In a
+//! lifecycle rule, each of these mistakes could delete objects that the user wanted to keep.
 
 use quick_xml::Reader;
 use quick_xml::escape::{partial_escape, unescape};
@@ -10,26 +11,29 @@ use s3s::{Body, S3Error, S3Result, s3_error};
 
 use crate::handlers::fields::is_forbidden_in_xml;
 
-/// The most bytes of a body. 1,000 keys of 1,024 bytes fit, also if each byte is escaped.
+/// The maximum size of an XML body in bytes. 1,000 keys of 1,024 bytes fit, even if each byte is escaped.
 pub(crate) const MAX_BYTES: usize = 8 << 20;
 
-/// The most elements directly below the root: the parts of an upload.
+/// The maximum number of elements directly below the root. This equals the maximum number of parts in a multipart
+/// upload.
 const MAX_ENTRIES: usize = 10_000;
 
-/// The most elements of all levels. A part has up to eight. The depth is limited by the elements that an operation knows.
+/// The maximum total number of elements. Each part of a multipart upload needs up to eight. The depth needs no limit,
+/// because an operation accepts only known elements.
 const MAX_ELEMENTS: usize = 100_000;
 
-/// The most bytes of a start tag with its attributes, and of the text of an element.
+/// The maximum size of a start tag with its attributes, in bytes. `MAX_TEXT` limits the text of an element.
 const MAX_TAG: usize = 1024;
 const MAX_TEXT: usize = 16 << 10;
 
-/// The most memory for a body of this length, in bytes: its copies, and the structs of its elements.
+/// Returns the number of bytes to reserve for a body of this length: enough for its copies, and for the structs parsed
+/// from it.
 pub(crate) fn memory_for(length: usize) -> usize {
     4 * length + (64 * length).min(8 << 20)
 }
 
 fn malformed(why: impl std::fmt::Display) -> S3Error {
-    // The reason may quote the body.
+    // Truncate the reason, because it may quote the body.
     s3_error!(MalformedXML, "the XML is not valid: {:.300}", why.to_string())
 }
 
@@ -40,8 +44,9 @@ fn check_limit(found: usize, most: usize, what: &str) -> S3Result<()> {
     }
 }
 
-/// s3s writes all characters as they are. A parser would read a carriage return as a line feed, and refuse the whole answer for
-/// a character that XML 1.0 does not have.
+/// Escapes carriage returns in a response, and replaces the characters that XML 1.0 forbids. s3s writes both unchanged.
+/// A parser would read a carriage return as a line feed, and would reject the whole response because of one forbidden
+/// character.
 pub(crate) fn make_well_formed(answer: &mut Body) {
     let may_need_it = |bytes: &bytes::Bytes| bytes.iter().any(|byte| *byte < b' ' || *byte == 0xef);
     if let Some(bytes) = answer.bytes().filter(may_need_it) {
@@ -50,7 +55,7 @@ pub(crate) fn make_well_formed(answer: &mut Body) {
     }
 }
 
-/// `GetObjectAttributes` has the ETag without quotes, and s3s writes them.
+/// Removes the quotes that s3s writes around the ETag. The response to `GetObjectAttributes` must not have them.
 pub(crate) fn unquote_etag(answer: &mut Body) {
     let bytes = answer.bytes().unwrap_or_default();
     *answer = String::from_utf8_lossy(&bytes)
@@ -59,7 +64,8 @@ pub(crate) fn unquote_etag(answer: &mut Body) {
         .into();
 }
 
-/// Cuts `BlockedEncryptionTypes` out of the result of [`plain_xml`], and returns them with commas.
+/// Removes `BlockedEncryptionTypes` from a body that [`plain_xml`] has produced, and returns the types as a
+/// comma-separated list.
 pub(crate) fn take_blocked_types(body: &mut Body) -> http::HeaderValue {
     let bytes = body.bytes().unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
@@ -79,7 +85,7 @@ pub(crate) fn take_blocked_types(body: &mut Body) -> http::HeaderValue {
         .unwrap_or(http::HeaderValue::from_static("?"))
 }
 
-/// The reverse, for an answer.
+/// Inserts a `BlockedEncryptionTypes` element into the response to `GetBucketEncryption`, because s3s cannot write it.
 pub(crate) fn add_blocked_type(answer: &mut Body, blocked: Option<http::HeaderValue>) {
     if let Some((bytes, name)) = answer
         .bytes()
@@ -94,10 +100,12 @@ pub(crate) fn add_blocked_type(answer: &mut Body, blocked: Option<http::HeaderVa
     }
 }
 
-/// The same document with only elements and plain text, if it has only these `elements` (see `Operation::elements`).
+/// Rewrites an XML document so that it contains only elements and plain text, without CDATA sections or comments.
+/// `elements` lists the accepted elements (see `Operation::elements`).
 ///
 /// # Errors
-/// `NotImplemented` for other elements, `MalformedXML`.
+/// Fails with `NotImplemented` if the document contains any other element, and with `MalformedXML` if it is invalid or
+/// too large.
 pub(crate) fn plain_xml(body: &[u8], elements: &[&str]) -> S3Result<String> {
     let mut reader = Reader::from_str(std::str::from_utf8(body).map_err(malformed)?);
     reader.config_mut().expand_empty_elements = true;
@@ -145,7 +153,8 @@ pub(crate) fn plain_xml(body: &[u8], elements: &[&str]) -> S3Result<String> {
     }
 }
 
-/// The entry of the innermost open element. `None`: it has other elements, and no text.
+/// Returns the entry in `elements` for the innermost open element. Returns `None` if that element is a container, which
+/// may have child elements but no text.
 fn entry_of<'e>(open: &[String], elements: &[&'e str]) -> S3Result<Option<&'e str>> {
     let path = open.get(1..).unwrap_or_default().join("/");
     if path.is_empty() {
@@ -175,7 +184,7 @@ fn check_no_text(text: &str, open: &[String]) -> S3Result<()> {
     }
 }
 
-/// The text of an element, if its entry allows it.
+/// Validates the text of an element against its `entry`, which may require an integer or one specific value.
 fn checked_text<'t>(text: &'t str, entry: &str) -> S3Result<&'t str> {
     if let Some(path) = entry.strip_suffix('#') {
         let number = text.trim().parse::<i64>().map(|_| text.trim());

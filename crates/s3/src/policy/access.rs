@@ -1,6 +1,36 @@
-//! All that a bucket says about who may use it, and the verdict about a request.
+//! The access settings of a bucket, and the verdict that they give for one action of a request.
 //!
-//! Invariant: settings that cannot be read deny everything, until an administrator replaces or deletes the policy.
+//! # How a request is evaluated
+//!
+//! Two systems control access. MinFS users have rights on paths, which the MetaServers enforce. S3 adds bucket policies
+//! and ACLs, which the gateway evaluates. To combine the two, `Access::decide` returns the first of these verdicts that
+//! fits:
+//!
+//! - `Deny` if any `Deny` statement of the policy applies. The request is refused, whatever rights the user has.
+//! - `Allow` if an `Allow` statement applies, or if the ACL of the bucket or of the object grants the action. The
+//!   gateway then adds the necessary right to this one request. The public access block can disable public grants.
+//! - `Silent` otherwise. The user's own rights decide, and an unsigned request is refused.
+//!
+//! A statement applies if its principal, action, resource and all of its conditions match. The order of the statements
+//! does not matter. A condition that cannot be evaluated counts as true in a `Deny`, and as false in an `Allow`.
+//!
+//! ```text
+//! policy:  Allow  everybody  GetObject  photos/public/*
+//!          Deny   everybody  GetObject  photos/public/draft-*
+//!
+//! unsigned  GET photos/public/a.jpg    Allow   succeeds
+//! alice     GET photos/public/draft-1  Deny    is refused, even if alice has the right to read
+//! alice     GET photos/private/b.jpg   Silent  succeeds only if alice has the right to read
+//! unsigned  GET photos/private/b.jpg   Silent  is refused
+//! ```
+//!
+//! A request can need several actions: a put with tags needs `PutObject` and `PutObjectTagging`. The handlers then use
+//! the lowest verdict, in the order `Deny`, `Silent`, `Allow`.
+//!
+//! Invariant: settings that cannot be parsed deny everything, until an administrator replaces or deletes the policy.
+//!
+//! The trade-off is that these verdicts apply only to S3. In the example, alice can still read the draft through a
+//! mount.
 
 use std::collections::BTreeMap;
 
@@ -21,10 +51,10 @@ pub(crate) struct Block {
     pub(crate) restrict_public_buckets: bool,
 }
 
-/// Who owns the objects of a bucket. The names are those of S3.
+/// The object ownership setting of a bucket. The variants have the same names as in S3.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Ownership {
-    /// No ACL has an effect.
+    /// The bucket's owner owns all objects, and ACLs are disabled.
     BucketOwnerEnforced,
     BucketOwnerPreferred,
     ObjectWriter,
@@ -33,19 +63,19 @@ pub(crate) enum Ownership {
 /// The encryption configuration of a bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Encryption {
-    /// It names `AES256` as the default.
+    /// Whether the configuration sets `AES256` (SSE-S3) as the default encryption.
     pub(crate) has_default: bool,
-    /// It has a meaning only with SSE-KMS.
+    /// The `BucketKeyEnabled` flag. MinFS only stores and returns it, because it matters only for SSE-KMS.
     pub(crate) bucket_key: Option<bool>,
-    /// `None`: the gateway's setting holds.
+    /// Whether the bucket allows SSE-C. `None` means that the gateway's default applies.
     pub(crate) allows_sse_c: Option<bool>,
 }
 
-/// The JSON in `Node::access`.
+/// The access settings of a bucket, in the form that is stored as JSON in `Node::access`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Stored {
-    /// As it was sent.
+    /// The text of the bucket policy, as the client sent it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) policy: Option<String>,
     #[serde(skip_serializing_if = "Acl::is_private")]
@@ -56,23 +86,26 @@ pub(crate) struct Stored {
     pub(crate) ownership: Option<Ownership>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) encryption: Option<Encryption>,
-    /// Keys and folders that were made private, each with a rising number. The public grants of older ACLs of objects have
-    /// ended there.
+    /// The keys and folders that were made private, each with an increasing number (its epoch). An object ACL at such a
+    /// location loses its public grants if it was set in an earlier epoch. So making a folder private does not rewrite
+    /// its objects.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) closed: BTreeMap<String, u64>,
-    /// The bucket's directory. An ACL of an object holds in no other, which may lack its block. `None`: it is older than state
-    /// format 15, and its objects' ACLs do not name it.
+    /// The inode of the bucket's directory. Object ACLs are bound to this inode, so that they do not apply in another
+    /// bucket, which may lack the public access block. `None` if the bucket is older than state format 15; the ACLs of
+    /// its objects do not include the inode.
     #[serde(skip)]
     pub(crate) inode: Option<u64>,
 }
 
-/// Whether `key` is `place`, or in it. A folder ends with a slash, and the bucket is empty.
+/// Returns whether `key` equals `place` or lies below it. `place` is a key, a folder that ends with a slash, or the
+/// empty string for the whole bucket.
 pub(crate) fn is_in(key: &str, place: &str) -> bool {
     key == place || (place.is_empty() || place.ends_with('/')) && key.starts_with(place)
 }
 
 impl Stored {
-    /// `None`: no gateway of this release has stored it.
+    /// Parses the stored settings. Returns `None` if they are not in a form that this release writes.
     pub(crate) fn of(bytes: &[u8]) -> Option<Self> {
         match bytes {
             [] => Some(Self::default()),
@@ -99,14 +132,15 @@ impl Stored {
         self.closed.values().copied().max().unwrap_or(0)
     }
 
-    /// Ends the public grants that the ACLs of objects have at `place`. See [`is_in`].
+    /// Revokes the public grants in the existing ACLs of all objects at or below `place`. [`is_in`] explains `place`.
     pub(crate) fn close(&mut self, place: &str) {
         let epoch = self.epoch().saturating_add(1);
         self.closed.retain(|closed, _| !is_in(closed, place));
         self.closed.insert(place.to_owned(), epoch);
     }
 
-    /// The form in which an object stores this ACL. `None`: it is private.
+    /// Returns the form in which an object stores this ACL. Returns `None` if there is nothing to store, because the
+    /// ACL is private or ACLs are disabled.
     pub(crate) fn for_object(&self, bucket: &str, key: &str, grants: Acl) -> Option<ObjectAcl> {
         (self.has_acls() && !grants.is_private()).then(|| ObjectAcl {
             grants,
@@ -116,7 +150,8 @@ impl Stored {
         })
     }
 
-    /// What holds of the ACL that an object has stored.
+    /// Returns the effective ACL of an object. The stored ACL is ignored if it was set for another key or bucket, and
+    /// it loses its public grants if the object was made private later.
     pub(crate) fn of_object(&self, bucket: &str, key: &str, stored: Option<&ObjectAcl>) -> Acl {
         let Some(stored) = stored.filter(|acl| self.has_acls() && acl.of == self.name_of(bucket, key)) else {
             return Acl::default();
@@ -133,34 +168,36 @@ impl Stored {
     }
 }
 
-/// What a bucket says about a request.
+/// The result of evaluating the policy and the ACLs for one action. The variants are ordered from most to least
+/// restrictive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
     Deny,
-    /// Nothing: the user's own rights decide.
+    /// The action is neither allowed nor denied, so the user's own rights decide.
     Silent,
     Allow,
 }
 
-/// See the [module](self).
+/// The access settings of a bucket, with the policy parsed and ready for evaluation.
 #[derive(Debug, Default)]
 pub(crate) struct Access {
     pub(crate) stored: Stored,
     pub(crate) policy: Policy,
     is_unreadable: bool,
-    /// The public access block keeps the policy from allowing anything.
+    /// Whether all `Allow` statements are disabled, because the policy is public and the bucket has
+    /// `RestrictPublicBuckets`.
     pub(crate) is_restricted: bool,
 }
 
 impl Access {
-    /// That of the bucket with this directory.
+    /// Reads the access settings from the directory of a bucket.
     pub(crate) fn of_bucket(bucket: &Node) -> Self {
         let mut access = Self::of(&bucket.access);
         access.stored.inode = bucket.created.map(|_| bucket.inode);
         access
     }
 
-    /// From `Node::access`.
+    /// Parses the access settings from the bytes in `Node::access`.
     pub(crate) fn of(bytes: &[u8]) -> Self {
         let read = Stored::of(bytes).and_then(|stored| {
             let policy = stored.policy.as_deref().map(|text| Policy::new(text, None));
@@ -178,7 +215,7 @@ impl Access {
         })
     }
 
-    /// `object`: the ACL of the object that the request is about, if that was found.
+    /// Returns the verdict for one action. `object` is the ACL of the addressed object, if that object was found.
     pub(crate) fn decide(&self, question: &Question<'_>, object: Option<&Acl>) -> Verdict {
         if self.is_unreadable || self.policy.says(false, question) {
             return Verdict::Deny;
@@ -199,7 +236,7 @@ impl Access {
         self.stored.has_acls() && acl.gives(user, wanted, !self.stored.block().ignore_public_acls)
     }
 
-    /// Whether the ACL of the bucket allows it.
+    /// Returns whether the ACL of the bucket allows `user` to perform `action`.
     pub(crate) fn bucket_gives(&self, user: Option<&str>, action: Action) -> bool {
         Permission::at_bucket(action).is_some_and(|wanted| self.gives(&self.stored.acl, user, wanted))
     }
@@ -209,12 +246,12 @@ impl Access {
         self.policy.looks_at_objects(action)
     }
 
-    /// Whether the ACL of an object can allow it.
+    /// Returns whether the ACL of an object could allow `action`.
     pub(crate) fn looks_at_acl(&self, action: Action) -> bool {
         self.stored.has_acls() && Permission::at_object(action).is_some()
     }
 
-    /// Whether any request without a signature may change something.
+    /// Returns whether the settings may allow an unsigned request to change anything.
     pub(crate) fn lets_strangers_write(&self) -> bool {
         let (mut statements, mut grants) = (self.policy.statements.iter(), self.stored.acl.0.iter());
         statements.any(|statement| statement.is_for_everybody() && statement.changes())
@@ -223,7 +260,7 @@ impl Access {
             })
     }
 
-    /// As `GetBucketPolicyStatus` says it.
+    /// Returns whether the policy or the bucket's ACL is public. `GetBucketPolicyStatus` reports this value.
     pub(crate) fn is_public(&self) -> bool {
         self.policy.is_public() || self.stored.has_acls() && self.stored.acl.is_public()
     }

@@ -4,18 +4,19 @@ use serde::{Deserialize, Serialize};
 
 use super::actions::Action;
 
-/// Whom a grant is for.
+/// The user or group to whom a grant applies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Grantee {
-    /// Whoever is shown as the owner. It gives nothing: else a user would keep objects when its rights are revoked.
+    /// The owner of the bucket or object. This grant has no effect, because users must not keep access to their objects
+    /// after their rights are revoked.
     Owner,
-    /// The same for the owner of an object's bucket.
+    /// The owner of the object's bucket. Like `Owner`, this grant has no effect.
     BucketOwner,
     Everybody,
-    /// All who sign.
+    /// All authenticated users.
     Users,
-    /// The service of AWS that writes logs. Nobody here.
+    /// The AWS service that writes access logs. This group has no members in MinFS.
     LogDelivery,
     User(String),
 }
@@ -37,7 +38,8 @@ pub(crate) enum Permission {
 }
 
 impl Permission {
-    /// What a bucket's ACL must give for an action.
+    /// Returns the permission that a bucket's ACL must grant to allow `action`, or `None` if a bucket's ACL cannot
+    /// allow it.
     pub(super) fn at_bucket(action: Action) -> Option<Self> {
         use Action::*;
         match action {
@@ -49,7 +51,8 @@ impl Permission {
         }
     }
 
-    /// The same for an object's ACL.
+    /// Returns the permission that an object's ACL must grant to allow `action`, or `None` if an object's ACL cannot
+    /// allow it.
     pub(super) fn at_object(action: Action) -> Option<Self> {
         use Action::*;
         match action {
@@ -99,7 +102,7 @@ impl Acl {
         self.0.iter().any(|(grantee, _)| grantee.is_public())
     }
 
-    /// Whether it names somebody beside the owners.
+    /// Returns whether the ACL has a grant for anyone other than the owners of the object and the bucket.
     pub(crate) fn names_others(&self) -> bool {
         let mut grantees = self.0.iter().map(|(grantee, _)| grantee);
         grantees.any(|grantee| !matches!(grantee, Grantee::Owner | Grantee::BucketOwner))
@@ -110,7 +113,8 @@ impl Acl {
         self
     }
 
-    /// `user`: `None` for a request that is not signed. `with_public`: grants for groups count.
+    /// Returns whether the ACL grants `wanted` to `user`, who is `None` for an unsigned request. Grants to everybody
+    /// and to all authenticated users count only if `with_public` is set.
     pub(super) fn gives(&self, user: Option<&str>, wanted: Permission, with_public: bool) -> bool {
         self.0.iter().any(|(grantee, permission)| {
             let is_meant = match grantee {
@@ -124,16 +128,18 @@ impl Acl {
     }
 }
 
-/// The ACL of an object. Other programs copy and move files with their attributes, so it says which object it is for.
+/// The stored ACL of an object. The ACL records which object it was set for, because other programs copy and move files
+/// together with their attributes, and the ACL must not apply at the new key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ObjectAcl {
     pub(super) grants: Acl,
     /// A hash of `bucket/key`, and of [`Stored::inode`](super::access::Stored::inode).
     pub(super) of: String,
-    /// See [`Stored::closed`](super::access::Stored::closed).
+    /// The bucket's epoch when this ACL was set. [`Stored::closed`](super::access::Stored::closed) explains epochs.
     pub(super) epoch: u64,
-    /// The stamp of the cluster's last change when it was set. A later rename of a folder above the object ends it, so the object
-    /// does not become public again when that folder returns. Release 0.5.0 has stored none.
+    /// The stamp of the cluster's last change when this ACL was set. A later rename of a folder above the object
+    /// invalidates the ACL, so the object does not become public again when that folder is moved back. `None` in ACLs
+    /// written by release 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) since: Option<u64>,
 }

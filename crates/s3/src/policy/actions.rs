@@ -1,8 +1,8 @@
-//! The actions of S3, by the names that policies have for them.
+//! The S3 actions that a policy can name, and the MinFS right that each action needs.
 
 use minfs_client::proto::admin::Right;
 
-/// What an action is about.
+/// The kind of resource to which an action applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Subject {
     Bucket,
@@ -11,18 +11,18 @@ pub(crate) enum Subject {
 
 macro_rules! actions {
     ($($subject:ident $right:ident: $($name:ident)*;)*) => {
-        /// What a request wants to do.
+        /// An S3 action, such as `GetObject`. A request needs permission for one or more actions.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Action {
             $($($name,)*)*
         }
 
         impl Action {
-            /// Each with its name, without `s3:`.
+            /// All actions, each with its name (without `s3:`) and the kind of resource to which it applies.
             pub(super) const ALL: &[(Action, &str, Subject)] =
                 &[$($((Action::$name, stringify!($name), Subject::$subject),)*)*];
 
-            /// What the MetaServers ask of whoever does it.
+            /// Returns the right that the MetaServers require for this action.
             pub(crate) fn right(self) -> Right {
                 match self {
                     $($(Action::$name)|* => Right::$right,)*
@@ -47,7 +47,8 @@ actions! {
         PutBucketPolicy PutBucketPublicAccessBlock PutBucketVersioning PutEncryptionConfiguration PutLifecycleConfiguration;
 }
 
-/// Actions of AWS and MinIO on what the gateway refuses anyway, or on more than one bucket. A policy may name them.
+/// Actions of AWS and MinIO that a policy may name, but that have no effect. They concern features that the gateway
+/// refuses anyway, or they are not limited to one bucket.
 pub(super) const WITHOUT_EFFECT: [(Subject, &str); 2] = [
     (
         Subject::Object,
@@ -66,7 +67,8 @@ pub(super) const WITHOUT_EFFECT: [(Subject, &str); 2] = [
 ];
 
 impl Action {
-    /// The action of the same request, if it may name a version.
+    /// Returns the version-specific variant of this action, such as `GetObjectVersion`, if the request names a
+    /// `version`. Otherwise returns the action unchanged.
     pub(crate) fn of_version(self, version: Option<&str>) -> Self {
         match (self, version) {
             (Self::DeleteObject, Some(_)) => Self::DeleteObjectVersion,

@@ -1,6 +1,7 @@
-//! The conditions of a statement.
+//! Parses and evaluates the conditions of a policy statement.
 //!
-//! Invariant: an operator or a key that is not evaluated is refused when the policy is read.
+//! Invariant: an unsupported operator or condition key makes the policy invalid when it is parsed. No condition is
+//! silently ignored.
 
 use std::cmp::Ordering;
 use std::net::IpAddr;
@@ -12,15 +13,16 @@ use time::{Date, OffsetDateTime, PrimitiveDateTime};
 
 use super::pattern::{Pattern, Syntax};
 
-/// A longer value is not compared with patterns: that could take long.
+/// The maximum total length in bytes of the request values that a condition evaluates. Matching longer values against
+/// patterns could take too long.
 const MAX_VALUE: usize = 4096;
 
-/// What a condition is about.
+/// A condition key: the property of the request that a condition tests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Key {
-    /// With its name in lower case.
+    /// A request header, with its name in lower case.
     Header(&'static str),
-    /// Of the query.
+    /// A query parameter.
     Parameter(&'static str),
     SourceIp,
     SecureTransport,
@@ -29,7 +31,8 @@ pub(crate) enum Key {
     PrincipalType,
     AuthType,
     SignatureVersion,
-    /// False for the beginning and the parts of a multipart upload.
+    /// Whether the request creates an object. This is false for the requests that start a multipart upload or upload a
+    /// part.
     CreatesObject,
     RemainingRetentionDays,
     RequestTag(String),
@@ -37,7 +40,7 @@ pub(crate) enum Key {
     ExistingTag(String),
 }
 
-/// The headers that have the key `s3:` and their name.
+/// The headers whose condition key is `s3:` followed by the header's name.
 const HEADERS: [&str; 17] = [
     "if-match",
     "if-none-match",
@@ -94,11 +97,11 @@ impl Key {
     }
 }
 
-/// What a request has for a key.
+/// The value of a condition key in a request.
 pub(crate) enum Fact {
-    /// Empty: it does not have the key.
+    /// The values of the key. The list is empty if the request does not have the key.
     Values(Vec<String>),
-    /// The condition is not in the way: another request of the same upload is checked for it.
+    /// The condition is checked on another request of the same multipart upload, so it must not block this request.
     Elsewhere,
 }
 
@@ -108,27 +111,28 @@ impl Fact {
     }
 }
 
-/// What a value is compared with. One of them must fit.
+/// The comparison that a condition performs, with the values from the policy. A request value passes if it matches any
+/// one of them.
 #[derive(Debug)]
 enum Test {
-    /// `true`: both are compared in lower case.
+    /// Text patterns. If the flag is set, the comparison ignores case.
     Texts(Vec<Pattern>, bool),
     Numbers(Vec<f64>, &'static [Ordering]),
-    /// In Unix seconds.
+    /// Dates in Unix seconds, and the comparison results that count as a match.
     Dates(Vec<f64>, &'static [Ordering]),
     Networks(Vec<IpNet>),
     IsMissing(Vec<bool>),
 }
 
-/// One operator with one key.
+/// A single condition: one operator applied to one condition key.
 #[derive(Debug)]
 pub(super) struct Condition {
     pub(super) key: Key,
     test: Test,
     is_negated: bool,
-    /// Whether it holds if the request does not have the key.
+    /// Whether the condition holds when the request does not have the key.
     if_missing: bool,
-    /// Each value of the request must pass, and not only one.
+    /// Whether all of the request's values must pass the test. Otherwise one value is enough.
     for_all: bool,
 }
 
@@ -136,7 +140,7 @@ fn number(text: &str) -> Option<f64> {
     text.trim().parse().ok().filter(|number: &f64| number.is_finite())
 }
 
-/// A time of ISO 8601, or a number, in Unix seconds.
+/// Parses an ISO 8601 time or a plain number, and returns Unix seconds.
 pub(crate) fn seconds(text: &str) -> Option<f64> {
     let format = &Iso8601::DEFAULT;
     let time = OffsetDateTime::parse(text, format)
@@ -156,7 +160,7 @@ fn each<T>(values: &[String], what: &str, read: impl Fn(&str) -> Option<T>) -> R
 
 impl Condition {
     /// # Errors
-    /// The message says what is not understood.
+    /// Fails if the operator, the key or a value is not supported. The message names it.
     pub(super) fn new(operator: &str, key: &str, values: &[String], variables: bool) -> Result<Self, String> {
         let unknown = || format!("MinFS does not evaluate the operator {operator}");
         let (set, name) = operator
@@ -215,7 +219,8 @@ impl Condition {
         })
     }
 
-    /// Whether it holds for these values of its key. `None`: that cannot be told.
+    /// Returns whether the condition holds for these values of its key, or `None` if the values are too long to
+    /// evaluate.
     pub(super) fn holds(&self, values: &[String], user: Option<&str>) -> Option<bool> {
         let compare = |value: Option<f64>, limits: &[f64], wanted: &[Ordering]| {
             let is_wanted = |limit| value.and_then(|value| value.partial_cmp(limit));
@@ -249,7 +254,8 @@ impl Condition {
         })
     }
 
-    /// Whether only certain users or networks fulfil it. A statement with such a condition is not public, as in AWS.
+    /// Returns whether only specific users or networks can satisfy this condition. As in AWS, a statement with such a
+    /// condition does not count as public.
     pub(super) fn keeps_strangers_out(&self) -> bool {
         let is_narrow = |network: &IpNet| network.prefix_len() >= network.max_prefix_len() / 4;
         match (&self.key, &self.test) {

@@ -1,6 +1,6 @@
-//! A bucket policy.
+//! Parses the JSON of a bucket policy, and matches its statements against a request.
 //!
-//! Invariant: a policy is evaluated whole, or it is refused.
+//! Invariant: a policy that contains anything unsupported is refused. No part of an accepted policy is ignored.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,13 +13,13 @@ use super::actions::{Action, Actions, Subject, WITHOUT_EFFECT};
 use super::conditions::{Condition, Fact, Key};
 use super::pattern::{Pattern, Syntax};
 
-/// The most bytes of a policy, as in AWS.
+/// The maximum size of a policy in bytes, as in AWS.
 pub(crate) const MAX_BYTES: usize = 20 << 10;
 
-/// The version of the language that has variables.
+/// The version of the policy language that supports variables.
 pub(crate) const VERSION: &str = "2012-10-17";
 
-/// What the name of each bucket and object begins with.
+/// The prefix of the resource name (ARN) of every bucket and object.
 pub(crate) const ARN: &str = "arn:aws:s3:::";
 
 const WILDCARDS: Syntax = Syntax {
@@ -27,17 +27,17 @@ const WILDCARDS: Syntax = Syntax {
     variables: false,
 };
 
-/// See the [module](self).
+/// A parsed bucket policy.
 #[derive(Debug, Default)]
 pub(crate) struct Policy {
-    /// In the order of the text.
+    /// The statements, in the order in which the policy lists them.
     pub(crate) statements: Vec<Statement>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Statement {
     pub(crate) allows: bool,
-    /// `None`: everybody.
+    /// The users that the principal names. `None` stands for `*`, which means everybody.
     users: Option<BTreeSet<String>>,
     is_for_other_users: bool,
     actions: Actions,
@@ -46,17 +46,18 @@ pub(crate) struct Statement {
     conditions: Vec<Condition>,
 }
 
-/// One action of a request.
+/// The input of a policy evaluation: which user wants to perform which action on which resource.
 pub(crate) struct Question<'q> {
-    /// `None`: it is not signed.
+    /// The user, or `None` if the request is not signed.
     pub(crate) user: Option<&'q str>,
     pub(crate) action: Action,
-    /// `bucket`, or `bucket/key`.
+    /// The resource, as `bucket` or `bucket/key`.
     pub(crate) resource: &'q str,
     pub(crate) facts: &'q dyn Fn(&Key) -> Fact,
 }
 
-/// Any JSON in which no object has a name twice. Parsers differ in which of the two counts.
+/// Deserializing into this type checks that no JSON object has a duplicate member name. Duplicates are ambiguous,
+/// because parsers disagree on which one wins.
 struct Unique;
 
 impl<'de> Deserialize<'de> for Unique {
@@ -98,7 +99,7 @@ impl<'de> Visitor<'de> for Unique {
     }
 }
 
-/// The members of an object that has no others than `known`. Empty: any.
+/// Returns the members of a JSON object. Fails if a member's name is not in `known`. An empty `known` allows any name.
 fn members<'v>(value: &'v Value, what: &str, known: &[&str]) -> Result<&'v Map<String, Value>, String> {
     let members = value
         .as_object()
@@ -112,7 +113,7 @@ fn members<'v>(value: &'v Value, what: &str, known: &[&str]) -> Result<&'v Map<S
     }
 }
 
-/// A list, or one value for a list of one.
+/// Returns the elements of a JSON array. Any other value is treated as a list with one element.
 pub(crate) fn list_of(value: &Value) -> &[Value] {
     value
         .as_array()
@@ -130,7 +131,8 @@ fn texts(value: &Value, what: &str) -> Result<Vec<String>, String> {
     texts.ok_or_else(|| format!("{what} must be a text, or a list of texts"))
 }
 
-/// The member `name` or `Not` and `name`, and whether it is the second one.
+/// Returns the member `name` or its negated form (such as `Action` or `NotAction`), and whether it is the negated form.
+/// Exactly one of the two must be present.
 fn either<'v>(statement: &'v Map<String, Value>, name: &str) -> Result<(&'v Value, bool), String> {
     match (statement.get(name), statement.get(&format!("Not{name}"))) {
         (Some(value), None) => Ok((value, false)),
@@ -139,7 +141,7 @@ fn either<'v>(statement: &'v Map<String, Value>, name: &str) -> Result<(&'v Valu
     }
 }
 
-/// `None`: everybody.
+/// Returns the users that a principal names, or `None` if the principal is `*`, which means everybody.
 fn users_in(principal: &Value) -> Result<Option<BTreeSet<String>>, String> {
     if principal == "*" {
         return Ok(None);
@@ -169,7 +171,8 @@ fn users_in(principal: &Value) -> Result<Option<BTreeSet<String>>, String> {
     }
 }
 
-/// Adds the actions of a name with wildcards. Returns what they are about.
+/// Adds all actions that match `name`, which may contain wildcards. Returns the kinds of resources to which those
+/// actions apply.
 fn add_actions(actions: &mut Actions, name: &str) -> Result<Vec<Subject>, String> {
     let pattern = Pattern::new(&name.to_ascii_lowercase(), WILDCARDS)?;
     let is_meant = |name: &str| pattern.matches(&format!("s3:{}", name.to_ascii_lowercase()), None);
@@ -187,7 +190,8 @@ fn add_actions(actions: &mut Actions, name: &str) -> Result<Vec<Subject>, String
     }
 }
 
-/// What a resource can be in this bucket.
+/// Returns what the pattern `resource` can match: the bucket itself, its objects, or both. Fails if the pattern is for
+/// another bucket.
 fn subjects_of(resource: &str, bucket: &str) -> Result<Vec<Subject>, String> {
     let (name, key) = resource
         .split_once('/')
@@ -196,7 +200,7 @@ fn subjects_of(resource: &str, bucket: &str) -> Result<Vec<Subject>, String> {
         variables: true,
         ..WILDCARDS
     };
-    // A bucket may have the name of a user.
+    // Let `${aws:username}` match the bucket's name, because a bucket may be named after a user.
     match (Pattern::new(name, syntax)?.matches(bucket, Some(bucket)), key) {
         (false, _) => Err(format!(
             "the resource {ARN}{resource} is not in the bucket {bucket}"
@@ -287,7 +291,7 @@ impl Statement {
         let is_named = |users: &BTreeSet<String>| user.is_some_and(|user| users.contains(user));
         let holds = |condition: &Condition| match (question.facts)(&condition.key) {
             Fact::Elsewhere => self.allows,
-            // What cannot be told allows nothing.
+            // A condition that cannot be evaluated must not give access: it fails in an `Allow`, and holds in a `Deny`.
             Fact::Values(values) => condition.holds(&values, user).unwrap_or(!self.allows),
         };
         self.actions.has(question.action)
@@ -300,12 +304,13 @@ impl Statement {
             && self.conditions.iter().all(holds)
     }
 
-    /// Whether it allows something to requests that are not signed, perhaps on conditions.
+    /// Returns whether this is an `Allow` statement for everybody, including unsigned requests. The statement may still
+    /// have conditions.
     pub(crate) fn is_for_everybody(&self) -> bool {
         self.allows && self.users.is_none()
     }
 
-    /// Whether one of its actions changes something.
+    /// Returns whether any action of this statement modifies data or settings.
     pub(crate) fn changes(&self) -> bool {
         self.actions.iter().any(|action| action.right() > Right::Read)
     }
@@ -320,7 +325,7 @@ impl Statement {
 }
 
 impl Policy {
-    /// Reads a policy. With a `bucket`, it also refuses statements that can have no effect there.
+    /// Parses a policy. If `bucket` is given, also refuses statements that can have no effect in that bucket.
     ///
     /// # Errors
     /// The message says what is wrong, and in which statement.
@@ -333,7 +338,7 @@ impl Policy {
         }
         let json = serde_json::from_str::<Unique>(text).and_then(|_| serde_json::from_str(text));
         let json: Value = json.map_err(|why| format!("the policy is not valid JSON: {why}"))?;
-        // MinIO writes `ID`.
+        // Accept `ID` as well as `Id`, because MinIO writes that spelling.
         let json = members(&json, "a policy", &["ID", "Id", "Statement", "Version"])?;
         let variables = match json.get("Version").map(Value::as_str) {
             Some(Some(VERSION)) => true,
@@ -351,20 +356,22 @@ impl Policy {
         }
     }
 
-    /// Whether a statement with this effect applies.
+    /// Returns whether any `Allow` statement (if `allows` is set) or any `Deny` statement (otherwise) applies to
+    /// `question`.
     pub(super) fn says(&self, allows: bool, question: &Question<'_>) -> bool {
         let mut statements = self.statements.iter();
         statements.any(|statement| statement.allows == allows && statement.applies_to(question))
     }
 
-    /// The users whom it names.
+    /// Returns the users that the policy names as principals.
     pub(crate) fn users(&self) -> impl Iterator<Item = &String> {
         self.statements
             .iter()
             .flat_map(|statement| statement.users.iter().flatten())
     }
 
-    /// Whether it allows something to strangers.
+    /// Returns whether the policy allows anything to everybody, without a condition that limits it to specific users or
+    /// networks.
     pub(crate) fn is_public(&self) -> bool {
         let mut open = self
             .statements
@@ -373,7 +380,7 @@ impl Policy {
         open.any(|statement| !statement.conditions.iter().any(Condition::keeps_strangers_out))
     }
 
-    /// Whether the tags of an object can decide about this action.
+    /// Returns whether any statement for `action` has a condition on the tags of the existing object.
     pub(super) fn looks_at_objects(&self, action: Action) -> bool {
         let statements = self.statements.iter().filter(|statement| statement.has(action));
         let mut conditions = statements.flat_map(|statement| &statement.conditions);

@@ -1,13 +1,16 @@
-//! What the policy and the ACLs of a bucket say about a request. Nothing here does I/O.
+//! Evaluates the bucket policy and the ACLs for a request. This module does no I/O.
+//!
+//! The handlers call it to authorize each request, and `public` calls it to show what is public. Begin with `access`,
+//! whose header explains the evaluation with an example.
 //!
 //! A module imports only modules before it in this list.
 //!
-//! 1. `actions`: what a request wants to do
-//! 2. `pattern`: wildcards and variables
+//! 1. `actions`: the actions that a policy can name, such as `s3:GetObject`
+//! 2. `pattern`: matches text with wildcards and variables
 //! 3. `conditions`: the conditions of a statement
-//! 4. `document`: reads and evaluates a bucket policy
+//! 4. `document`: parses and evaluates a bucket policy
 //! 5. `acl`: access control lists
-//! 6. `access`: all of them together, and the verdict
+//! 6. `access`: combines the policy, the ACLs and the public access block into a verdict
 
 pub(crate) mod access;
 pub(crate) mod acl;

@@ -1,29 +1,30 @@
-//! Texts of a policy with the wildcards `*` and `?`, and with variables such as `${aws:username}`.
+//! Matches text against the patterns in a policy, which can contain the wildcards `*` and `?` and variables such as
+//! `${aws:username}`.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Token {
     Char(char),
     One,
     Any,
-    /// The name of the user. It is plain text.
+    /// The variable for the user's name. The name is matched literally, without wildcards.
     User,
 }
 
-/// See the [module](self).
+/// A parsed pattern: a sequence of literal characters, wildcards and variables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Pattern(Vec<Token>);
 
-/// What is special in a text.
+/// Selects which special syntax is recognized when a pattern is parsed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Syntax {
     pub(super) wildcards: bool,
-    /// Policies of the version 2008-10-17 have none.
+    /// Whether `${...}` is a variable. Policies of version 2008-10-17 do not support variables.
     pub(super) variables: bool,
 }
 
 impl Pattern {
     /// # Errors
-    /// It has a variable that is not known.
+    /// Fails if `text` contains an unknown or unterminated variable.
     pub(super) fn new(mut text: &str, syntax: Syntax) -> Result<Self, String> {
         let mut tokens = Vec::new();
         while let Some(first) = text.chars().next() {
@@ -49,14 +50,16 @@ impl Pattern {
         Ok(Self(tokens))
     }
 
-    /// Whether it has no wildcard and no variable.
+    /// Returns whether the pattern is plain text, without wildcards and variables.
     pub(super) fn is_fixed(&self) -> bool {
         self.0.iter().all(|token| matches!(token, Token::Char(_)))
     }
 
-    /// Without a `user`, a pattern with its variable matches nothing.
+    /// Returns whether the pattern matches all of `text`. If `user` is `None`, a pattern that contains the user
+    /// variable matches nothing.
     pub(super) fn matches(&self, text: &str, user: Option<&str>) -> bool {
-        // Where to go on if the last `*` takes one more character.
+        // `again` is the backtracking point: after a mismatch, the last `*` consumes one more character, and matching
+        // resumes there.
         let (mut tokens, mut text, mut again) = (&self.0[..], text, None);
         loop {
             let rest = match tokens.first() {

@@ -1,4 +1,5 @@
-//! Changes what a bucket says about who may use it. That needs the right to administer it.
+//! Changes the access settings of a bucket, such as its policy and its ACL. This requires the right to administer the
+//! bucket.
 
 use minfs_client::proto::v1::ConfigureBucket;
 use minfs_client::{Client, Error, Node, Operation, Reason};
@@ -8,7 +9,7 @@ use crate::store::directories::require;
 use crate::store::error::StoreError;
 use crate::store::session::{Session, TRIES};
 
-/// Gives the bucket at `path` these settings.
+/// Returns the operation that stores `access` as the settings of the bucket at `path`.
 pub(crate) fn configuration(path: &str, access: &Stored) -> Operation {
     Operation::ConfigureBucket(ConfigureBucket {
         bucket: Some(path.into()),
@@ -28,7 +29,8 @@ pub(crate) async fn replace(client: &Client, path: &str, seen: &Node, new: &Stor
     }
 }
 
-/// Changes the settings as they are now. Those that cannot be read are replaced.
+/// Reads the bucket's access settings, applies `change`, and stores the result. Retries after a concurrent change.
+/// Stored settings that cannot be parsed are replaced, starting from the defaults.
 pub(crate) async fn change<E: From<StoreError>>(
     session: &Session,
     bucket: &str,

@@ -15,7 +15,7 @@ use crate::store::write::{Content, Stored};
 
 pub(crate) const NOT_WITH_KEY: &str = "nothing can be appended to an object with a customer's key (SSE-C)";
 
-/// Appends to an `object` that must have `offset` bytes.
+/// Appends `content` to `object`. Fails unless the object's current size equals `offset`.
 pub(crate) async fn append<C: Content>(
     session: &Session,
     (bucket, key): (&str, &str),
@@ -33,7 +33,8 @@ pub(crate) async fn append<C: Content>(
         return Err(StoreError::InvalidWriteOffset.into());
     }
     let size = content.size();
-    // The end of the stream is the last moment at which a wrong checksum can stop the write.
+    // Verify the checksums inside the stream: its end is the last moment at which a wrong checksum can still stop the
+    // write.
     let verified = stream::try_unfold((content, Md5::new()), |(mut content, md5)| async move {
         match content.try_next().await? {
             Some(piece) => Ok(Some((piece.clone(), (content, md5.chain_update(piece))))),
@@ -42,7 +43,8 @@ pub(crate) async fn append<C: Content>(
     });
     let file = (object.path.as_str(), object.node.version);
     let appended = session.files.append_stream(file, size, verified.boxed()).await?;
-    // The content is not read again. Like that of a multipart upload, this ETag does not look like an MD5.
+    // Use a random ETag, because an MD5 would require reading the whole object again. As for a multipart upload, the
+    // suffix `-1` tells clients that the ETag is not an MD5.
     let etag = format!("{:032x}-1", rand::random::<u128>());
     let (size, mtime_ms) = (appended.size(), Some(now_ms()));
     let attributes = Attributes {

@@ -1,10 +1,12 @@
-//! What S3 knows about an object beside its content: headers, metadata, tags, checksums. It is one extended attribute of the
-//! file, as JSON, so each put replaces all of it.
+//! The S3 attributes of an object: its headers, metadata, tags and checksums. They are stored as JSON in one extended
+//! attribute of the file, so each put replaces all of them.
 //!
-//! Before state format 15, other programs could write the file, and the attribute stayed. So what depends on the content says which content that was.
+//! In state formats before 15, this attribute survives when another program overwrites the file. So the values that
+//! depend on the content, such as the ETag, also record which content they describe.
 //!
-//! Each writer can store any value there. Invariant: [`Attributes::of`] leaves out what a gateway cannot have stored, if it would
-//! reach a listing or cost more than its bytes.
+//! Any user with write access can store any value in the attribute. Invariant: [`Attributes::of`] drops each value that
+//! no gateway could have written, if that value would appear in a listing or would cost more resources than its own
+//! size.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,18 +19,20 @@ use crate::policy::acl::ObjectAcl;
 use crate::store::checksums::{StoredChecksum, is_checksum_value};
 use crate::store::sealed::{Sealed, Unlocked, plain_size};
 
-/// The most entries of [`OfContent::parts`] in JSON.
+/// The maximum number of entries of [`OfContent::parts`] that are stored as JSON. A longer list is packed into a
+/// separate attribute.
 const MAX_LISTED_SIZES: usize = 500;
 
-/// The most parts of an upload, as in AWS.
+/// The maximum number of parts in a multipart upload, as in AWS.
 pub(crate) const MAX_PARTS: i32 = 10_000;
 
-/// No user has a longer name, in bytes.
+/// An upper bound for the length of a user name, in bytes.
 const MAX_OWNER: usize = 256;
 
 const STORAGE_CLASS: &str = "x-amz-storage-class";
 
-/// Among the headers of an object with a customer's key. An edit keeps the headers and drops the rest, so it leaves this trace.
+/// The stored header that marks an object as encrypted with SSE-C. Editing the file outside of S3 keeps the stored
+/// headers but drops the details of the content, so this marker reveals the edit.
 const SSE_C: &str = "x-amz-server-side-encryption-customer-algorithm";
 
 /// Whether a text can be an ETag, a version id or a storage class. s3s writes ETags into XML without escaping them.
@@ -39,10 +43,10 @@ pub(crate) fn is_token(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
-/// The most bytes of all user metadata of an object, as in AWS.
+/// The maximum total size of an object's user metadata in bytes, as in AWS.
 pub(crate) const MAX_METADATA: usize = 2 << 10;
 
-/// See the [module](self).
+/// The S3 attributes of an object, which are stored as JSON in an extended attribute of its file.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Attributes {
@@ -56,41 +60,44 @@ pub(crate) struct Attributes {
     pub(crate) tags: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) acl: Option<ObjectAcl>,
-    /// The user who is shown as its owner, if the file's uid may be that of another one. It gives no right.
+    /// The user who is reported as the object's owner. This is stored if the file's uid may belong to a different user.
+    /// Being the owner gives no rights.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) owner: Option<String>,
-    /// A hash of the token and the source of the rename that brought it here.
+    /// A hash of the client token and the source key of the rename that moved the object to this key. It identifies a
+    /// retry of that rename.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) renamed: Option<String>,
-    /// The id that a gateway of the release 0.3.0 gave this version. Other versions have theirs from the MetaServers.
+    /// The version id, if a gateway of release 0.3.0 assigned one. All other versions get their id from the
+    /// MetaServers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) content: Option<OfContent>,
 }
 
-/// What a user has told S3 about an object, for programs that show it.
+/// The S3 attributes of an object, for programs that display them.
 #[derive(Debug, Serialize)]
 pub struct Described {
     /// The ETag, if it is not the MD5.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etag: Option<String>,
-    /// Its content is encrypted with a customer's key (SSE-C).
+    /// Whether the content is encrypted with a customer's key (SSE-C).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub sse_c: bool,
-    /// Such as `content-type`.
+    /// The HTTP headers stored with the object, such as `content-type`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
-    /// The user's metadata, without `x-amz-meta-`.
+    /// The user metadata. The names do not include the prefix `x-amz-meta-`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub metadata: BTreeMap<String, String>,
-    /// Its tags.
+    /// The tags of the object.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
 }
 
 impl Described {
-    /// Reads it from the extended attributes of a file.
+    /// Reads the S3 attributes from the extended attributes of a file.
     pub fn of(node: &Node) -> Self {
         let mut attributes = Attributes::of(node);
         attributes.headers.remove(SSE_C);
@@ -103,17 +110,18 @@ impl Described {
         }
     }
 
-    /// Whether it comes from the extended attribute of this name.
+    /// Returns whether `attribute` is one of the extended attributes from which this type is read.
     pub fn covers(attribute: &str) -> bool {
         [ATTRIBUTES, PART_SIZES].contains(&attribute)
     }
 }
 
-/// What is true for one content only.
+/// The attributes that describe one specific content of a file, and become invalid when the content changes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct OfContent {
-    /// The content that this is about has this size, and this CRC-32C or, if that is not known, this time.
+    /// The size of the described content. The content is identified by this size together with `crc32c`, or with
+    /// `mtime_ms` if the CRC-32C is unknown.
     pub(crate) size: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) crc32c: Option<u32>,
@@ -124,34 +132,36 @@ pub(crate) struct OfContent {
     pub(crate) etag: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) checksum: Option<StoredChecksum>,
-    /// The parts of a multipart upload: how many, with how many bytes each.
+    /// The part sizes of a multipart upload, run-length encoded as (number of consecutive parts, bytes in each).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) parts: Vec<(u32, u64)>,
-    /// Only in the stored form: `parts` are in the attribute [`PART_SIZES`].
+    /// Whether `parts` is stored in the separate attribute [`PART_SIZES`]. This flag is set only in the stored JSON.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_packed_parts: bool,
-    /// The values of the parts' checksums, of the same algorithm as that of the object. Empty if there are very many.
+    /// The checksum of each part, with the same algorithm as the object's checksum. Empty if the list would be too
+    /// large.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) part_checksums: Vec<String>,
-    /// The upload that made it.
+    /// The id of the multipart upload that created this content.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) upload: Option<String>,
-    /// Of a part: where it was copied from, without moving it.
+    /// The source of a part that was copied from another object by sharing its blocks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) copied: Option<Copied>,
-    /// With a customer's key. The sizes above are those of the ciphertext then, and the checksums are in here.
+    /// The encryption details, if the content is encrypted with SSE-C. The sizes above then refer to the ciphertext,
+    /// and the checksums are stored encrypted in this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sealed: Option<Sealed>,
 }
 
-/// A piece of another object.
+/// The source of a part that was copied from a range of another object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Copied {
-    /// The file, with its size and its CRC-32C.
+    /// The inode of the source file. `size` and `crc32c` describe that whole file.
     pub(crate) inode: u64,
     pub(crate) size: u64,
     pub(crate) crc32c: Option<u32>,
-    /// Where the piece begins.
+    /// The offset in the source file at which the copied range begins.
     pub(crate) offset: u64,
 }
 
@@ -168,13 +178,14 @@ impl OfContent {
         }
     }
 
-    /// Marks it as the ciphertext of so many bytes, and encrypts its checksums.
+    /// Marks the content as the ciphertext of `size` bytes of plaintext, and encrypts its checksums.
     pub(crate) fn seal(&mut self, unlocked: &Unlocked, size: u64) {
         let of_parts = std::mem::take(&mut self.part_checksums);
         self.sealed = Some(unlocked.sealed(size, self.checksum.take().map(|checksum| (checksum, of_parts))));
     }
 
-    /// Decrypts the checksums. It must not be stored afterwards.
+    /// Decrypts the checksums in place. The value must not be stored afterwards, because it then contains checksums of
+    /// the plaintext.
     pub(crate) fn unseal(&mut self, unlocked: &Unlocked) {
         if let Some((checksum, of_parts)) = self.sealed.as_ref().and_then(|sealed| unlocked.checksums(sealed))
         {
@@ -193,13 +204,15 @@ impl OfContent {
             Some(crc32c) => node.crc32c == Some(crc32c),
             None => self.mtime_ms == Some(node.mtime_ms),
         };
-        // A copy in a mount has neither, and other ciphertext would not be found authentic.
+        // For encrypted content, an equal size is enough. A copy made in a mount keeps neither the CRC-32C nor the
+        // mtime, and different ciphertext would fail authentication anyway.
         (is_same || self.sealed.is_some()) && self.size == node.size
     }
 }
 
 impl Attributes {
-    /// Those of a file, a directory or an upload. Without what is about other content than the present one.
+    /// Reads the attributes of a file, a directory or an upload. Drops invalid values, and values that describe an
+    /// earlier content of the file.
     pub(crate) fn of(node: &Node) -> Self {
         let stored = node.extended.get(ATTRIBUTES);
         let mut attributes: Self = stored
@@ -225,7 +238,8 @@ impl Attributes {
         attributes
     }
 
-    /// Frees the memory of all attributes of `node` that a listing does not show. They can have 64 KiB.
+    /// Removes from `node` all extended attributes that a listing does not show. This saves up to 64 KiB of memory for
+    /// each listed object.
     pub(crate) fn shorten(node: &mut Node) {
         const SHORT: usize = 512;
         if node.extended.len() <= 2
@@ -253,7 +267,7 @@ impl Attributes {
         node.extended = shown.change().set_extended;
     }
 
-    /// Stores them, in place of all that were there.
+    /// Returns the change that stores these attributes, replacing all earlier S3 attributes of the file.
     pub(crate) fn change(&self) -> AttributeChange {
         let (mut change, mut json) = (AttributeChange::default(), Cow::Borrowed(self));
         if let Some(content) = self
@@ -279,7 +293,8 @@ impl Attributes {
         change
     }
 
-    /// The sizes of the parts of a multipart upload. Empty if they do not add up to the object.
+    /// Returns the sizes of the parts of a multipart upload. The list is empty if the sizes do not add up to the
+    /// object's size.
     pub(crate) fn part_sizes(&self) -> Vec<u64> {
         let adds_up =
             |content: &&OfContent| content.sizes().try_fold(0, u64::checked_add) == Some(content.size);
@@ -290,7 +305,7 @@ impl Attributes {
         }
     }
 
-    /// For an object that gets new content.
+    /// Replaces the description of the content, and sets or removes the SSE-C marker to match it.
     pub(crate) fn set_content(&mut self, content: Option<OfContent>) {
         self.content = content;
         self.headers.remove(SSE_C);
@@ -298,12 +313,13 @@ impl Attributes {
             .extend(self.sealed().map(|_| (SSE_C.to_owned(), "AES256".to_owned())));
     }
 
-    /// Whether another program has changed a part of its encrypted content. Whole parts could be missing unnoticed.
+    /// Returns whether the object was encrypted with SSE-C and then edited outside of S3. Such content cannot be
+    /// trusted, because decryption would not notice that whole parts are missing.
     pub(crate) fn is_edited_ciphertext(&self) -> bool {
         self.content.is_none() && self.headers.contains_key(SSE_C)
     }
 
-    /// `None`: the content is not encrypted with a customer's key.
+    /// Returns the encryption details, or `None` if the content is not encrypted with SSE-C.
     pub(crate) fn sealed(&self) -> Option<&Sealed> {
         self.content.as_ref()?.sealed.as_ref()
     }
@@ -318,7 +334,7 @@ impl Attributes {
         })
     }
 
-    /// The multipart upload that made this content.
+    /// Returns the id of the multipart upload that created this content.
     pub(crate) fn upload(&self) -> Option<&str> {
         self.content.as_ref()?.upload.as_deref()
     }
@@ -354,7 +370,7 @@ fn unpacked(bytes: &[u8]) -> Vec<(u32, u64)> {
         .collect()
 }
 
-/// The stamp at which the key got this content.
+/// Returns the stamp of the change that stored the current content at this key.
 pub(crate) fn stored_at(node: &Node) -> u64 {
     match node.stored {
         0 => node.version,
@@ -362,12 +378,15 @@ pub(crate) fn stored_at(node: &Node) -> u64 {
     }
 }
 
-/// The MD5 of nothing, which is the ETag of empty objects.
+/// The MD5 of zero bytes, which is the ETag of an empty object.
 pub(crate) const EMPTY_MD5: &str = "d41d8cd98f00b204e9800998ecf8427e";
 
-/// The ETag of an object. Files that other programs wrote may have no MD5. They get a text that changes with the content, and
-/// looks like that of a multipart upload, so that nobody takes it for an MD5. A mount keeps the inode and can set the mtime
-/// back, so for its files, which have an atime, the text comes from when they were stored.
+/// Returns the ETag of an object.
+///
+/// A file that was written outside of S3 may have no MD5. Its ETag is then derived from the inode, the size and the
+/// mtime, so that it changes with the content. It ends in `-1` like a multipart ETag, so that no client mistakes it for
+/// an MD5. A mount keeps the inode and can set the mtime back. So for files written by a mount, recognized by their
+/// atime, the stamp of the write replaces the mtime.
 pub(crate) fn etag_of(node: &Node, attributes: &Attributes) -> String {
     let stored = attributes
         .content

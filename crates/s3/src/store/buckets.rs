@@ -1,4 +1,4 @@
-//! Buckets are the directories directly below the root of the gateway.
+//! Creates, lists, configures and deletes buckets. A bucket is a directory directly below the gateway's root.
 
 use minfs_client::proto::admin::Right;
 use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS, expires_versions};
@@ -16,13 +16,14 @@ use crate::store::session::Session;
 use crate::store::settings::{BucketSettings, Versioning, bucket_attributes};
 use crate::store::uploads;
 
-/// The directories removed in one request.
+/// The number of directories that are removed in one request.
 const REMOVED_AT_ONCE: usize = 500;
 
-/// The most memory for the paths of the empty directories that go with a bucket, in bytes: about 100,000 usual ones.
+/// The memory limit in bytes for the paths of the empty directories that are deleted with a bucket. This is enough for
+/// about 100,000 typical paths.
 const MAX_REMOVED_BYTES: usize = 8 << 20;
 
-/// The first `most` directories below the root that are wanted: their names and versions.
+/// Returns the names and versions of the first `most` directories below the root that satisfy `is_wanted`.
 pub(crate) async fn buckets(
     session: &Session,
     is_wanted: impl Fn(&str) -> bool,
@@ -31,7 +32,7 @@ pub(crate) async fn buckets(
     let (mut pages, mut found) = (session.client().pages(&session.store.root, "")?, Vec::new());
     while found.len() < most {
         let page = match pages.next().await {
-            // The first bucket creates it.
+            // The root may not exist yet, because it is created with the first bucket.
             Ok(None) | Err(Error::NotFound(_)) => break,
             page => page?.into_iter().flatten(),
         };
@@ -42,7 +43,7 @@ pub(crate) async fn buckets(
     Ok(found)
 }
 
-/// The settings of a bucket as they are now, if the user may see them.
+/// Reads the current settings of a bucket with the user's rights, bypassing the cache.
 pub(crate) async fn settings_of(session: &Session, bucket: &str) -> Result<BucketSettings> {
     Ok(BucketSettings::of(&session.bucket_node(bucket).await?))
 }
@@ -69,7 +70,8 @@ pub(crate) async fn set_bucket<T: Serialize>(
     changed.map(drop).map_err(StoreError::from)
 }
 
-/// Sets or removes the lifecycle rules. If the old or the new ones delete versions, that needs the right to delete them.
+/// Sets or removes the lifecycle rules. If the old or the new rules delete versions, the user must administer the
+/// bucket, just as for deleting a version directly.
 pub(crate) async fn set_lifecycle(session: &Session, bucket: &str, rules: Option<&RawRules>) -> Result<()> {
     let old = session
         .bucket_node(bucket)
@@ -86,7 +88,7 @@ pub(crate) async fn set_lifecycle(session: &Session, bucket: &str, rules: Option
     set_bucket(session, bucket, bucket_attributes::LIFECYCLE, rules).await
 }
 
-/// Creates a bucket. With an ACL or object lock, it gets them in the same step.
+/// Creates a bucket. An ACL or object lock is applied atomically with the creation.
 pub(crate) async fn create_bucket(
     session: &Session,
     bucket: &str,
@@ -99,7 +101,8 @@ pub(crate) async fn create_bucket(
         steps.extend(versioning_steps(&path, true));
         steps.push(lock_configuration(&path, BucketLock::default()));
     }
-    // It gives nobody anything, so the right to write is enough for it.
+    // The ownership setting alone gives nobody access, so the right to write is enough to choose it. It is stored in a
+    // second step, for which the gateway adds the right to administer.
     let is_only_ownership = access.acl.is_private() && !has_lock;
     let configuration = (*access != Stored::default()).then(|| access::configuration(&path, access));
     let (at_once, then) = match is_only_ownership {
@@ -141,7 +144,7 @@ pub(crate) async fn delete_bucket(session: &Session, bucket: &str) -> Result<()>
         return Err(not_empty());
     }
     let path = session.bucket_path(bucket);
-    // Unfinished uploads do not keep a bucket.
+    // Remove unfinished multipart uploads, because they must not prevent the deletion of the bucket.
     let uploads = uploads::removal_of(session, &format!("{path}/{UPLOADS}")).await?;
     let _ = session.client().change_each(vec![uploads]).await;
     let mut deleted = session.client().delete(&path, false).await;
@@ -161,9 +164,10 @@ pub(crate) async fn delete_bucket(session: &Session, bucket: &str) -> Result<()>
     }
 }
 
-/// Removes the empty directories that keys have left. What somebody puts meanwhile stays.
+/// Removes the empty directories that deleted objects have left below `path`. An object that is put concurrently
+/// survives, because the deletes are not recursive.
 async fn remove_directories_below(session: &Session, path: &str) -> Result<()> {
-    // The lowest ones are last.
+    // Collect the directories breadth-first, so the deepest ones come last.
     let mut all = vec![path.to_owned()];
     let (mut next, mut bytes) = (0, 0);
     while next < all.len() && bytes < MAX_REMOVED_BYTES {
@@ -200,7 +204,7 @@ pub(crate) fn versioning_steps(path: &str, is_enabled: bool) -> Vec<Operation> {
     let rules = Operation::SetRules(SetRules {
         target: Some(path.into()),
         quota: None,
-        // Also while it is suspended: the versions that exist must stay.
+        // Set this even when versioning is suspended, because the existing versions must be kept.
         keeps_versions: Some(true),
     });
     vec![set_attributes(path, change), rules]
@@ -224,7 +228,7 @@ pub(crate) async fn set_versioning(session: &Session, bucket: &str, is_enabled: 
     .await
 }
 
-/// Enables object lock, and sets its default.
+/// Enables object lock on a bucket, and sets the default retention.
 pub(crate) async fn set_object_lock(session: &Session, bucket: &str, lock: BucketLock) -> Result<()> {
     configure(
         session,

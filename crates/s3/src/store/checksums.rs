@@ -1,4 +1,4 @@
-//! The checksums that S3 programs send with content and want back.
+//! The checksum algorithms that S3 clients use to verify uploads and downloads.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -8,10 +8,10 @@ use sha2::Digest;
 use xxhash_rust::xxh3::Xxh3;
 use xxhash_rust::xxh64::Xxh64;
 
-/// An algorithm: its name, and what computes it.
+/// A checksum algorithm: its name, and a function that creates a new hasher.
 type Algorithm = (&'static str, fn() -> Box<dyn Sum>);
 
-/// All of them. The header of each is `x-amz-checksum-` and its name.
+/// All supported algorithms. The header for an algorithm is `x-amz-checksum-` followed by its name.
 const ALL: [Algorithm; 10] = [
     ("CRC32", || Crc::<4>::boxed(CrcAlgorithm::Crc32IsoHdlc)),
     ("CRC32C", || Crc::<4>::boxed(CrcAlgorithm::Crc32Iscsi)),
@@ -31,7 +31,7 @@ trait Sum: Send + Sync {
     fn end(self: Box<Self>) -> Vec<u8>;
 }
 
-/// A CRC with so many bytes: 4 or 8.
+/// A CRC whose result has `BYTES` bytes: 4 or 8.
 struct Crc<const BYTES: usize>(crc_fast::Digest);
 
 impl<const BYTES: usize> Crc<BYTES> {
@@ -72,7 +72,7 @@ impl Sum for Xxh64 {
     }
 }
 
-/// XXH3 with so many bytes: 8 or 16.
+/// An XXH3 hash whose result has `BYTES` bytes: 8 or 16.
 struct XxHash3<const BYTES: usize>(Xxh3);
 
 impl<const BYTES: usize> Sum for XxHash3<BYTES> {
@@ -88,14 +88,14 @@ impl<const BYTES: usize> Sum for XxHash3<BYTES> {
     }
 }
 
-/// A checksum while the content passes by.
+/// Computes a checksum incrementally while content is streamed.
 pub(crate) struct Summing {
     algorithm: &'static str,
     sum: Box<dyn Sum>,
 }
 
 impl Summing {
-    /// `None`: there is no such algorithm.
+    /// Starts a checksum. Returns `None` if the algorithm is unknown.
     pub(crate) fn new(algorithm: &str) -> Option<Self> {
         let known = ALL.iter().find(|(name, _)| name.eq_ignore_ascii_case(algorithm));
         known.map(|(algorithm, new)| Self {
@@ -120,20 +120,21 @@ impl Summing {
     }
 }
 
-/// The checksum of some bytes.
+/// Computes the checksum of `bytes`. Returns `None` if the algorithm is unknown.
 pub(crate) fn checksum_of(algorithm: &str, bytes: &[u8]) -> Option<StoredChecksum> {
     let mut summing = Summing::new(algorithm)?;
     summing.add(bytes);
     Some(summing.end())
 }
 
-/// The algorithm with this name, in any case.
+/// Looks up an algorithm, ignoring case, and returns its canonical name.
 pub(crate) fn algorithm_named(name: &str) -> Option<&'static str> {
     let mut all = ALL.iter().map(|(known, _)| *known);
     all.find(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// Whether a text has the form of [`StoredChecksum::value`]. The longest one is a SHA-512 of 10,000 parts.
+/// Returns whether `text` has the form of [`StoredChecksum::value`]. The longest valid value is a SHA-512 in Base64
+/// followed by `-10000`.
 pub(crate) fn is_checksum_value(text: &str) -> bool {
     text.len() <= 94
         && text
@@ -144,14 +145,14 @@ pub(crate) fn is_checksum_value(text: &str) -> bool {
 /// A checksum that is stored with an object or a part.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredChecksum {
-    /// As in `x-amz-checksum-algorithm`.
+    /// The name of the algorithm, as in `x-amz-checksum-algorithm`.
     pub(crate) algorithm: String,
-    /// In Base64. That of several parts ends with their number.
+    /// The checksum in Base64. A composite checksum ends with `-` and the number of parts.
     pub(crate) value: String,
 }
 
 impl StoredChecksum {
-    /// That of every file in MinFS.
+    /// Converts the CRC-32C that MinFS keeps for a file into an S3 checksum.
     pub(crate) fn of_crc32c(crc32c: u32) -> Self {
         Self {
             algorithm: "CRC32C".to_owned(),
@@ -159,12 +160,12 @@ impl StoredChecksum {
         }
     }
 
-    /// Whether a gateway can have stored it.
+    /// Returns whether the algorithm is known and the value is well-formed.
     pub(crate) fn is_valid(&self) -> bool {
         algorithm_named(&self.algorithm).is_some() && is_checksum_value(&self.value)
     }
 
-    /// Whether it is the checksum of the parts' checksums, not that of the content.
+    /// Returns whether this is a checksum over the checksums of the parts, rather than over the content.
     pub(crate) fn is_composite(&self) -> bool {
         self.value.contains('-')
     }

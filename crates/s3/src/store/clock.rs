@@ -10,7 +10,8 @@ pub(crate) fn now_ms() -> i64 {
     })
 }
 
-/// The time by which objects expire. A wrong clock makes it late rather than early. All times are in Unix milliseconds.
+/// The clock by which lifecycle rules expire objects. If a system clock is wrong, objects expire late rather than
+/// early. All times are in Unix milliseconds.
 #[derive(Default)]
 pub(crate) struct ExpiryClock {
     last_reading: Option<i64>,
@@ -19,8 +20,9 @@ pub(crate) struct ExpiryClock {
 }
 
 impl ExpiryClock {
-    /// The earliest of `wall`, the reading before it, and the cluster's `last_change`. The last two go on by `elapsed`, the
-    /// monotonic time since the last call.
+    /// Returns the earliest of three times: the wall clock `wall`, its previous reading, and the cluster's time as
+    /// known from `last_change`. The values from the previous call are first advanced by `elapsed`, the monotonic time
+    /// since that call. So a sudden forward jump of one clock expires nothing.
     pub(crate) fn now(&mut self, wall: i64, last_change: i64, elapsed: Duration) -> i64 {
         let since = |time: i64| time.saturating_add(elapsed.as_millis().try_into().unwrap_or(0));
         self.of_cluster = last_change.max(since(self.of_cluster));
@@ -29,7 +31,7 @@ impl ExpiryClock {
     }
 }
 
-/// A new id. Later ones are greater.
+/// Returns a new unique id. It begins with the time in milliseconds, so later ids sort after earlier ones.
 pub(crate) fn new_id() -> String {
     format!("{:012x}{:016x}", now_ms(), rand::random::<u64>())
 }

@@ -1,4 +1,4 @@
-//! Makes an object of the parts of an upload, without moving them.
+//! Completes a multipart upload. The new object takes over the blocks of the parts, so no content is copied.
 
 use std::collections::BTreeMap;
 
@@ -24,32 +24,33 @@ use crate::store::settings::Versioning;
 use crate::store::uploads::{self, Part, Upload};
 use crate::store::write::{Stored, commit_as_expected, compose_with, condition_for_file};
 
-/// The most parts that MetaServers of the release 0.3.0 join in one step.
+/// The maximum number of parts that MetaServers of release 0.3.0 can join in one operation.
 const JOINED_AT_ONCE: usize = 1000;
 
-/// The most bytes of the parts' checksums that are kept with an object: about 700 of CRC32. They are read with each HEAD.
+/// The maximum total size in bytes of the part checksums that are kept with an object: about 700 CRC32 values. The
+/// limit is low because each HEAD request reads them.
 const MAX_PART_CHECKSUMS: usize = 8 << 10;
 
-/// What a client says about the object that an upload becomes.
+/// The parameters of a `CompleteMultipartUpload` request.
 pub(crate) struct Completion {
     pub(crate) parts: Vec<NamedPart>,
-    /// In bytes.
+    /// The object size that the client expects, in bytes.
     pub(crate) size: Option<i64>,
-    /// `FULL_OBJECT` or `COMPOSITE`.
+    /// The checksum type that the client expects: `FULL_OBJECT` or `COMPOSITE`.
     pub(crate) checksum_type: Option<String>,
     pub(crate) checksums: Vec<StoredChecksum>,
     pub(crate) expected: Expected,
     pub(crate) customer_key: Option<CustomerKey>,
 }
 
-/// What a client says about a part.
+/// One part as the client lists it in `CompleteMultipartUpload`.
 pub(crate) struct NamedPart {
     pub(crate) number: i32,
     pub(crate) etag: Option<String>,
     pub(crate) checksums: Vec<StoredChecksum>,
 }
 
-/// The parts that the client names, in order.
+/// Returns the uploaded parts that the client lists, after checking their order, ETags and checksums.
 fn chosen(wanted: &[NamedPart], parts: &BTreeMap<i32, Part>) -> Result<Vec<Part>> {
     let (mut chosen, mut last) = (Vec::new(), 0);
     for part in wanted {
@@ -80,7 +81,7 @@ fn chosen(wanted: &[NamedPart], parts: &BTreeMap<i32, Part>) -> Result<Vec<Part>
     }
 }
 
-/// The MD5 of the MD5s of all parts, and their number.
+/// Computes the ETag of a multipart object: the MD5 of the MD5s of all parts, followed by `-` and the number of parts.
 fn etag_of_parts(parts: &[Part]) -> String {
     let mut md5 = Md5::new();
     for part in parts {
@@ -92,7 +93,7 @@ fn etag_of_parts(parts: &[Part]) -> String {
     format!("{}-{}", hex(&md5.finalize()), parts.len())
 }
 
-/// The CRC-32C of the whole object, if those of the parts tell it.
+/// Returns the CRC-32C of the whole object, if it can be derived from the parts.
 fn crc32c_of_parts(parts: &[Part]) -> Option<u32> {
     let mut parts = parts.iter().filter(|part| part.stored_size > 0).peekable();
     if let Some(copied) = parts.peek()?.copied.clone() {
@@ -106,12 +107,12 @@ fn crc32c_of_parts(parts: &[Part]) -> Option<u32> {
     Some(whole)
 }
 
-/// All pieces of one object in their order have its checksum.
+/// Returns the CRC-32C of the source object if the parts are consecutive ranges that together copy all of that object.
 fn whole_copy<'p>(first: &Copied, parts: impl Iterator<Item = &'p Part>) -> Option<u32> {
     let mut end = 0u64;
     for part in parts {
         let copied = part.copied.as_ref()?;
-        // A file keeps its inode when a mount changes it, but not its checksum.
+        // Compare the source's checksum as well as its inode, because a file keeps its inode when a mount changes it.
         let follows = *copied
             == Copied {
                 offset: end,
@@ -122,8 +123,8 @@ fn whole_copy<'p>(first: &Copied, parts: impl Iterator<Item = &'p Part>) -> Opti
     first.crc32c.filter(|_| end == first.size)
 }
 
-/// The checksums of the parts. Empty if a part has none of this algorithm, or if they have more than [`MAX_PART_CHECKSUMS`]
-/// bytes together.
+/// Returns the checksums of the parts. The list is empty if any part lacks a checksum of `algorithm`, or if the
+/// checksums together exceed [`MAX_PART_CHECKSUMS`] bytes.
 fn part_checksums(parts: &[Part], algorithm: &str) -> Vec<String> {
     let stored = parts.iter().map(|part| {
         let checksum = part.checksum.as_ref()?;
@@ -134,7 +135,7 @@ fn part_checksums(parts: &[Part], algorithm: &str) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// The checksum of the object from those of its parts.
+/// Computes the checksum of the object from the checksums of its parts.
 fn checksum_of_parts(upload: &Upload, checksum_type: Option<&str>, parts: &[Part]) -> Option<StoredChecksum> {
     let stored = |part: &Part| part.checksum.clone();
     let algorithm = match &upload.algorithm {
@@ -180,7 +181,7 @@ fn checksum_of_parts(upload: &Upload, checksum_type: Option<&str>, parts: &[Part
     Some(StoredChecksum { algorithm, value })
 }
 
-/// Parts that follow each other and have the same size, as one entry.
+/// Run-length encodes the part sizes: consecutive parts of equal size become one (count, size) entry.
 fn sizes_of(parts: &[Part]) -> Vec<(u32, u64)> {
     let mut sizes: Vec<(u32, u64)> = Vec::new();
     for part in parts {
@@ -192,7 +193,7 @@ fn sizes_of(parts: &[Part]) -> Vec<(u32, u64)> {
     sizes
 }
 
-/// A whole file as a part of another one.
+/// Returns a reference to a whole file, for use as one part of a `Compose` operation.
 fn whole_file(directory: u64, name: &str) -> PartOfFile {
     let file = FilePart {
         file: Some(Target {
@@ -206,7 +207,8 @@ fn whole_file(directory: u64, name: &str) -> PartOfFile {
     }
 }
 
-/// Joins the parts to a few files, and returns these. They count for quotas beside the parts.
+/// Joins the parts into a few intermediate files, and returns those files. They count against quotas in addition to the
+/// parts.
 async fn joined(session: &Session, directory: u64, parts: &[Part]) -> Result<Vec<PartOfFile>> {
     let whole = |part: &Part| whole_file(directory, &part.name);
     let mut joined = Vec::new();
@@ -226,7 +228,7 @@ async fn joined(session: &Session, directory: u64, parts: &[Part]) -> Result<Vec
     Ok(joined)
 }
 
-/// Makes the object of the upload `id`.
+/// Completes the multipart upload `id`: validates the parts, and creates the object from them.
 pub(crate) async fn complete(
     session: &Session,
     (bucket, key): (&str, &str),
@@ -237,7 +239,8 @@ pub(crate) async fn complete(
     let (path, node, upload) = match uploads::upload(session, bucket, key, id).await {
         Ok(found) => found,
         Err(failure) => match objects::find(session, bucket, key, Find::Attributes).await? {
-            // The answer to the first request may have been lost.
+            // This upload has already created the object. So the request is a retry, whose first response may have been
+            // lost.
             Some(object) if object.attributes.upload() == Some(id) => {
                 let stored = stored_at(&object.node);
                 return Ok(Stored {
@@ -260,7 +263,8 @@ pub(crate) async fn complete(
         &wanted.parts,
         &uploads::parts(session, &path, unlocked.as_ref()).await?,
     )?;
-    // An older gateway, or another program, may have stored one.
+    // Reject a part that is not encrypted like its upload. An older gateway or another program may have stored such a
+    // part.
     let is_foreign = |part: &&Part| match (&upload.sealed, &part.sealed) {
         (Some(upload), Some(part)) => !upload.goes_with(part),
         (upload, part) => upload.is_some() != part.is_some(),
@@ -272,7 +276,7 @@ pub(crate) async fn complete(
         );
         return Err(StoreError::InvalidPart(why));
     }
-    // To combine the checksums of thousands of parts takes long.
+    // Use a blocking thread, because combining the checksums of thousands of parts is slow.
     let id_of_upload = id.to_owned();
     let described = move || {
         (
@@ -306,7 +310,7 @@ pub(crate) async fn complete(
         ..Compose::default()
     };
     let mut lock = upload.lock;
-    // It has ended while the parts were sent.
+    // Drop a retention that has already expired while the parts were being uploaded.
     lock.retention.take_if(|(_, until_ms)| *until_ms <= now_ms());
     let (whole, parts, path, directory) = (&whole, &parts, &path, node.inode);
     let commit = move |condition| {
@@ -331,7 +335,8 @@ pub(crate) async fn complete(
     Ok(completed(answer, versioning, stored))
 }
 
-/// What is stored about the content that these parts make, if it is what the client says.
+/// Computes the size, ETag and checksums of the object that `parts` form. Fails if they differ from the values that the
+/// client has sent.
 fn content_of(id: &str, upload: &Upload, parts: &[Part], wanted: &Completion) -> Result<OfContent> {
     let size = parts.iter().map(|part| part.size).fold(0, u64::saturating_add);
     if wanted
@@ -411,7 +416,7 @@ fn completed(content: OfContent, versioning: Versioning, stored: u64) -> Stored 
     }
 }
 
-/// Makes the object, and removes the upload with this id and path, in one step. Returns the stamp of the object.
+/// Atomically creates the object and removes the upload, whose directory is `upload`. Returns the stamp of the object.
 async fn join(
     session: &Session,
     (bucket, key): (&str, &str),
@@ -429,7 +434,7 @@ async fn join(
         compose_with(session, vec![compose, removal.clone()], then).await
     };
     let stored = match directories::write_at(session, bucket, session.path(bucket, key), compose).await {
-        // Somebody else has ended it.
+        // Another request has completed or aborted the upload.
         Err(StoreError::Cluster(Error::NotFound(_))) => return Err(StoreError::NoSuchUpload(id.to_owned())),
         written => written?.1,
     };

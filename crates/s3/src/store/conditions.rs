@@ -1,4 +1,4 @@
-//! What a client expects of the object that it replaces or deletes.
+//! The preconditions (`If-Match` and `If-None-Match`) on the object that a request replaces or deletes.
 
 use minfs_client::proto::v1::Condition;
 
@@ -11,7 +11,7 @@ use crate::store::versions;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ETags {
     Any,
-    /// Without quotes.
+    /// A list of ETags, without their quotes.
     OneOf(Vec<String>),
 }
 
@@ -24,19 +24,22 @@ impl ETags {
     }
 }
 
-/// What must be at the key of a write.
+/// The precondition that a write places on the existing object at its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Expected {
     Anything,
     Nothing,
-    /// An object with one of the first ETags, if there are some, and in any case none with one of the second.
+    /// The ETags from `If-Match` and from `If-None-Match`. If the first is set, an object with a matching ETag must
+    /// exist. If the second is set, no object with a matching ETag may exist.
     Tagged(Option<ETags>, Option<ETags>),
 }
 
-/// The condition that the MetaServers check when the write takes effect.
+/// Converts a precondition into a condition on the file's version, which the MetaServers check when they commit the
+/// write.
 ///
 /// # Errors
-/// `ConditionFailed`, or `NoSuchKey` if there must be a certain object and there is none.
+/// Fails with `ConditionFailed` if the precondition is already false, or with `NoSuchKey` if it requires an object and
+/// none exists.
 pub(crate) async fn condition_of(
     session: &Session,
     (bucket, key): (&str, &str),
@@ -56,7 +59,7 @@ pub(crate) async fn condition_of(
     }
 }
 
-/// Checks what is expected of the `present` object, with the errors of [`condition_of`].
+/// Checks the precondition `expected` against the `present` object. Fails with the same errors as [`condition_of`].
 pub(crate) async fn fulfilled(
     session: &Session,
     (bucket, key): (&str, &str),

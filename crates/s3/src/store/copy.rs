@@ -1,4 +1,5 @@
-//! Copies objects. Both have the same blocks, unless one has a customer's key: then the content passes the cipher.
+//! Copies objects. A copy normally shares the blocks of its source. If the source or the copy uses SSE-C, the content
+//! is instead read, decrypted or encrypted, and written again.
 
 use std::ops::Range;
 use std::pin::Pin;
@@ -25,7 +26,7 @@ use crate::store::write::{
     Content, MAX_PUT, Stored, commit_as_expected, compose_with, condition_for_file, put, put_empty_folder,
 };
 
-/// A range of an object, as the content of another one.
+/// Streams a range of one object as the content for writing another object.
 pub(crate) struct Read {
     chunks: Chunks,
     size: u64,
@@ -70,8 +71,8 @@ impl Content for Read {
     }
 }
 
-/// Copies `source`. The copy gets the headers, the metadata and the tags of `attributes`, and a checksum of `algorithm`. The
-/// source must have been found with its content.
+/// Copies `source`, which must have been looked up with `Find::Content`. The copy gets the headers, the metadata and
+/// the tags of `attributes`, and a checksum of `algorithm`.
 pub(crate) async fn copy(
     session: &Session,
     source: &Object,
@@ -110,7 +111,8 @@ pub(crate) async fn copy(
         .await;
     }
     check_not_lost(source, 0).await?;
-    // Without an MD5, the copy would get an ETag of its own.
+    // Store the source's ETag explicitly. Without an MD5, the ETag is derived from the inode, and would differ for the
+    // copy.
     if source.node.md5.is_empty() && source.size() > 0 {
         let content = attributes.content.get_or_insert_default();
         (content.size, content.crc32c) = (source.size(), source.node.crc32c);
@@ -146,15 +148,18 @@ pub(crate) async fn copy(
     ))
 }
 
-/// Fails as a `GET` would if the block with the byte `at` of `source` is lost. A copy only shares the blocks, so it would replace a good object
-/// with one that cannot be read. DataServers that are away or slow do not hold it up.
+/// Fails as a `GET` would if the block of `source` that contains the offset `at` is lost.
+///
+/// A copy only shares the blocks. Without this check, it could replace a good object with an unreadable one.
+/// DataServers that are merely unreachable or slow do not make the check fail.
 pub(super) async fn check_not_lost(source: &Object, at: u64) -> Result<()> {
     const PATIENCE: Duration = Duration::from_secs(1);
     const USUAL_BLOCK: u64 = 4 << 20;
     let Some(opened) = source.opened.as_ref().filter(|_| source.size() > at) else {
         return Ok(());
     };
-    // Only a read of the whole block asks for all its shards. Its first piece is enough.
+    // Request the whole block, because only such a read needs all shards of an erasure-coded block. Waiting for the
+    // first bytes is enough.
     let block = at..source.size().min(at.saturating_add(USUAL_BLOCK));
     match tokio::time::timeout(PATIENCE, opened.stream(block).next()).await {
         Ok(Some(Err(error))) if !error.may_pass() => Err(error.into()),
@@ -162,7 +167,8 @@ pub(super) async fn check_not_lost(source: &Object, at: u64) -> Result<()> {
     }
 }
 
-/// The checksum that the client wants the copy to have, if the object has another one. The content must be read for it.
+/// Computes the checksum of `algorithm` for a copy by reading the whole source. Returns `None` if no algorithm is
+/// requested, or if the source already has such a checksum.
 async fn other_checksum(
     session: &Session,
     source: &Object,
@@ -185,8 +191,8 @@ async fn other_checksum(
     Ok(Some(summing.end()))
 }
 
-/// Gives the file at `path` the `blocks` of `source`: of the version that was found, whatever others write meanwhile. Returns the
-/// stamp of that.
+/// Creates the file at `path` from the given `blocks` of `source`, and returns the stamp of that change. The blocks
+/// come from exactly the version that was looked up, even if the source is overwritten concurrently.
 pub(crate) async fn compose_of(
     session: &Session,
     (source, blocks): (&Object, FilePart),
@@ -210,7 +216,8 @@ pub(crate) async fn compose_of(
     let is_present = source.files.client().moment() == Moment::PRESENT;
     let of_version = compose(Moment::of_version(stored_at(&source.node)));
     match compose_with(session, vec![of_version], then.clone()).await {
-        // What a link points to is no version of the link's key, and MetaServers in an upgrade know no versions.
+        // Fall back to the current file, and require that it is unchanged. Addressing a version fails if the key is a
+        // symbolic link, or while the MetaServers are being upgraded and do not support versions yet.
         Err(failure)
             if is_present && matches!(failure.reason(), Some(Reason::NotFound | Reason::FormatNotRaised)) =>
         {
@@ -231,7 +238,7 @@ pub(crate) async fn compose_of(
     }
 }
 
-/// Copies a file in one step with its new attributes, so that there is one new version.
+/// Copies a file and sets its new attributes in one atomic step, so that only one new version is created.
 async fn copy_file(
     session: &Session,
     source: &Object,
@@ -246,7 +253,8 @@ async fn copy_file(
     let mut change = attributes.change();
     change.mtime_ms = mtime_ms;
     let content = &Compose {
-        // The MetaServers take an empty file without a checksum for one that was only created.
+        // Always set the MD5 of an empty file. Without a checksum, the MetaServers treat it as created but not yet
+        // written.
         md5: if source.size() == 0 {
             EMPTY_MD5.to_owned()
         } else {

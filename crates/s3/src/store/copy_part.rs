@@ -44,14 +44,16 @@ pub(crate) async fn copy_part(
         .etag)
 }
 
-/// Gives a part whole blocks of another object. `None`: the range does not begin and end with blocks.
+/// Creates a part that shares whole blocks of `source`, and returns its ETag. Returns `None` if the blocks cannot be
+/// shared, for example because the range is not aligned to block boundaries.
 async fn copy_blocks(
     session: &Session,
     source: &Object,
     range: &Range<u64>,
     target: &str,
 ) -> Result<Option<String>> {
-    // After a rewrite the same version has other blocks.
+    // Do not share the blocks of a file that is due for defragmentation: afterwards the same version has different
+    // blocks.
     let opened = source.opened.as_ref().filter(|opened| !opened.needs_rewrite());
     let blocks = match opened {
         Some(opened) => opened.whole_blocks(range).await?,
@@ -95,7 +97,8 @@ async fn copy_blocks(
     Ok(Some(etag))
 }
 
-/// The MD5 of the bytes, as in AWS, if it is known without reading them. Else a digest that names these bytes.
+/// Returns the ETag for a copied range. As in AWS, this is the MD5 of the bytes, if that is known without reading them.
+/// Otherwise it is a hash of the source's identity and the range.
 fn etag_of_range(source: &Object, range: &Range<u64>) -> String {
     let (node, whole) = (&source.node, source.etag());
     if *range == (0..node.size) && !whole.contains('-') {

@@ -15,16 +15,17 @@ use crate::store::session::{Session, TRIES};
 use crate::store::settings::Versioning;
 use crate::store::versions;
 
-/// The deletions of one request that are looked up at the same time.
+/// The number of deletions of one request that are processed concurrently.
 const AT_ONCE: usize = 16;
 
-/// The deletions in one request to the MetaServers. With the longest keys, it stays within their limit.
+/// The number of deletions in one request to the MetaServers. Even with the longest keys, such a request stays within
+/// their size limit.
 const SENT_AT_ONCE: usize = 500;
 
-/// What deleting one object did.
+/// The result of deleting one object or version.
 #[derive(Debug, Default)]
 pub(crate) struct Deleted {
-    /// The delete marker that stands for it now, or that was removed.
+    /// Whether the deletion has created or removed a delete marker.
     pub(crate) marker: bool,
     pub(crate) version: Option<String>,
 }
@@ -34,9 +35,10 @@ pub(crate) struct Deleted {
 pub(crate) struct Deletion {
     pub(crate) key: String,
     pub(crate) version: Option<String>,
-    /// It must have one of these.
+    /// A precondition: the object must have one of these ETags.
     pub(crate) etags: Option<ETags>,
-    /// It must have so many bytes, and be last modified in this Unix second. If it is missing, there is nothing to do.
+    /// A precondition: the object must have this size in bytes. Likewise, `modified` must be its modification time in
+    /// Unix seconds. If the object is missing, these two preconditions do not cause an error.
     pub(crate) size: Option<i64>,
     pub(crate) modified: Option<i64>,
     pub(crate) bypass_governance: bool,
@@ -66,7 +68,7 @@ pub(crate) async fn delete_named(session: &Session, bucket: &str, deletion: &Del
     Ok(deleted)
 }
 
-/// Deletes objects and versions. One that fails stops no other.
+/// Deletes several objects and versions. A failed deletion does not stop the others.
 pub(crate) async fn delete_each(
     session: &Session,
     bucket: &str,
@@ -103,9 +105,11 @@ pub(crate) async fn delete_each(
     Ok(results)
 }
 
-/// Removes the directories that these keys have left empty. That includes the one with a key's own name.
+/// Removes the directories that the deletion of `keys` has left empty. This includes a directory that has the same name
+/// as a key.
 pub(crate) async fn tidy(session: &Session, bucket: &str, keys: Vec<String>) {
-    // Not `locate_each`: a key may still have an object, and its answer would have all blocks.
+    // Use `stat` instead of `locate_each`: a key may still have an object, and `locate_each` would return all of its
+    // blocks.
     let paths = stream::iter(keys).map(|key| async move {
         let path = session.path(bucket, &key);
         match session.client().stat(&path).await {
@@ -119,7 +123,7 @@ pub(crate) async fn tidy(session: &Session, bucket: &str, keys: Vec<String>) {
 
 async fn delete_one(session: &Session, bucket: &str, deletion: &Deletion) -> Result<Deleted> {
     let (key, versioning) = (deletion.key.as_str(), session.bucket(bucket).await?.versioning);
-    // For AWS a bucket without versioning has no other version.
+    // In a bucket without versioning, AWS treats the version id `null` as the current object.
     let is_present = |id: &&str| versioning == Versioning::Never && *id == NULL;
     if let Some(id) = deletion.version.as_deref().filter(|id| !is_present(id)) {
         return delete_version(session, bucket, deletion, id).await;
@@ -152,10 +156,10 @@ async fn delete_one(session: &Session, bucket: &str, deletion: &Deletion) -> Res
     )))
 }
 
-/// Deletes the present object, or makes a delete marker.
+/// Deletes the current object. In a bucket with versioning, this creates a delete marker.
 ///
 /// # Errors
-/// `ConditionFailed`: the object does not have this `Node::version`.
+/// Fails with `ConditionFailed` if `version` is given and differs from the object's `Node::version`.
 pub(crate) async fn delete_present(
     session: &Session,
     (bucket, key): (&str, &str),
@@ -177,7 +181,7 @@ fn delete_object(session: &Session, bucket: &str, key: &str, version: Option<u64
     })
 }
 
-/// What the answer to [`delete_object`] means.
+/// Converts the MetaServers' answer to a [`delete_object`] operation into the result of the deletion.
 async fn deleted(
     session: &Session,
     (bucket, key): (&str, &str),
@@ -193,7 +197,8 @@ async fn deleted(
             Some(Reason::ConditionFailed) => return Err(StoreError::ConditionFailed),
             Some(Reason::NotFound) => return Err(StoreError::NoSuchBucket(bucket.to_owned())),
             Some(Reason::NotADirectory) if session.pinned.is_some() => return Err(failure.into()),
-            // A link is in the way, or the MetaServers are in an upgrade.
+            // Fall back to a delete by path if the path contains a symbolic link, or if the MetaServers are being
+            // upgraded and do not support `DeleteObject` yet.
             Some(Reason::NotADirectory | Reason::FormatNotRaised) => {
                 delete_by_path(session, bucket, key, version).await?;
                 None
@@ -207,7 +212,7 @@ async fn deleted(
     })
 }
 
-/// Deletes what a read of the key finds, as a file.
+/// Looks up the key as a read would, and deletes the result with ordinary file operations.
 async fn delete_by_path(session: &Session, bucket: &str, key: &str, version: Option<u64>) -> Result<()> {
     let Some(object) = objects::find(session, bucket, key, Find::Attributes).await? else {
         return version.map_or(Ok(()), |_| Err(StoreError::ConditionFailed));
@@ -225,7 +230,8 @@ async fn delete_by_path(session: &Session, bucket: &str, key: &str, version: Opt
     }
 }
 
-/// Deletes one version for good, or takes back a deletion. It is no error if there is none.
+/// Permanently deletes one version. Deleting a delete marker undoes the deletion that created it. A missing version is
+/// not an error.
 async fn delete_version(session: &Session, bucket: &str, deletion: &Deletion, id: &str) -> Result<Deleted> {
     let (key, id) = (deletion.key.clone(), id.to_owned());
     let found = versions::version(session, bucket, &key, &id).await?;
@@ -253,17 +259,22 @@ async fn delete_version(session: &Session, bucket: &str, deletion: &Deletion, id
     })
 }
 
-/// The directory beside the buckets with what events need. No bucket can have this name.
+/// The name of the directory next to the buckets that stores the state of event delivery. No bucket can have this name.
 pub const EVENTS: &str = ".minfs-events";
 
-/// A name in it whose history has the keys that have lost a version, each as `BUCKET/KEY` in the attribute of this name.
+/// The name of a file in `EVENTS` whose history records permanently deleted versions. Each past version of the file
+/// contains `BUCKET/KEY` in an extended attribute that also has this name.
 pub(crate) const ERASED: &str = ".erased";
 
-/// The attribute beside that one with the id of the version. The release 0.5.0 has written none.
+/// The extended attribute of the `ERASED` file that contains the id of the deleted version. Release 0.5.0 does not
+/// write it.
 pub(crate) const ERASED_ID: &str = ".erased.id";
 
-/// The history forgets a deleted version, and its event needs the key. So a file with the key is made and deleted in the same step.
-/// `false`: nothing has happened. No event is a reason to refuse a deletion.
+/// Deletes a version, and leaves a trace for the event sender. A permanently deleted version vanishes from the history,
+/// but its event needs the key. So the same atomic step creates and deletes a file that records the key.
+///
+/// Returns `false` if nothing was done, because the bucket sends no events or the step failed. The caller then deletes
+/// without a trace: a problem with events must never prevent a deletion.
 async fn erase_with_trace(
     session: &Session,
     bucket: &str,
@@ -296,7 +307,7 @@ async fn erase_with_trace(
         .is_ok())
 }
 
-/// Deletes the version of `key` that was stored at `stored`.
+/// Returns the operation that deletes the version of `key` with the stamp `stored`.
 pub(crate) fn version_deletion(session: &Session, bucket: &str, (key, stored): (&str, u64)) -> DeleteVersion {
     DeleteVersion {
         bucket: Some(session.bucket_target(bucket)),

@@ -1,7 +1,7 @@
-//! Makes place for objects: creates the directories on the way to them, and removes those that are not needed any more.
+//! Creates the parent directories of objects, and removes them when they are not needed any more.
 //!
-//! Keys may be each other's directories: `a` and `a/b`. The first of them is a file until the second one comes. Then it moves
-//! into the new directory, in one step with its creation.
+//! S3 allows both `a` and `a/b` as keys, but `a` cannot be both a file and a directory. So `a` is a file until `a/b` is
+//! put. Then one atomic step creates the directory `a`, and moves the file to `a/%self`.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use minfs_client::{AttributeChange, Error, Kind, Moment, Operation, Reason};
 use crate::store::error::{Result, StoreError};
 use crate::store::session::{Session, TRIES};
 
-/// A directory that exists only for the objects below it.
+/// Returns the attributes that mark a directory as implicit: it exists only to contain objects, and is not an object
+/// itself.
 pub(crate) fn implicit() -> AttributeChange {
     AttributeChange {
         set_extended: [(IMPLICIT.to_owned(), Vec::new())].into(),
@@ -36,19 +37,19 @@ pub(crate) fn delete(path: &str, recursive: bool) -> Operation {
     Operation::Delete(Delete { target, recursive })
 }
 
-/// The other steps of an atomic request happen only if `path` has this version.
+/// Returns an operation that makes an atomic request fail unless `path` has this version.
 pub(crate) fn require(path: &str, version: u64) -> Operation {
     let target = Some(path.into());
     Operation::Require(Require { target, version })
 }
 
-/// The object that `path` stands for moves into the directory of that name.
+/// Returns the operation that moves the object at `path` into a directory of the same name.
 pub(crate) fn move_inside(path: &str) -> Operation {
     let target = Some(path.into());
     Operation::MoveInside(MoveInside { target })
 }
 
-/// Changes attributes of a file or directory.
+/// Returns the operation that changes the attributes of a file or directory.
 pub(crate) fn set_attributes(path: &str, attributes: AttributeChange) -> Operation {
     Operation::SetAttributes(SetAttributes {
         target: Some(path.into()),
@@ -56,8 +57,8 @@ pub(crate) fn set_attributes(path: &str, attributes: AttributeChange) -> Operati
     })
 }
 
-/// Writes an object with `write`, which gets the path of its file. Makes room and tries again if something is missing or in the
-/// way. Also returns the path that it had in the end.
+/// Writes an object by calling `write` with the path of its file. If a parent directory is missing, or a file and a
+/// directory conflict, resolves that and retries. Returns the final path and the result of `write`.
 pub(crate) async fn write_at<T, F: Future<Output = minfs_client::Result<T>>>(
     session: &Session,
     bucket: &str,
@@ -91,27 +92,29 @@ pub(crate) async fn write_at<T, F: Future<Output = minfs_client::Result<T>>>(
     )))
 }
 
-/// A link is no object, so it cannot move aside.
+/// Returns the error for a symbolic link that is where a directory is needed. A link is not an object, so it cannot be
+/// moved aside like a file.
 fn link_in_the_way(path: &str) -> StoreError {
     StoreError::InvalidRequest(format!(
         "a symbolic link that leads to no directory is in the way: {path}"
     ))
 }
 
-/// Makes the directories on the way to `path`. Others may remove them again at once.
+/// Creates the parent directories of `path`. A concurrent request may remove them again at once, so callers must retry.
 pub(crate) async fn make_way(session: &Session, bucket: &str, path: &str) -> Result<()> {
     if bring_back_directories(session, bucket, path).await {
         return Ok(());
     }
     let directories = session.directories(bucket, path);
-    // The last one that exists, and why the user could not create it.
+    // `above` is the deepest directory reached so far. `denied` is the error if the user was not allowed to create that
+    // directory.
     let (mut above, mut denied) = (None, None);
     let creates = directories.iter().map(|path| create_directory(path, implicit()));
     let results = session.client().change_each(creates.collect()).await?;
     for (directory, result) in directories.iter().zip(results) {
         match result.as_ref().map_err(Error::reason) {
             Ok(_) | Err(Some(Reason::AlreadyExists)) => denied = None,
-            // The user's right may begin further down.
+            // Continue, because the user may have rights only in a deeper directory.
             Err(Some(Reason::PermissionDenied)) => denied = result.err(),
             Err(Some(Reason::ParentNotFound | Reason::NotADirectory)) => break,
             Err(_) => return result.map(drop).map_err(StoreError::from),
@@ -128,7 +131,7 @@ pub(crate) async fn make_way(session: &Session, bucket: &str, path: &str) -> Res
     }
 }
 
-/// If an object is at `path`, a directory takes its place. The object is in it from then on.
+/// If `path` is a file, replaces it with a directory, and moves the file into that directory.
 pub(crate) async fn make_directory_of_file(session: &Session, path: &str) -> Result<()> {
     let kind = match session.client().stat_link(path).await {
         Err(Error::NotFound(_)) => return Ok(()),
@@ -150,13 +153,15 @@ pub(crate) async fn make_directory_of_file(session: &Session, path: &str) -> Res
     Ok(())
 }
 
-/// Brings back the directories on the way to `path` that were removed because they were empty. A write that has begun needs the
-/// same directory, and so do the earlier versions in it. Returns whether some were missing, and none is now.
+/// Restores from the history the parent directories of `path` that were removed because they were empty. New
+/// directories would not do: a running write and the earlier versions of objects both belong to the original directory.
+/// Returns `true` if at least one directory was missing and all are back.
 pub(crate) async fn bring_back_directories(session: &Session, bucket: &str, path: &str) -> bool {
     brought_back(session, bucket, path).await == Some(true)
 }
 
-/// `None`: one is still missing.
+/// Restores the missing parent directories, and returns whether there were any. Returns `None` if one of them cannot be
+/// restored.
 async fn brought_back(session: &Session, bucket: &str, path: &str) -> Option<bool> {
     let mut any = false;
     for directory in session.directories(bucket, path) {
@@ -169,10 +174,12 @@ async fn brought_back(session: &Session, bucket: &str, path: &str) -> Option<boo
             continue;
         }
         last.node.as_ref()?.extended.get(IMPLICIT)?;
-        // Somebody may have deleted it with everything that was in it. That stays deleted.
+        // Restore the directory only if it was empty. A directory that was deleted together with its files must stay
+        // deleted.
         let is_empty = match last.deleted_files {
             Some(files) => files == 0,
-            // This walks every name that was deleted in it.
+            // Without a stored count, list the directory as it was. This is slow, because it visits every name that was
+            // deleted there.
             None => {
                 let then = session.client().at(Moment::of_change(last.until).before());
                 then.list(directory).await.ok()?.is_empty()
@@ -187,13 +194,15 @@ async fn brought_back(session: &Session, bucket: &str, path: &str) -> Option<boo
                 from: target.clone(),
                 to: None,
             }),
-            // It changes nothing, and fails for a file that has come meanwhile. That one would lose its newest version.
+            // This step changes nothing, but fails for a file. It protects a file that was created at this path in the
+            // meantime, whose newest version the restore would replace.
             Operation::SetRules(SetRules {
                 target,
                 ..SetRules::default()
             }),
         ];
-        // The user needs no right to restore what it could also create.
+        // Restore with the gateway's rights. The user needs no extra right to get back a directory that they could also
+        // create.
         match session.store.own_session().client().change_all(steps).await {
             Ok(_) | Err(Error::AlreadyExists(_)) => any = true,
             Err(_) => return None,
@@ -202,9 +211,10 @@ async fn brought_back(session: &Session, bucket: &str, path: &str) -> Option<boo
     Some(any)
 }
 
-/// Removes the directories on the way to each of these paths that are empty and exist only for objects.
+/// Removes the parent directories of `paths` that are empty and implicit, which means that they existed only to contain
+/// objects.
 pub(crate) async fn remove_empty_directories(session: &Session, bucket: &str, paths: &[String]) {
-    // The lowest first. Their number tells how many there are at most.
+    // The map is ordered by depth, so that the deepest directory is removed first.
     let mut all: BTreeMap<(usize, &str), ()> = BTreeMap::new();
     for path in paths {
         let directories = session.directories(bucket, path);
@@ -217,7 +227,7 @@ pub(crate) async fn remove_empty_directories(session: &Session, bucket: &str, pa
             continue;
         };
         let is_needed = node.files > 0 || node.version_files > 0 || !node.extended.contains_key(IMPLICIT);
-        // If something comes into it meanwhile, it stays. So does an object that takes its place.
+        // These steps fail if an object has been put into the directory in the meantime, or has replaced it.
         let steps = vec![require(directory, node.version), delete(directory, false)];
         if is_needed || session.client().change_all(steps).await.is_err() {
             continue;

@@ -1,4 +1,4 @@
-//! Why the store did not do what was asked. `handlers::errors` has the one map from these errors to those of S3.
+//! The errors of the store. `handlers::errors` converts them into S3 errors.
 
 use minfs_client::Reason;
 use minfs_client::files::TransferError;
@@ -6,7 +6,7 @@ use minfs_client::files::TransferError;
 /// The result of an operation of the store.
 pub(crate) type Result<T, E = StoreError> = std::result::Result<T, E>;
 
-/// See the [module](self).
+/// The reason why an operation of the store has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
     #[error("the bucket does not exist: {0}")]
@@ -15,7 +15,7 @@ pub(crate) enum StoreError {
     BucketExists(String),
     #[error("the bucket is not empty: {0}")]
     BucketNotEmpty(String),
-    /// `marker`: the id of the delete marker that stands in place of the object.
+    /// The key has no current object. `marker` is the id of the delete marker that hides the object, if there is one.
     #[error("the key does not exist: {key}")]
     NoSuchKey { key: String, marker: Option<String> },
     #[error("the object has no version {id}: {key}")]
@@ -30,10 +30,10 @@ pub(crate) enum StoreError {
     InvalidPartOrder,
     #[error("{0}")]
     InvalidPart(String),
-    /// The content has another checksum than the client says.
+    /// The content's checksum differs from the checksum that the client sent.
     #[error("{0}")]
     BadDigest(String),
-    /// Something is missing in a document, or is there beside what excludes it.
+    /// A document lacks a required element, or contains elements that exclude each other.
     #[error("{0}")]
     Malformed(String),
     /// A single value is wrong.
@@ -42,20 +42,20 @@ pub(crate) enum StoreError {
     /// The request as a whole cannot be carried out.
     #[error("{0}")]
     InvalidRequest(String),
-    /// The bucket's settings do not go with it.
+    /// The request conflicts with the bucket's settings.
     #[error("{0}")]
     InvalidBucketState(String),
     #[error("the offset of an append must be the size of the object")]
     InvalidWriteOffset,
     #[error("content with a customer's key (SSE-C) must come with its length")]
     MissingLength,
-    /// S3 has this, and MinFS has not.
+    /// The request uses an S3 feature that MinFS does not support.
     #[error("{0}")]
     Unsupported(&'static str),
-    /// Others changed the same things meanwhile. The same request may succeed.
+    /// Concurrent requests kept changing the same objects or directories. A retry may succeed.
     #[error("{0}")]
     Contended(String),
-    /// An answer of the MetaServers that the store has no word for.
+    /// An error of the MetaServers that has no more specific variant here.
     #[error(transparent)]
     Cluster(#[from] minfs_client::Error),
     #[error(transparent)]

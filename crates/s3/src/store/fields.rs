@@ -14,9 +14,10 @@ use crate::store::error::{Result, StoreError};
 use crate::store::objects::{self, Find, Object};
 use crate::store::session::{Session, TRIES};
 
-/// Sets or removes one field of the attributes of `node`. The others keep their bytes, as a lock demands.
+/// Returns the change that sets or removes one field in the S3 attributes of `node`. The JSON of all other fields is
+/// preserved byte for byte, because object lock forbids changing them.
 pub(crate) fn change_of(node: &Node, field: &str, value: Option<Box<RawValue>>) -> AttributeChange {
-    // With a field that cannot be read, the new one would not count either.
+    // Discard stored attributes that cannot be parsed. Otherwise readers would ignore the new field together with them.
     let is_valid = |json: &&Vec<u8>| serde_json::from_slice::<Attributes>(json).is_ok();
     let stored = node.extended.get(ATTRIBUTES).filter(is_valid);
     let fields = stored.and_then(|json| serde_json::from_slice(json).ok());
@@ -35,7 +36,8 @@ pub(crate) fn json_of(value: Option<impl Serialize>) -> Option<Box<RawValue>> {
     serde_json::value::to_raw_value(&value?).ok()
 }
 
-/// Sets or removes `tags` or `acl` of a version that was found. If a put has replaced it for good, it is as if that came later.
+/// Sets or removes the `tags` or the `acl` of a version. If a concurrent put has permanently replaced the version, this
+/// succeeds without effect, as if the put had come afterwards.
 pub(crate) async fn set_field(
     session: &Session,
     (bucket, key): (&str, &str),

@@ -1,7 +1,9 @@
 //! Folder objects: objects whose key ends with a slash.
 //!
-//! An empty one is a directory. One with content is the file `%` in that directory. So is each that is put in a bucket with
-//! versioning: only files have versions, and only a write of a file gets its own version id while others write the same key.
+//! An empty folder object is stored as a directory. A folder object with content is stored as the file `%` in that
+//! directory. In a bucket with versioning, every new folder object is stored as that file. The reason is that only
+//! files have versions, and only a file write gets its own version id when several clients write the same key
+//! concurrently.
 
 use minfs_client::proto::object_keys::{FOLDER, IMPLICIT};
 use minfs_client::{Error, Kind, Reason};
@@ -21,7 +23,8 @@ fn directory_of(session: &Session, bucket: &str, key: &str) -> String {
     path
 }
 
-/// Puts an empty object whose key ends with a slash as a directory, and returns when it was stored. `None`: it must be a file.
+/// Stores an empty folder object as a directory, and returns the stamp of that change. Returns `None` if the caller
+/// must store the object as a file instead.
 pub(crate) async fn put_folder(
     session: &Session,
     (bucket, key): (&str, &str),
@@ -35,7 +38,8 @@ pub(crate) async fn put_folder(
     let mut change = attributes.change();
     change.remove_extended.push(IMPLICIT.to_owned());
     for _ in 0..TRIES {
-        // In this order: if the directory becomes an object after this, it has another version.
+        // Read the directory before looking up the object. If the directory becomes an object in between, its version
+        // changes, and the `require` step below detects that.
         let directory = match session.client().stat(&path).await {
             Err(Error::NotFound(_)) => None,
             found => Some(found?).filter(|node| node.kind() == Kind::Directory),
@@ -60,7 +64,7 @@ pub(crate) async fn put_folder(
         };
         match failure.reason() {
             Some(Reason::ConditionFailed | Reason::NotFound) => (),
-            // An object may have this key without the slash.
+            // The directory's name may be taken by the file of an object whose key lacks the trailing slash.
             Some(Reason::AlreadyExists) => directories::make_directory_of_file(session, &path).await?,
             Some(Reason::ParentNotFound | Reason::NotADirectory) => {
                 directories::make_way(session, bucket, &path).await?
@@ -73,8 +77,8 @@ pub(crate) async fn put_folder(
     )))
 }
 
-/// A file is about to be written for this key. If a directory is the object, that becomes the file first, so that the write
-/// replaces it like any other.
+/// Prepares for writing a folder object as a file. If the existing object is a directory, converts it to a file first,
+/// so that the write replaces it like any other object.
 pub(crate) async fn make_file(
     session: &Session,
     (bucket, key): (&str, &str),

@@ -1,6 +1,7 @@
-//! What a gateway remembers about buckets and users, so that a request needs no call for them.
+//! The gateway's cache of bucket settings and users, which saves most requests a call to the MetaServers.
 //!
-//! Invariant: a change through this gateway holds for each request that begins after it, and any other one after [`KNOWN_FOR`].
+//! Invariant: a change made through this gateway applies to every request that begins afterwards. Any other change
+//! applies after at most [`KNOWN_FOR`].
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -12,35 +13,35 @@ use minfs_client::proto::admin::User;
 
 use crate::store::settings::{BucketSettings, bucket_attributes};
 
-/// How long it takes until all gateways know of a change.
+/// How long a gateway caches bucket settings and users. After this time, all gateways see a change.
 pub const KNOWN_FOR: Duration = Duration::from_secs(1);
 
-/// The most memory for the settings of buckets that are remembered, in bytes.
+/// The maximum memory for cached bucket settings, in bytes.
 const MAX_KNOWN: usize = 32 << 20;
 
 #[derive(Default)]
 pub(super) struct KnownBuckets {
     by_name: HashMap<String, KnownBucket>,
-    /// The memory of all that were added since it was empty.
+    /// The memory of all entries that were added since the cache was last cleared, in bytes.
     bytes: usize,
-    /// How often one was forgotten.
+    /// The number of invalidations so far.
     changes: u64,
 }
 
 pub(super) struct KnownBucket {
     since: Instant,
     pub(super) settings: Arc<BucketSettings>,
-    /// The users who may know that it exists, each with the scope of its key.
+    /// The users who are allowed to see that the bucket exists, each with the scope of the access key that was used.
     pub(super) seen_by: HashSet<(String, Option<Arc<Grants>>)>,
 }
 
-/// When the MetaServers were asked for a bucket.
+/// The time and the number of invalidations at which a lookup of a bucket began.
 pub(super) struct Asked {
     at: Instant,
     changes: u64,
 }
 
-/// The settings that requests for objects need, and their memory in bytes.
+/// Extracts the bucket settings that object requests need. Also returns an estimate of their memory in bytes.
 pub(super) fn needed_of(mut bucket: Node) -> (Arc<BucketSettings>, usize) {
     let needed = [
         bucket_attributes::CORS,
@@ -48,7 +49,7 @@ pub(super) fn needed_of(mut bucket: Node) -> (Arc<BucketSettings>, usize) {
         bucket_attributes::VERSIONING,
     ];
     bucket.extended.retain(|name, _| needed.contains(&name.as_str()));
-    // A list of empty texts takes 16 times the bytes of its JSON.
+    // Assume the worst case: a parsed list of empty strings takes 16 times the size of its JSON.
     let json = bucket.access.len() + bucket.extended.values().map(Vec::len).sum::<usize>();
     (Arc::new(BucketSettings::of(&bucket)), 1024 + 16 * json)
 }
@@ -66,7 +67,8 @@ impl KnownBuckets {
         }
     }
 
-    /// Remembers an answer, unless a change may have overtaken it.
+    /// Caches the settings of a bucket, unless an invalidation has happened since the lookup began. The settings could
+    /// then be stale.
     pub(super) fn add(&mut self, bucket: &str, asked: &Asked, settings: Arc<BucketSettings>, bytes: usize) {
         if asked.changes != self.changes || self.fresh(bucket).is_some() {
             return;

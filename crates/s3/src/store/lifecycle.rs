@@ -1,10 +1,11 @@
-//! Lifecycle rules: deletes what is old enough, and uploads that nobody completes.
+//! The background task that applies lifecycle rules: it deletes expired objects and versions, and abandoned multipart
+//! uploads.
 //!
-//! Every gateway looks at all buckets now and then. Several gateways do the same work twice at worst: a rule says the same to
-//! each of them.
+//! Every gateway periodically scans all buckets. The gateways need no coordination, because a rule selects the same
+//! objects on each of them. At worst, work is done twice.
 //!
-//! The gateway deletes with its own rights. Invariant: a rule deletes only what its author could delete. So it stays in the
-//! directory that has it, and follows no link.
+//! The gateway deletes with its own rights. Invariant: a rule deletes only what its author could delete. So a rule
+//! applies only inside its bucket's directory, and never follows a symbolic link.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -27,19 +28,21 @@ use crate::store::{buckets, delete, uploads};
 /// How often the rules are applied.
 const INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Uploads that nobody completes in this time are removed, if no rule says another one.
+/// An incomplete multipart upload is removed after this many days, unless a lifecycle rule sets another limit.
 const UPLOAD_DAYS: u32 = 7;
 
-/// The most uploads of a bucket that are removed in one round.
+/// The maximum number of uploads that one pass removes from a bucket.
 const MAX_EXPIRED_UPLOADS: usize = 10_000;
 
-/// Expired objects that are deleted at the same time.
+/// The number of expired objects that are deleted concurrently.
 const DELETED_AT_ONCE: usize = 16;
 
-/// Each pass lists the buckets that have at most this number of objects and versions.
+/// A bucket with at most this many objects and versions is listed in every pass. A larger bucket is skipped if nothing
+/// new can have expired.
 const SMALL_BUCKET: u64 = 10_000;
 
-/// What decides which objects and versions of a bucket have expired. They expire at midnight, so the day is enough.
+/// The inputs that determine which objects and versions of a bucket have expired. Objects expire only at midnight, so
+/// the day is precise enough.
 #[derive(Debug, PartialEq)]
 struct Pass {
     day: i64,
@@ -52,16 +55,19 @@ impl Pass {
         Pass {
             day: now.div_euclid(DAY_MS),
             rules: rules_of(bucket),
-            // What a bucket without versioning shows of its past ends with `history.keep`.
+            // In a bucket without versioning, old versions are ordinary history. They expire through `history.keep`,
+            // not through lifecycle rules.
             has_versions: Versioning::of(bucket) != Versioning::Never,
         }
     }
 }
 
-/// The buckets whose last pass left nothing to do, by inode. The same pass does not list them again.
+/// The buckets whose last pass left nothing to do, by inode. Such a bucket is not listed again until its `Pass`
+/// changes.
 type Settled = HashMap<u64, Pass>;
 
-/// Whether an object that was stored at `stored_ms` has expired. AWS counts days from the midnight behind it.
+/// Returns whether an object that was stored at `stored_ms` has expired. As in AWS, the days count from the following
+/// midnight in UTC.
 fn has_expired(expiration: Expiration, stored_ms: i64, now: i64) -> bool {
     let midnight = stored_ms - stored_ms.rem_euclid(DAY_MS) + DAY_MS;
     match expiration {
@@ -84,7 +90,8 @@ fn rules_of(bucket: &Node) -> Vec<Rule> {
         };
         rule.checked().inspect_err(warn).ok()
     });
-    // JSON can say the same in other ways. Only for this one do the MetaServers ask for the right to administer.
+    // The MetaServers require the right to administer only for JSON that `expires_versions` recognizes. The same rule
+    // can be spelled differently in JSON, so do not expire versions for any other spelling.
     let is_of_administrator = bucket
         .extended
         .get(LIFECYCLE)
@@ -105,7 +112,7 @@ pub(crate) async fn run(session: Session) {
         if let Err(failure) = apply_rules(&session, now, &mut settled).await {
             log::warn!("the lifecycle rules could not be applied: {failure}");
         }
-        // Gateways that start together do not go on together.
+        // Randomize the interval, so that gateways that start together do not keep scanning at the same time.
         tokio::time::sleep(INTERVAL.mul_f64(0.9 + 0.2 * rand::random::<f64>())).await;
     }
 }
@@ -133,7 +140,8 @@ async fn apply_rules(session: &Session, now: i64, settled: &mut Settled) -> Resu
     Ok(())
 }
 
-/// Returns this pass if it leaves nothing to do. `last`: what the one before has returned.
+/// Applies the rules of one bucket. Returns the `Pass` if the bucket is large and nothing is left to do, so that the
+/// next call can skip the listing. `last` is the result of the previous call.
 async fn apply_rules_of(
     session: &Session,
     node: &Node,
@@ -141,9 +149,10 @@ async fn apply_rules_of(
     last: Option<&Pass>,
 ) -> Result<Option<Pass>> {
     let pass = Pass::of(node, now);
-    // A deletion may have failed, or may make a delete marker expire.
+    // After any attempted deletion, list the bucket again next time: the deletion may have failed, or may let a delete
+    // marker expire.
     let is_unsettled = last != Some(&pass) && expire_listed(session, node, &pass, now).await?;
-    // Uploads expire at any time of the day.
+    // Check the uploads in every pass, because they expire at any time of day, not only at midnight.
     expire_uploads(session, &node.name, &pass.rules, now).await?;
     Ok((!is_unsettled && node.files + node.version_files > SMALL_BUCKET).then_some(pass))
 }
@@ -268,9 +277,11 @@ async fn expire_objects(
     }
 }
 
-/// Deletes the versions and delete markers that `has_expired` chooses. It gets each in the order of the list, with the next one
-/// of the same page. The MetaServers refuse what would change the present object. Returns whether it deleted any, or
-/// failed to for another reason than a lock.
+/// Deletes the versions and delete markers that `has_expired` selects. The callback gets each version in listing order,
+/// together with the next version on the same page. The MetaServers refuse any deletion that would change the current
+/// object.
+///
+/// Returns whether any deletion succeeded, or failed for a reason other than object lock.
 async fn expire_versions(
     session: &Session,
     bucket: &str,
@@ -295,7 +306,7 @@ async fn expire_versions(
             .into_iter()
             .zip(session.client().change_each(deletions).await?)
         {
-            // A lock may last for years.
+            // A locked version does not count as remaining work, because its lock may last for years.
             any |= result.as_ref().err().and_then(Error::reason) != Some(Reason::ObjectLocked);
             match result.map_err(|failure| (failure.reason(), failure)) {
                 Ok(_) => gone.push(key),
@@ -316,14 +327,16 @@ async fn expire_versions(
     }
 }
 
-/// Chooses the noncurrent versions that have expired. It sees the versions of each key, the newest first.
+/// Selects the noncurrent versions that have expired. The caller must pass the versions of each key from newest to
+/// oldest.
 struct Noncurrent<'r> {
     filter: &'r Filter,
     rule: NoncurrentExpiration,
     now: i64,
-    /// When the version before was stored, which made the next one noncurrent. Unix milliseconds.
+    /// The time at which the previously seen (newer) version was stored, in Unix milliseconds. The next older version
+    /// became noncurrent at that time.
     successor_ms: i64,
-    /// The noncurrent versions of the key so far, without delete markers.
+    /// The number of noncurrent versions of this key seen so far, not counting delete markers.
     newer: u32,
 }
 

@@ -1,4 +1,29 @@
-//! Lists the objects of a bucket.
+//! Lists the objects or the versions of a bucket, one page at a time.
+//!
+//! # How a listing works
+//!
+//! S3 lists a flat set of keys in byte order, but MinFS stores a tree, and the two orders differ: the key `a.txt` comes
+//! before `a/b`, although the directory `a` comes before the file `a.txt`. The MetaServers solve this. They walk the
+//! tree in key order, and group keys into common prefixes (see `domain::objects::listing` in the state crate).
+//!
+//! A MetaServer limits how much it reads for one call, so it may return a short or empty page, with the `Position` at
+//! which to continue. This module repeats the call until the client's page is full, or the bucket ends.
+//!
+//! Take the keys `a.txt`, `a/b`, `a/c` and `d`, listed with the delimiter `/` and two entries a page:
+//!
+//! ```text
+//! page  starts after                  entries    next position
+//! 1     (the beginning)               a.txt, a/  key "a/", whole_prefix
+//! 2     all keys that begin with a/   d          none
+//! ```
+//!
+//! Without the flag `whole_prefix`, page 2 would start at `a/b`, and report the common prefix `a/` again. The
+//! continuation token of `ListObjectsV2` contains the flag. Other listings send only a key as their marker, so
+//! `Wanted::begin_behind` infers the flag from the delimiter.
+//!
+//! Invariant: the position is the only state of a listing, and it moves forward with each page. So any gateway can
+//! serve the next page. The trade-off is that a listing is not a snapshot: a key that is put during the listing appears
+//! only if it sorts after the position. Also, a page can be short or empty when it reaches `TIME_LIMIT`.
 
 use std::time::Duration;
 
@@ -11,21 +36,23 @@ use crate::store::attributes::{Attributes, is_token};
 use crate::store::error::{Result, StoreError};
 use crate::store::session::Session;
 
-/// How long the listing for one request of a client may take. It skips what is no object, such as empty folders and symbolic links,
-/// and a bucket can have millions of those in a row.
+/// How long the listing for one client request may take. A listing skips entries that are not objects, such as empty
+/// folders and symbolic links, and a bucket can have millions of those in a row.
 pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(5);
 
-/// What a list is about.
+/// The parameters of a listing.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Wanted {
     pub(crate) prefix: String,
     pub(crate) delimiter: String,
     pub(crate) after: Position,
-    /// 0 to 1,000.
+    /// The maximum number of entries to return, from 0 to 1,000.
     pub(crate) limit: i32,
-    /// Else the nodes may have only the attributes that a listing shows.
+    /// Whether to keep all extended attributes of each entry. Otherwise the attributes that a listing does not show may
+    /// be dropped.
     pub(crate) with_all_attributes: bool,
-    /// After this time, a page ends although it is short or empty. The client goes on with its marker, as it does at AWS.
+    /// After this time, the page is returned even if it is short or empty. The client then continues from the marker,
+    /// as it does with AWS.
     pub(crate) time_limit: Option<Duration>,
 }
 
@@ -36,12 +63,14 @@ impl Wanted {
         }
     }
 
-    /// Whether a client's next request would get further from the marker of this position. A marker has only a key and a version.
+    /// Returns whether a client that continues from `position` would make progress. The client's marker can carry only
+    /// a key and a version.
     fn can_resume_at(&self, position: &Position) -> bool {
         (position.key > self.after.key || position.version > 0) && position.key.len() <= MAX_KEY_BYTES
     }
 
-    /// The position behind a key. If that is a common prefix, also behind everything that begins so.
+    /// Makes the listing start after `key`. If `key` is a common prefix, the listing also skips all keys that begin
+    /// with it.
     pub(crate) fn begin_behind(&mut self, key: Option<&String>) {
         let Some(key) = key else {
             return;
@@ -58,7 +87,7 @@ impl Wanted {
     }
 }
 
-/// Lists what is in a bucket. Returns where the rest begins, if there is more.
+/// Lists one page of objects and common prefixes. Also returns the position of the next page, if there is one.
 pub(crate) async fn list(
     session: &Session,
     bucket: &str,
@@ -74,7 +103,7 @@ pub(crate) async fn list(
     pages(session.bucket_target(bucket), bucket, wanted, page).await
 }
 
-/// The same with all versions and delete markers.
+/// Lists one page of versions and delete markers. Also returns the position of the next page, if there is one.
 pub(crate) async fn list_versions(
     session: &Session,
     bucket: &str,
@@ -84,7 +113,8 @@ pub(crate) async fn list_versions(
         let mut page = session.client().list_versions(request).await?;
         for version in &mut page.versions {
             wanted.shorten(&mut version.node);
-            // A writer can store any text as the id of the release 0.3.0. The stamp names each version, too.
+            // A version id in the format of release 0.3.0 comes from an attribute, in which a writer can store any
+            // text. Replace an invalid id with the stamp-based id, which works for every version.
             if version.node.is_some() && !is_token(&version.id) {
                 version.id = version_id(version.stored);
             }
@@ -94,7 +124,8 @@ pub(crate) async fn list_versions(
     pages(session.bucket_target(bucket), bucket, wanted, page).await
 }
 
-/// A page of the servers may be short, because they read only so much at once.
+/// Calls `page` repeatedly until the client's page is full, the listing ends, or the time limit passes. One call may
+/// return too few entries, because a MetaServer limits how much it reads at once.
 async fn pages<T, F: Future<Output = minfs_client::Result<(Vec<T>, Option<Position>)>>>(
     target: Target,
     bucket: &str,

@@ -14,7 +14,7 @@ use crate::store::session::Session;
 /// The lock that a client wants for a new object, in place of the bucket's default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lock {
-    /// The number of a `RetentionMode`, and its end in Unix milliseconds.
+    /// The retention: the numeric value of a `RetentionMode`, and the end of the retention in Unix milliseconds.
     pub(crate) retention: Option<(i32, i64)>,
     pub(crate) legal_hold: Option<bool>,
 }
@@ -24,7 +24,8 @@ impl Lock {
         *self == Self::default()
     }
 
-    /// What follows the write of an object in the same step.
+    /// Returns the operation that applies this lock atomically with the write of an object, or `None` if no lock was
+    /// requested.
     pub(crate) fn operation(self, session: &Session, (bucket, key): (&str, &str)) -> Option<Operation> {
         (!self.is_none()).then(|| Operation::ChangeVersion(self.change(session, bucket, key)))
     }
@@ -47,7 +48,7 @@ impl Lock {
 
 /// Fails unless the bucket has object lock.
 pub(crate) async fn check_enabled(session: &Session, bucket: &str) -> Result<()> {
-    // Another gateway may have enabled it a moment ago.
+    // Bypass the cache before failing, because another gateway may just have enabled object lock.
     if !session.bucket(bucket).await?.has_object_lock {
         session.store.forget_bucket(bucket);
     }
@@ -59,7 +60,7 @@ pub(crate) async fn check_enabled(session: &Session, bucket: &str) -> Result<()>
     }
 }
 
-/// Changes the lock of a version that was found.
+/// Changes the retention or the legal hold of `version`.
 pub(crate) async fn change(
     session: &Session,
     (bucket, key): (&str, &str),

@@ -1,22 +1,26 @@
-//! Buckets and objects as directories and files of a cluster. Nothing here knows HTTP or a type of s3s.
+//! Stores buckets and objects as the directories and files of a cluster, through the client library. The handlers call
+//! this layer. It knows nothing about HTTP, and uses no type of the `s3s` crate.
+//!
+//! Begin with `session`, then read `objects` for a get and `write` for a put. The headers of `list` and `versions`
+//! explain listings and versioning.
 //!
 //! A module imports only modules before it in this list.
 //!
-//! 1. `error`: why something was not done
-//! 2. `clock`: the time, and ids
-//! 3. `checksums`: the algorithms
-//! 4. `sealed`: content that is encrypted with a customer's key
-//! 5. `attributes`: what is stored with an object
-//! 6. `rules`: lifecycle rules and their checks
-//! 7. `settings`: what is stored with a bucket
-//! 8. `known`: what a gateway remembers about buckets and users
-//! 9. `session`: the store as one user sees it
-//! 10. `directories`: the directories on the way to an object
-//! 11. `list`: the objects of a bucket
+//! 1. `error`: the errors of the store
+//! 2. `clock`: the current time, and time-based ids
+//! 3. `checksums`: the checksum algorithms
+//! 4. `sealed`: content that is encrypted with a customer's key (SSE-C)
+//! 5. `attributes`: the S3 attributes that are stored with an object
+//! 6. `rules`: lifecycle rules and their validation
+//! 7. `settings`: the settings that are stored with a bucket
+//! 8. `known`: the gateway's cache of bucket settings and users
+//! 9. `session`: access to the store with the rights of one user
+//! 10. `directories`: creates and removes the parent directories of objects
+//! 11. `list`: lists the objects of a bucket
 //! 12. `objects`: finds and reads an object
 //! 13. `versions`: versions and delete markers
 //! 14. `lock`: retentions and legal holds
-//! 15. `conditions`: what a write expects at its key
+//! 15. `conditions`: the preconditions of a write
 //! 16. `folders`: objects whose key ends with a slash
 //! 17. `write`: puts objects
 //! 18. `append`: appends to objects
@@ -26,9 +30,9 @@
 //! 22. `fields`: changes the tags and the ACL of an object
 //! 23. `access`: changes the policy and the ACL of a bucket
 //! 24. `uploads`: multipart uploads and their parts
-//! 25. `copy_part`: a part from a range of an object
-//! 26. `complete`: an object from parts
-//! 27. `buckets`: creates, sets up and deletes buckets
+//! 25. `copy_part`: creates a part from a range of an object
+//! 26. `complete`: assembles an object from its parts
+//! 27. `buckets`: creates, configures and deletes buckets
 //! 28. `lifecycle`: applies lifecycle rules
 
 pub(crate) mod access;

@@ -1,4 +1,4 @@
-//! Finds the present version of an object.
+//! Finds the current version of an object, and reads its content.
 
 use std::ops::Range;
 
@@ -15,18 +15,18 @@ use crate::store::sealed::{self, Chunks, CustomerKey, Prefix, Unlocked};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 
-/// An object that exists.
+/// An object or a version that has been looked up.
 pub(crate) struct Object {
-    /// Its file, or its directory if the key ends with a slash.
+    /// The object's file, or its directory if it is an empty folder object.
     pub(crate) node: Node,
     pub(crate) attributes: Attributes,
     /// The path of the file or directory.
     pub(crate) path: String,
-    /// Where its content is, if that was asked for.
+    /// The locations of the object's blocks, if the lookup has asked for the content.
     pub(crate) opened: Option<Opened>,
-    /// Through which it is read: those of the present, or those of its version.
+    /// The client through which the object is read. For an earlier version, it reads at the moment of that version.
     pub(crate) files: Files,
-    /// Its key, after [`Object::unlock`].
+    /// The verified SSE-C key, which [`Object::unlock`] sets.
     pub(crate) unlocked: Option<Unlocked>,
 }
 
@@ -35,7 +35,7 @@ impl Object {
         etag_of(&self.node, &self.attributes)
     }
 
-    /// In bytes.
+    /// Returns the size of the object in bytes.
     pub(crate) fn size(&self) -> u64 {
         size_of_object(&self.node, &self.attributes)
     }
@@ -48,12 +48,13 @@ impl Object {
         stored.or_else(|| of_file.map(StoredChecksum::of_crc32c))
     }
 
-    /// Some bytes of an object that was found with its content.
+    /// Streams the byte range `part`. The object must have been looked up with its content.
     pub(crate) fn read(&self, part: Range<u64>) -> Chunks {
         self.read_with(part, Opened::stream)
     }
 
-    /// The same for a copy. Blocks that were read wait for others that are written, so they have limits of their own.
+    /// Streams the byte range `part` as the source of a copy. The read uses separate memory permits, because its blocks
+    /// stay in memory while they wait for the write, which needs permits too.
     pub(crate) fn read_to_copy(&self, part: Range<u64>) -> Chunks {
         self.read_with(part, |opened, range| {
             self.files.with_own_permits().stream(opened, range)
@@ -76,7 +77,8 @@ impl Object {
             .unwrap_or_else(|| vec![self.size()])
     }
 
-    /// Checks the customer's key of a request, or that none is needed. With a key, it must have been found with its content.
+    /// Verifies the request's SSE-C key, or that the object needs none. If `key` is given, the object must have been
+    /// looked up with its content.
     pub(crate) async fn unlock(&mut self, key: Option<&CustomerKey>) -> Result<()> {
         if key.is_some() && self.attributes.is_edited_ciphertext() {
             let why = "the encrypted content was edited outside of S3, so it cannot be trusted: restore an earlier version";
@@ -87,7 +89,8 @@ impl Object {
         }
         self.unlocked = sealed::unlock(self.attributes.sealed(), key)?;
         if let Some(unlocked) = &self.unlocked {
-            // Each writer can store any attribute.
+            // Check the stored sizes against the file, because any user with write access can store arbitrary
+            // attributes.
             let (parts, sum) = (self.parts(), |sizes: Vec<u64>| {
                 sizes.into_iter().try_fold(0, u64::checked_add)
             });
@@ -104,7 +107,8 @@ impl Object {
         Ok(())
     }
 
-    /// Finds the parts of encrypted content that has lost its attributes, as a copy by another program does.
+    /// Reconstructs the SSE-C attributes from the prefixes of the parts in the file. This is needed when the attributes
+    /// were lost, as happens when another program copies the file.
     async fn recognize(&mut self, key: &CustomerKey) -> Result<()> {
         let Some(opened) = &self.opened else { return Ok(()) };
         let (mut prefixes, mut at) = (Vec::new(), 0);
@@ -152,8 +156,8 @@ impl Object {
     }
 }
 
-/// `Last-Modified` of an object, a version or a part, in Unix milliseconds. Its age counts from then. It is not the mtime,
-/// which a writer can set to anything.
+/// Returns the `Last-Modified` time of an object, a version or a part, in Unix milliseconds. Lifecycle rules measure
+/// the age from this time. The file's mtime is not used, because a writer can set it to anything.
 pub(crate) fn last_modified_ms(node: &Node) -> i64 {
     Moment::of_change(stored_at(node).max(node.arrived)).unix_ms()
 }
@@ -166,16 +170,16 @@ pub(crate) fn size_of_object(node: &Node, attributes: &Attributes) -> u64 {
     }
 }
 
-/// What to find.
+/// How much of an object a lookup fetches: only the attributes, or also the locations of its blocks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Find {
     Attributes,
     Content,
-    /// The content, of which these bytes will be read.
+    /// The locations of the content, for a read of this byte range.
     Range(ByteRange),
 }
 
-/// Finds the present version of an object. `None`: there is none.
+/// Finds the current version of an object. Returns `None` if the object does not exist.
 pub(crate) async fn find(session: &Session, bucket: &str, key: &str, what: Find) -> Result<Option<Object>> {
     let files = session.files.as_ref();
     let mut path = session.path(bucket, key);
@@ -202,7 +206,7 @@ pub(crate) async fn find(session: &Session, bucket: &str, key: &str, what: Find)
             unlocked: None,
         })),
         Err(Error::NotFound(_)) => Ok(None),
-        // A loop of links is no object, like a link that leads nowhere.
+        // Treat a loop of symbolic links as a missing object, like a dangling link.
         Err(failure) if failure.reason() == Some(Reason::TooManyLinks) => Ok(None),
         Err(failure) => Err(StoreError::from(failure)),
     }
@@ -216,7 +220,7 @@ async fn file_at(files: &Files, path: &str, what: Find) -> Result<(Node, Option<
     Ok((opened.node().clone(), Some(opened)))
 }
 
-/// Finds the content of a file.
+/// Opens a file for reading, which fetches the locations of its blocks.
 pub(crate) async fn open(files: &Files, path: &str, what: Find) -> Result<Opened, Error> {
     let opened = match what {
         Find::Range(range) => files.open_range(path, range).await,
@@ -228,7 +232,7 @@ pub(crate) async fn open(files: &Files, path: &str, what: Find) -> Result<Opened
     })
 }
 
-/// A directory that is an object.
+/// Looks up a directory as a folder object. An implicit directory is not an object, so it counts as not found.
 async fn folder_at(files: &Files, path: &str) -> Result<(Node, Option<Opened>), Error> {
     let node = files.client().stat(path).await?;
     match node.kind() == Kind::Directory && !node.extended.contains_key(IMPLICIT) {

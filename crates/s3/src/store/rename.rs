@@ -1,4 +1,4 @@
-//! Renames an object inside its bucket, in one step. Its file moves, so no content does.
+//! Atomically renames an object inside its bucket. Only the file is renamed, so no content is copied.
 
 use minfs_client::proto::object_keys::{ATTRIBUTES, ITSELF};
 use minfs_client::proto::v1::{Rename, Replace};
@@ -10,7 +10,8 @@ use crate::store::error::{Result, StoreError};
 use crate::store::objects::Object;
 use crate::store::session::Session;
 
-/// Moves `source` to `key`, if it and what is `there` are still as they were found. Returns whether it did. `renamed`: see
+/// Moves `source` to `key`, where `there` is the object that currently exists, if any. Returns `false` if the caller
+/// must look both up again and retry, for example because one of them has changed. `renamed` is stored in
 /// [`Attributes::renamed`].
 pub(crate) async fn rename(
     session: &Session,
@@ -44,7 +45,8 @@ pub(crate) async fn rename(
         to: Some(path.as_str().into()),
         replace: there.map_or(Replace::No, |_| Replace::Yes).into(),
     }));
-    // The metadata of a locked version cannot change. Those that cannot be read are not ours to replace.
+    // Leave the attributes alone in a bucket with object lock, because the metadata of a locked version cannot change.
+    // Also do not overwrite attributes that this gateway cannot parse.
     let stored = source.node.extended.get(ATTRIBUTES);
     let is_readable = stored.is_none_or(|json| serde_json::from_slice::<Attributes>(json).is_ok());
     if is_readable && !session.bucket(bucket).await?.has_object_lock {

@@ -1,5 +1,5 @@
-//! Lifecycle rules. A bucket stores them as the client wrote them ([`RawRule`]). Only a [`Rule`] is ever applied, and only a raw
-//! rule that is fully understood becomes one. The checks are those of AWS.
+//! Parses and validates lifecycle rules. A bucket stores its rules as the client wrote them ([`RawRule`]). The gateway
+//! applies only a [`Rule`], which can be obtained only by fully validating a raw rule. The validation matches AWS.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,55 +12,57 @@ use crate::store::error::{Result, StoreError};
 
 pub(crate) const DAY_MS: i64 = 24 * 3600 * 1000;
 
-/// The rules of one configuration, as in AWS.
+/// The maximum number of rules in a lifecycle configuration, as in AWS.
 pub(crate) const MAX_RULES: usize = 1000;
 
-/// The most noncurrent versions that a rule can spare, as in AWS.
+/// The maximum value of `NewerNoncurrentVersions`, the number of noncurrent versions that a rule keeps, as in AWS.
 const MAX_SPARED: u32 = 100;
 
-/// A valid rule.
+/// A validated lifecycle rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Rule {
     pub(crate) is_enabled: bool,
     pub(crate) filter: Filter,
     pub(crate) expiration: Option<Expiration>,
     pub(crate) noncurrent: Option<NoncurrentExpiration>,
-    /// Multipart uploads are aborted so many days after they began. The filter has only a prefix then.
+    /// Multipart uploads are aborted this many days after they began. If this is set, the filter can only have a
+    /// prefix.
     pub(crate) upload_days: Option<u32>,
 }
 
-/// Which objects a rule is about: those that fulfil all of this.
+/// Selects the objects to which a rule applies. An object must match all fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Filter {
     pub(crate) prefix: String,
     pub(crate) tags: BTreeMap<String, String>,
-    /// In bytes.
+    /// The exclusive lower bound for the object's size in bytes. `smaller_than` is the exclusive upper bound.
     pub(crate) larger_than: Option<u64>,
     pub(crate) smaller_than: Option<u64>,
 }
 
-/// When the current version of a key goes.
+/// When the current version of a key expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Expiration {
-    /// So many days after it was stored. At least 1.
+    /// The object expires this many days after it was stored. The value is at least 1.
     Days(u32),
-    /// From this midnight on, in Unix milliseconds.
+    /// All matching objects are expired from this date on. The value is a midnight in UTC, in Unix milliseconds.
     Date(i64),
-    /// Only a delete marker goes, when its key has no other version. The filter has only a prefix then.
+    /// No object expires, but a delete marker is removed once its key has no other version. The filter can only have a
+    /// prefix.
     ExpiredDeleteMarker,
 }
 
-/// When a noncurrent version goes.
+/// When a noncurrent version expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NoncurrentExpiration {
-    /// So many days after it became noncurrent. At least 1.
+    /// A version expires this many days after it became noncurrent. The value is at least 1.
     pub(crate) days: u32,
-    /// The newest noncurrent versions of each key stay, so many of them. 0 to 100.
+    /// The number of newest noncurrent versions of each key that are always kept, from 0 to 100.
     pub(crate) spared: u32,
 }
 
 impl Filter {
-    /// Whether a version with these tags and this size is meant, if its key has the prefix.
+    /// Returns whether a version with these tags and this size matches the filter. The caller must check the prefix.
     pub(crate) fn includes(&self, tags: &BTreeMap<String, String>, size: u64) -> bool {
         self.tags
             .iter()
@@ -78,12 +80,14 @@ impl Filter {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct RawRules {
     pub(crate) rules: Vec<RawRule>,
-    /// `x-amz-transition-default-minimum-object-size` is not the default. No rule has a transition, but Terraform waits for it.
+    /// Whether `x-amz-transition-default-minimum-object-size` was set to `varies_by_storage_class`. This has no effect,
+    /// because MinFS has no transitions. It is stored because Terraform waits until it can read the value back.
     #[serde(default)]
     pub(crate) varies_by_storage_class: bool,
 }
 
-/// A rule as a client wrote it. It may be wrong: release 0.3.0 checked less.
+/// A lifecycle rule as a client wrote it. Even a stored rule may be invalid, because release 0.3.0 validates less
+/// strictly.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawRule {
@@ -153,7 +157,7 @@ fn invalid(why: &str) -> StoreError {
     StoreError::InvalidRequest(why.to_owned())
 }
 
-/// The value of the element `name`, which must be there and above 0.
+/// Returns the value of the element `name`. Fails if the value is missing or not positive.
 fn positive(name: &str, value: Option<i64>) -> Result<u32> {
     let value = value.ok_or_else(|| StoreError::Malformed(format!("a lifecycle rule lacks {name}")))?;
     let valid = u32::try_from(value).ok().filter(|value| *value > 0);
@@ -177,10 +181,10 @@ impl RawRules {
 }
 
 impl RawRule {
-    /// What the rule means.
+    /// Validates the rule, and converts it into the form that the gateway applies.
     ///
     /// # Errors
-    /// It is incomplete, contradicts itself, or asks for something that MinFS does not have.
+    /// Fails if the rule is incomplete, contradicts itself, or uses a feature that MinFS does not support.
     pub(crate) fn checked(&self) -> Result<Rule> {
         let is_enabled = match self.status.as_str() {
             "Enabled" => true,
@@ -234,7 +238,8 @@ impl RawRule {
 }
 
 impl RawExpiration {
-    /// `None`: it only says that delete markers stay.
+    /// Validates an `Expiration` element. Returns `None` if it only sets `ExpiredObjectDeleteMarker` to false, and so
+    /// expires nothing.
     fn checked(&self) -> Result<Option<Expiration>> {
         Ok(match (self.days, &self.date, self.expired_object_delete_marker) {
             (Some(_), None, None | Some(false)) => Some(Expiration::Days(positive("Days", self.days)?)),

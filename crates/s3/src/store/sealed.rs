@@ -1,9 +1,11 @@
-//! Content that is encrypted with a customer's key (SSE-C). `docs/formats.md` has the format.
+//! Encrypts and decrypts content with a customer's key (SSE-C). `docs/formats.md` describes the format.
 //!
-//! Each part is a prefix and one message of [`minfs_security::cipher`], whose associated data is that prefix.
+//! Each part of an object is stored as an unencrypted prefix, followed by one message of [`minfs_security::cipher`].
+//! The prefix is the associated data of that message, so it is authenticated too.
 //!
-//! Invariants: content and key suffice to decrypt. Neither the key nor a digest of the plaintext is stored. No byte is
-//! returned before its segment was found authentic.
+//! Invariants: the stored content and the key are enough to decrypt, even without the file's attributes. Neither the
+//! key nor an unencrypted digest of the plaintext is stored. No byte is returned before its segment has been
+//! authenticated.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -24,43 +26,45 @@ use crate::store::error::{Result, StoreError};
 
 const SEGMENTS: SegmentSize = SegmentSize(64 << 10);
 
-/// A prefix has this, the id of the object, the number of the part, and the length of its plaintext.
+/// The first bytes of each part's prefix. They are followed by the object's id, the part number, and the length of the
+/// part's plaintext.
 const MAGIC: &[u8; 12] = b"MinFS SSE-C\x01";
 const PREFIX: usize = MAGIC.len() + 16 + 4 + 8;
 
-/// What a part has before its first segment.
+/// The number of bytes before the first segment of a part: the prefix and the cipher's header.
 pub(crate) const HEAD: u64 = (PREFIX + HEADER) as u64;
 
-/// The key in a request. It has no `Debug`, so it cannot get into a log.
+/// The SSE-C key from a request. This type does not implement `Debug`, so the key cannot end up in a log.
 #[derive(Clone)]
 pub(crate) struct CustomerKey(pub(crate) [u8; 32]);
 
-/// What is stored about an encrypted object, part or upload.
+/// The stored encryption details of an SSE-C object, part or upload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sealed {
-    /// Random, in hex. All parts have it.
+    /// The random id of the object, in hex. All parts of the object share this id.
     id: String,
-    /// An HMAC of that with the key.
+    /// An HMAC of `id` under the customer's key, which is used to detect a wrong key.
     check: String,
-    /// Of the plaintext, in bytes.
+    /// The size of the plaintext in bytes.
     pub(crate) size: u64,
     /// The checksums of the plaintext, encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     checksums: Option<String>,
 }
 
-/// A [`Sealed`] with its key.
+/// The id from a [`Sealed`] together with the customer's key. This is all that is needed to encrypt or decrypt the
+/// object.
 #[derive(Clone)]
 pub(crate) struct Unlocked {
     key: CustomerKey,
     id: [u8; 16],
 }
 
-/// The beginning of a part.
+/// The unencrypted header at the start of each part.
 pub(crate) struct Prefix {
     pub(crate) id: [u8; 16],
     number: u32,
-    /// Of its plaintext.
+    /// The length of the part's plaintext in bytes.
     pub(crate) length: u64,
 }
 
@@ -85,12 +89,12 @@ impl Prefix {
     }
 }
 
-/// The bytes that a part with so many bytes of plaintext takes.
+/// Returns the stored size of a part that has `plain` bytes of plaintext.
 pub(crate) fn stored_size(plain: u64) -> u64 {
     SEGMENTS.sealed_length(plain).saturating_add(PREFIX as u64)
 }
 
-/// The reverse. `None`: no part has this size.
+/// Returns the plaintext size of a part that takes `stored` bytes, or `None` if no valid part has that stored size.
 pub(crate) fn plain_size(stored: u64) -> Option<u64> {
     SEGMENTS.plain_length(stored.checked_sub(PREFIX as u64)?)
 }
@@ -99,7 +103,7 @@ pub(crate) fn wrong_key() -> StoreError {
     StoreError::InvalidArgument("the key is not the one that the object is encrypted with (SSE-C)".to_owned())
 }
 
-/// Checks that a request has a key exactly if something is `sealed`, and that it is the right one.
+/// Checks that the request has the right key if the content is encrypted, and no key otherwise.
 pub(crate) fn unlock(sealed: Option<&Sealed>, key: Option<&CustomerKey>) -> Result<Option<Unlocked>> {
     let why = match (sealed, key) {
         (None, None) => return Ok(None),
@@ -119,17 +123,18 @@ impl Sealed {
         Ok(unlocked)
     }
 
-    /// Whether both have the same key, and belong to one upload.
+    /// Returns whether `self` and `other` use the same key and belong to the same upload.
     pub(crate) fn goes_with(&self, other: &Sealed) -> bool {
         (&self.id, &self.check) == (&other.id, &other.check)
     }
 
-    /// The same for the object that an upload becomes, where the key is not known.
+    /// Returns a copy with another plaintext size. This derives an object's details from the details of its upload,
+    /// without needing the key.
     pub(crate) fn with_size(&self, size: u64) -> Sealed {
         Sealed { size, ..self.clone() }
     }
 
-    /// Without what a listing does not show.
+    /// Drops the encrypted checksums, which a listing does not show.
     pub(crate) fn shortened(self) -> Sealed {
         Sealed {
             checksums: None,
@@ -139,7 +144,7 @@ impl Sealed {
 }
 
 impl Unlocked {
-    /// For a new object.
+    /// Prepares the encryption of a new object, with a new random id.
     pub(crate) fn new(key: &CustomerKey) -> Unlocked {
         Unlocked::of(key, rand::random())
     }
@@ -152,7 +157,7 @@ impl Unlocked {
         hmac::Key::new(hmac::HMAC_SHA256, &self.key.0)
     }
 
-    /// What is stored about so many bytes of plaintext.
+    /// Returns the details to store for `size` bytes of plaintext, with `checksums` encrypted.
     pub(crate) fn sealed(&self, size: u64, checksums: Option<impl Serialize>) -> Sealed {
         let seal = |json: Vec<u8>| {
             let mut sealer = Sealer::new(&self.key.0, &self.id, SEGMENTS, json.len());
@@ -169,13 +174,14 @@ impl Unlocked {
         }
     }
 
-    /// The checksums that [`Self::sealed`] got.
+    /// Decrypts the checksums that [`Self::sealed`] has stored.
     pub(crate) fn checksums<T: DeserializeOwned>(&self, sealed: &Sealed) -> Option<T> {
         let sealed = BASE64_STANDARD.decode(sealed.checksums.as_ref()?).ok()?;
         serde_json::from_slice(&cipher::open(&self.key.0, &self.id, SEGMENTS, &sealed)?).ok()
     }
 
-    /// Begins a part with so many bytes of plaintext. Returns its first bytes, and what makes the others.
+    /// Starts encrypting a part with `length` bytes of plaintext. Returns the part's prefix, and the `Sealer` that
+    /// produces the remaining bytes.
     pub(crate) fn sealer(&self, number: u32, length: u64) -> (Bytes, Sealer) {
         let prefix = Prefix {
             id: self.id,
@@ -192,7 +198,8 @@ impl Unlocked {
         (prefix.into(), sealer)
     }
 
-    /// A range of the plaintext of an object whose `parts` have so many bytes of it. `read` gives a range of its stored bytes.
+    /// Streams a `range` of an object's plaintext. `parts` contains the plaintext size of each part, and `read` fetches
+    /// a range of the stored bytes.
     pub(crate) fn decrypt(
         &self,
         parts: &[u64],
@@ -200,12 +207,13 @@ impl Unlocked {
         read: impl Fn(Range<u64>) -> Chunks,
     ) -> Chunks {
         let (mut spans, mut plain, mut stored) = (VecDeque::new(), 0, 0);
-        // The head of the first part, and all from its first segment that is needed.
+        // `head` is the stored offset of the first needed part. `rest` is the stored range from the first to the last
+        // needed segment.
         let (mut head, mut rest) = (0, 0..0);
         for &length in parts {
             let wanted =
                 range.start.saturating_sub(plain).min(length)..range.end.saturating_sub(plain).min(length);
-            // An empty part between others is read, too.
+            // An empty part in the middle of the range still has stored bytes, so it must be read too.
             if !wanted.is_empty() || !spans.is_empty() && plain < range.end {
                 let last = SEGMENTS.index_of(wanted.end.saturating_sub(1));
                 let segments = SEGMENTS.index_of(wanted.start)..last + 1;
@@ -244,7 +252,7 @@ impl Unlocked {
 
 pub(crate) type Chunks = BoxStream<'static, Result<Bytes, TransferError>>;
 
-/// What is read of one part.
+/// The plaintext range and the segments to read from one part.
 struct Span {
     length: u64,
     wanted: Range<u64>,
@@ -255,9 +263,10 @@ struct Decrypting {
     unlocked: Unlocked,
     spans: VecDeque<Span>,
     source: Chunks,
-    /// Of the last chunk of the source.
+    /// The unconsumed bytes of the last chunk from `source`.
     left: Bytes,
-    /// That of the first span, once its head is read, and the number of the last part whose head was.
+    /// The cipher state of the current part, once its head has been read. `number` is the part number in the last head
+    /// that was read.
     message: Option<Message>,
     number: u32,
 }
@@ -280,7 +289,7 @@ impl Decrypting {
         Ok(taken)
     }
 
-    /// What is wanted of the next segment.
+    /// Decrypts the next segment, and returns the bytes of it that lie in the requested range.
     async fn next(&mut self) -> Result<Option<Bytes>, TransferError> {
         let Some(Span {
             length,

@@ -1,4 +1,4 @@
-//! What all requests share ([`Store`]), and the store as one user sees it ([`Session`]).
+//! The state that all requests share ([`Store`]), and access to it with the rights of one user ([`Session`]).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,37 +16,39 @@ use crate::store::error::{Result, StoreError};
 use crate::store::known::{KnownBuckets, Users, needed_of};
 use crate::store::settings::BucketSettings;
 
-/// How often something is tried again because others change the same objects or directories.
+/// The maximum number of attempts when concurrent requests change the same objects or directories.
 pub(crate) const TRIES: usize = 8;
 
-/// The copies that move content, at once. Each has up to 20 MiB in memory. One user leaves one of them to others.
+/// The maximum number of concurrent copies that transfer content instead of sharing blocks. Each takes up to 20 MiB of
+/// memory. A single user may run one fewer, so that one slot remains for other users.
 const MAX_COPIES: usize = 4;
 
-/// The most sessions with rights from policies that are kept.
+/// The maximum number of cached clients in `Store::granted`.
 const MAX_GRANTED: usize = 1024;
 
-/// What all requests share.
+/// The clients, caches and limits that all requests of a gateway share.
 pub(crate) struct Store {
-    /// The directory whose directories are the buckets.
+    /// The directory whose subdirectories are the buckets.
     pub(crate) root: String,
-    /// For no particular user.
+    /// The base client, which acts for no particular user.
     files: Files,
-    /// The jobs of `files` that one user may take.
+    /// The maximum number of transfer jobs of `files` that a single user may occupy.
     share: usize,
-    /// By the names of the users. All sessions of a user share its limits.
+    /// The client and the copy limit of each user, by user name. All sessions of a user share them.
     users: Mutex<HashMap<String, OfUser>>,
-    /// The files of users with further or fewer rights. Those with the same rights share requests.
+    /// Cached clients for users whose rights a policy has extended or an access key has restricted. Sessions with equal
+    /// rights use one client, so their requests can be batched.
     granted: Mutex<HashMap<(String, Scope, ByPolicy), Arc<Files>>>,
     buckets: Mutex<KnownBuckets>,
     known_users: Mutex<Option<Arc<Users>>>,
-    /// Copies that move content, at once.
+    /// Limits the number of concurrent copies that transfer content.
     copies: Semaphore,
 }
 
-/// The files of a user, and the user's copies that move content.
+/// A user's client, and the semaphore that limits the user's concurrent copies.
 type OfUser = (Arc<Files>, Arc<Semaphore>);
 
-/// Which rights of its user a key has. `None`: all.
+/// The rights to which an access key is restricted. `None` means all rights of the key's user.
 pub(crate) type Scope = Option<Arc<Grants>>;
 
 /// Rights that a policy or an ACL gives for one request, each at the directory of a bucket.
@@ -75,12 +77,12 @@ impl Store {
         self.files.client()
     }
 
-    /// What the gateway does by itself. It may read and change everything.
+    /// Returns the session for the gateway's own work, which may read and change everything.
     pub(crate) fn own_session(self: &Arc<Self>) -> Session {
         self.session(GATEWAY_ITSELF, None)
     }
 
-    /// What a user does. The MetaServers check the user's rights.
+    /// Returns a session that acts for `user`. The MetaServers check each call against that user's rights.
     pub(crate) fn session(self: &Arc<Self>, user: &str, scope: Scope) -> Session {
         let new = || {
             let client = self.files.client().acting_for(user);
@@ -120,12 +122,13 @@ impl Store {
         granted.entry(rights).or_insert_with(|| Arc::new(new())).clone()
     }
 
-    /// Forgets what a bucket was like.
+    /// Removes a bucket's settings from the cache.
     pub(crate) fn forget_bucket(&self, bucket: &str) {
         lock(&self.buckets).forget(bucket);
     }
 
-    /// What requests for objects need of a bucket's settings, as they were a moment ago.
+    /// Returns the bucket settings that object requests need. They come from the cache, and may be up to `KNOWN_FOR`
+    /// old.
     pub(crate) async fn bucket(self: &Arc<Self>, bucket: &str) -> Result<Arc<BucketSettings>> {
         let asked = {
             let mut buckets = lock(&self.buckets);
@@ -139,7 +142,7 @@ impl Store {
         Ok(settings)
     }
 
-    /// The users, as they were a moment ago.
+    /// Returns the users of the cluster. They come from the cache, and may be up to `KNOWN_FOR` old.
     pub(crate) async fn users(self: &Arc<Self>) -> Result<Arc<Users>> {
         let known = lock(&self.known_users).clone();
         match known.filter(|users| users.is_fresh()) {
@@ -148,7 +151,7 @@ impl Store {
         }
     }
 
-    /// The users as they are now.
+    /// Fetches the current users from the MetaServers, and updates the cache.
     pub(crate) async fn present_users(self: &Arc<Self>) -> Result<Arc<Users>> {
         let users = Arc::new(Users::new(self.own_session().client().users().await?));
         *lock(&self.known_users) = Some(users.clone());
@@ -156,7 +159,7 @@ impl Store {
     }
 }
 
-/// The requests of one user.
+/// Access to the store with the rights of one user. This is unrelated to the session of a mount.
 #[derive(Clone)]
 pub(crate) struct Session {
     pub(crate) store: Arc<Store>,
@@ -164,7 +167,8 @@ pub(crate) struct Session {
     pub(crate) user: String,
     pub(crate) scope: Scope,
     copies: Arc<Semaphore>,
-    /// The inode of the one bucket that the session is about. It follows no link out of it then.
+    /// If set, the inode of the only bucket that this session works in. The session then follows no symbolic link out
+    /// of that bucket.
     pub(crate) pinned: Option<u64>,
     pub(crate) by_policy: ByPolicy,
 }
@@ -174,7 +178,8 @@ impl Session {
         self.files.client()
     }
 
-    /// The same user in only this bucket, also if a link takes its place.
+    /// Returns a session for the same user that addresses this bucket by its inode. It stays in the bucket even if a
+    /// symbolic link replaces the bucket's name.
     pub(crate) fn pinned_to(&self, bucket: &Node) -> Self {
         Self {
             pinned: Some(bucket.inode),
@@ -182,7 +187,7 @@ impl Session {
         }
     }
 
-    /// The same user with these rights, too.
+    /// Returns a session for the same user with the additional rights `more`.
     pub(crate) fn with(&self, more: ByPolicy) -> Self {
         if more.is_empty() {
             return self.clone();
@@ -207,7 +212,7 @@ impl Session {
 
     /// Fails unless the user administers the bucket.
     pub(crate) async fn check_administers(&self, bucket: &str) -> Result<()> {
-        // It changes nothing, and needs that right.
+        // An empty `SetRules` changes nothing, but the MetaServers require the right to administer for it.
         let check = Operation::SetRules(SetRules {
             target: Some(self.bucket_target(bucket)),
             ..SetRules::default()
@@ -216,7 +221,7 @@ impl Session {
         Ok(())
     }
 
-    /// Waits until the user may move the content of one more copy.
+    /// Waits until the user may start another copy that transfers content. Hold the returned permits during the copy.
     pub(crate) async fn turn_to_copy(&self) -> [Option<SemaphorePermit<'_>>; 2] {
         [
             self.copies.acquire().await.ok(),
@@ -224,7 +229,7 @@ impl Session {
         ]
     }
 
-    /// A bucket, for the MetaServers.
+    /// Returns the `Target` that addresses a bucket in requests to the MetaServers.
     pub(crate) fn bucket_target(&self, bucket: &str) -> Target {
         match self.pinned {
             Some(directory) => Target {
@@ -235,24 +240,25 @@ impl Session {
         }
     }
 
-    /// The directory of a bucket.
+    /// Returns the path of a bucket's directory.
     pub(crate) fn bucket_path(&self, bucket: &str) -> String {
         format!("{}/{bucket}", self.store.root.trim_end_matches('/'))
     }
 
-    /// The directories between a bucket and `path`, the highest first.
+    /// Returns the parent directories of `path` inside the bucket, from the top down.
     pub(crate) fn directories<'p>(&self, bucket: &str, path: &'p str) -> Vec<&'p str> {
         let below = self.bucket_path(bucket).len() + 1;
         let ends = path[below..].match_indices('/');
         ends.map(|(end, _)| &path[..below + end]).collect()
     }
 
-    /// The path of an object, unless its key is also that of a directory.
+    /// Returns the usual path of an object's file. If a directory has that path, the object is stored inside the
+    /// directory instead.
     pub(crate) fn path(&self, bucket: &str, key: &str) -> String {
         self.bucket_path(bucket) + &object_keys::path_of(key)
     }
 
-    /// The directory of a bucket.
+    /// Fetches the directory entry of a bucket, bypassing the cache.
     pub(crate) async fn bucket_node(&self, bucket: &str) -> Result<Node> {
         match self.client().stat(self.bucket_target(bucket)).await {
             Ok(node) if node.kind() == Kind::Directory => Ok(node),
@@ -264,7 +270,8 @@ impl Session {
         }
     }
 
-    /// [`Store::bucket`]. A user who may not see the bucket gets the same error whether it exists or not.
+    /// Returns the cached settings like [`Store::bucket`], after checking that the user may see the bucket. A user who
+    /// may not see it gets the same error whether it exists or not.
     pub(crate) async fn bucket(&self, bucket: &str) -> Result<Arc<BucketSettings>> {
         if self.user == GATEWAY_ITSELF || !self.by_policy.is_empty() {
             return self.store.bucket(bucket).await;
@@ -274,7 +281,8 @@ impl Session {
         {
             return Ok(known.settings.clone());
         }
-        // A user with a right to only a part of the bucket does not see its settings.
+        // Use this call only as the access check. A user with rights to only a part of the bucket gets the entry
+        // without its settings.
         self.bucket_node(bucket).await?;
         let settings = self.store.bucket(bucket).await?;
         if let Some(known) = lock(&self.store.buckets).fresh(bucket) {

@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 use crate::policy::access::Access;
 use crate::store::rules::RawRules;
 
-/// The extended attributes of a bucket's directory, as JSON.
+/// The names of the extended attributes that store the settings on a bucket's directory.
 pub(crate) mod bucket_attributes {
     pub(crate) use minfs_client::proto::object_keys::{
         BUCKET_TAGS as TAGS, CORS, LIFECYCLE, NOTIFICATION, VERSIONING,
     };
 }
 
-/// Whether a bucket has versions, as S3 sees it. Every bucket has a past.
+/// The S3 versioning state of a bucket. The MinFS history is independent of this state, and exists for every bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Versioning {
     #[default]
@@ -31,7 +31,7 @@ pub(crate) struct Cors {
     pub(crate) cors_rules: Vec<CorsRule>,
 }
 
-/// What pages of some sites may do.
+/// A CORS rule: which requests the web pages from certain origins may send.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct CorsRule {
     pub(crate) allowed_headers: Option<Vec<String>>,
@@ -52,9 +52,9 @@ pub(crate) struct BucketSettings {
     pub(crate) access: Access,
     pub(crate) has_object_lock: bool,
     pub(crate) sends_events: bool,
-    /// The cluster has that rule.
+    /// Whether the cluster requires encryption at rest.
     pub(crate) requires_encryption: bool,
-    /// Of its owner.
+    /// The uid of the bucket's owner.
     pub(crate) uid: u32,
 }
 
@@ -88,7 +88,7 @@ impl BucketSettings {
     }
 }
 
-/// A setting of a bucket.
+/// Parses the JSON in a bucket's extended attribute `name`. Returns `None` if the attribute is missing or invalid.
 fn setting<T: DeserializeOwned>(node: &Node, name: &str) -> Option<T> {
     serde_json::from_slice(node.extended.get(name)?).ok()
 }

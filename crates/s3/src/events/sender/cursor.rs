@@ -1,4 +1,5 @@
-//! What is stored for one target, as extended attributes of its file. It survives a restart, and passes to the gateway that sends next.
+//! Stores the delivery progress of one target in the extended attributes of a file in the cluster. The progress
+//! survives a restart, and the next sending gateway resumes from it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -11,23 +12,26 @@ use tokio::time::timeout;
 use crate::events::file_at;
 use crate::events::targets::Target;
 
-/// In decimal: the stamp up to which all changes are sent, and [`Target::lost`].
+/// The attribute with the stamp up to which all changes have been sent. The next attribute stores [`Target::lost`].
+/// Both are decimal numbers.
 const CURSOR: &str = "s3.cursor";
 const LOST: &str = "s3.lost";
 
-/// The refused events from before the cursor.
+/// The attribute with the refused events that the cursor has already passed.
 const PARKED: &str = "s3.refused";
 
-/// The id of the cluster. A restore from a backup and a recovery change its end.
+/// The attribute with the cluster id. A restore from a backup or a recovery changes the last part of the id, which lets
+/// the sender detect both.
 const CLUSTER: &str = "s3.cluster";
 
-/// On a full disk the servers would let a change wait. The only harm of giving up is that events come twice.
+/// The timeout for storing the cursor. When their disks are full, the servers make a change wait. Giving up is safe: at
+/// worst, some events are sent twice.
 const STORED_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) struct Cursor {
     file: String,
     cluster: String,
-    /// The attributes, as far as they are known to be stored.
+    /// The attribute values that were last read or successfully stored.
     stored: BTreeMap<String, Vec<u8>>,
 }
 
@@ -45,8 +49,11 @@ impl Cursor {
         text.and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
-    /// Reads the file, and gives `target` what belongs to it. Returns the cursor. The MetaServers tell their cluster only to a `gateway`
-    /// that acts for nobody.
+    /// Reads the target's file and returns the cursor. Also loads the refused events and the time of the last loss into
+    /// `target`.
+    ///
+    /// `gateway` must be the gateway's own client, not acting for a user. The MetaServers reveal the cluster id only to
+    /// such a client.
     pub(super) async fn read(&mut self, client: &Client, gateway: &Client, target: &Target) -> Result<u64> {
         self.stored = file_at(client, &self.file).await?.extended.into_iter().collect();
         let statuses = Statuses::of_members(gateway, None).await;
@@ -54,7 +61,7 @@ impl Cursor {
             .answered()
             .filter(|it| it.leader.is_some())
             .max_by_key(|it| it.term);
-        // A gateway with the token of a user may not ask.
+        // The id stays empty if the gateway runs with a user's token, which does not permit this query.
         self.cluster = newest.map(|it| it.cluster_id.clone()).unwrap_or_default();
         target.lost.fetch_max(self.number(LOST), Ordering::Relaxed);
         target
@@ -67,7 +74,7 @@ impl Cursor {
                     "the site was restored or recovered, so objects may be older than their last events";
                 target.note_loss("changes in all buckets", why);
             }
-            // It is stored with the next cursor otherwise.
+            // A failure can be ignored, because the cluster id is also stored with the next cursor.
             let _ = self
                 .store(client, target, cursor, target.outbox.checkpoint().1)
                 .await;
@@ -75,7 +82,7 @@ impl Cursor {
         Ok(cursor)
     }
 
-    /// Stores what has changed.
+    /// Stores the cursor and the other attributes, unless all of them are unchanged.
     pub(super) async fn store(
         &mut self,
         client: &Client,

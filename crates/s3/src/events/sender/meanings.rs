@@ -1,4 +1,5 @@
-//! What a path that the watch has named means for the keys of its bucket. It only reads.
+//! Works out which object keys have changed when the watch reports a changed path. This module only reads from the
+//! cluster.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use crate::events::changes::{Change, is_same_object};
 use crate::store::attributes::stored_at;
 use crate::store::delete::{ERASED, ERASED_ID, EVENTS};
 
-/// What a changed path means.
+/// The effect of a changed path on the keys of its bucket.
 pub(super) enum Found {
     Key(Box<Change>),
     /// Any key with this prefix may have changed. The flag is [`ChangedPath::had_content`].
@@ -19,7 +20,8 @@ pub(super) enum Found {
 }
 
 impl Sender<'_> {
-    /// Whether a directory has been at its place since the cursor, so that only its attributes have changed.
+    /// Returns whether the same directory has been at `path` ever since the cursor. If so, only its attributes have
+    /// changed.
     pub(super) async fn is_unchanged(&self, path: &str, node: Option<&Node>) -> Result<bool> {
         let Some(node) = node.filter(|node| node.kind() == Kind::Directory) else {
             return Ok(false);
@@ -72,7 +74,7 @@ impl Sender<'_> {
             }))
         };
         let folder = Found::Prefix((bucket.to_owned(), prefix.clone()), had_content);
-        // The usual case needs no request.
+        // The usual case is a newly stored file, which needs no further request to the cluster.
         if let Some(file) = file.filter(|file| stored_at(file) > after) {
             let created = change(Some(file.clone()), stored_at(file));
             return Ok([created]
@@ -96,9 +98,10 @@ impl Sender<'_> {
         let mut found = Vec::from_iter(has_keys.then_some(folder));
         match last {
             Some(last) if last.stamp > after => found.push(Found::Key(last.into())),
-            // Only its attributes have changed.
+            // Only the entry's attributes have changed, which causes no event.
             _ if node.as_ref().is_some_and(|node| node.version > after) => (),
-            // The history of a directory cannot be asked for once the one above it is gone, too.
+            // The path was a directory. Test `has_keys` too, because the history of a directory cannot be queried once
+            // its parent is also gone.
             None if has_keys || self.was_directory(&path).await? => (),
             // The change has left no trace: a file was deleted forever.
             _ => found.push(Found::Key(self.present_state(bucket, &key).await?.into())),
@@ -121,7 +124,8 @@ impl Sender<'_> {
         })
     }
 
-    /// The keys that have lost a version since the cursor, and are gone. Each comes with the ids of these versions.
+    /// Returns the keys that have no current object and had a version permanently deleted since the cursor. Each key
+    /// comes with the ids of its deleted versions.
     pub(super) async fn erased(&self) -> Result<Vec<(Change, Vec<String>)>> {
         let (path, after) = (
             format!("{}/{ERASED}", self.session.bucket_path(EVENTS)),
