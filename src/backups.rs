@@ -1,9 +1,9 @@
-//! Makes backups on a schedule: `backup` in `config.yaml`.
+//! Makes backups on the schedule that the `backup` section of `config.yaml` defines. Begin with [`make_backups`].
 //!
-//! The leader decides from what lies at `backup.to` whether a backup is due. So a new leader does not repeat the last one.
-//! It makes a backup as `minfs backup create` does: it reads the state of a follower.
+//! The leader decides whether a backup is due by looking at the existing backups in `backup.to`, so a new leader does
+//! not repeat the previous leader's backup. Like `minfs backup create`, it reads the metadata from a follower.
 //!
-//! Invariant: whatever the clocks say, a leader waits for at most `backup.every` after a backup.
+//! Invariant: even if clocks are wrong, a leader waits at most `backup.every` before it starts the next backup.
 
 use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
@@ -24,26 +24,26 @@ use crate::config::Backup;
 use crate::domain::upkeep::tolerance;
 use minfs_state::background;
 
-/// The bounds of the pause after a failure.
+/// The minimum and maximum delay before a failed backup is retried.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
 
-/// The bounds of the time between two checks that the place has the same backups.
+/// The minimum and maximum interval between checks for changes in the backup location.
 const CHECK: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// How long this node may take to say which cluster it belongs to.
+/// The timeout for asking this node for its cluster id and Raft term.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The record of [`Place::check_mounted`], in the data directory.
+/// The file in the data directory in which [`Place::check_mounted`] remembers the backup location between checks.
 const LAST_PLACE: &str = "backup-place";
 
-/// The schedule.
+/// The settings and connection details that scheduled backups need.
 #[derive(Clone, Debug)]
 pub struct Schedule {
-    /// `backup.to`.
+    /// The backup location, from `backup.to`.
     pub to: String,
-    /// The other settings.
+    /// The `backup` section of the configuration.
     pub settings: Backup,
-    /// The data directory. It has room for a copy of the state.
+    /// The directory for temporary files. It is the node's data directory, which has room for a copy of the state.
     pub scratch: PathBuf,
     /// How connections are secured.
     pub tls: Tls,
@@ -54,17 +54,19 @@ pub struct Schedule {
 /// What the leader knows about the backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupStatus {
-    /// `backup.every`.
+    /// The configured time between two backups, from `backup.every`.
     pub every: Duration,
     /// When the newest backup began; `None`: no backup is known.
     pub newest: Option<Instant>,
-    /// Whether the last try failed, the newest backup lacks files, or another cluster writes to the place.
+    /// Whether backups need attention: the last attempt failed, the newest backup is incomplete, or another cluster
+    /// writes to the same backup location.
     pub failed: bool,
-    /// Where the newest backup is, if it has all content.
+    /// Whether the newest backup includes all file content, and if so, whether it is on the same disk as the data.
     pub content: tolerance::Backup,
 }
 
-/// Makes backups while this node leads, and publishes how they are. Ends when the node stops.
+/// Makes scheduled backups whenever this node is the leader, and publishes their state through `status`. Returns when
+/// the node stops.
 pub async fn make_backups(
     schedule: Schedule,
     mut leadership: watch::Receiver<LeadershipChanged>,
@@ -72,7 +74,8 @@ pub async fn make_backups(
 ) {
     let (every, mut tenure) = (schedule.settings.every, Tenure::new(0));
     loop {
-        // A follower may lead when the disk is gone.
+        // A follower also opens the backup location regularly, to remember its disk. If it becomes the leader later, it
+        // can then tell that the disk is not mounted.
         let remember = async {
             loop {
                 let schedule = schedule.clone();
@@ -98,7 +101,7 @@ pub async fn make_backups(
                 content,
             }));
         };
-        // An alert must also fire if the first try never ends.
+        // Publish a status before the first attempt, so that monitoring can raise an alert even if that attempt hangs.
         let known = status.borrow().as_ref().map(|status| status.newest);
         if known.is_none() {
             publish(None, false, tolerance::Backup::Unknown);
@@ -134,15 +137,16 @@ pub async fn make_backups(
     }
 }
 
-/// What a leader knows by itself. A copy of this server makes backups that look like its own.
+/// What a leader remembers about its own backups during one Raft term. A copy of this server has the same cluster id,
+/// so only this memory can tell the copy's backups apart.
 #[derive(Clone)]
 struct Tenure {
     term: u64,
-    /// See [`Manifest::schedule`].
+    /// A random id that this leader writes into each of its backups, as [`Manifest::schedule`].
     id: String,
-    /// The sequence of the first backup that it has made or found.
+    /// The sequence number of the first backup that this leader made or found in this term.
     since: Option<u64>,
-    /// When the last one began, and its name.
+    /// The start time and the name of this leader's latest backup.
     last: Option<(Instant, String)>,
 }
 
@@ -157,7 +161,7 @@ impl Tenure {
         }
     }
 
-    /// One of the last backups, if another schedule has made it while this one ran.
+    /// Looks among the two newest backups for one that another server's schedule made during this leader's term.
     fn rival_among<'m>(&self, all: &'m [Manifest]) -> Option<&'m Manifest> {
         let is_other = |it: &&Manifest| it.schedule.as_ref().is_some_and(|id| *id != self.id);
         let newest = all.iter().rev().take(2).find(is_other)?;
@@ -170,11 +174,13 @@ struct Newest {
     sequence: u64,
     began: Instant,
     content: tolerance::Backup,
-    /// Its name, and those of the backups in the place that were looked at.
+    /// The name of this backup, and the names of all backups seen in the backup location, which are used to detect
+    /// later changes.
     names: (String, Vec<String>),
 }
 
-/// Hashing and encryption take processor time, so they do not run on the thread of the actors.
+/// Runs one scheduled attempt on a background thread, because hashing and encryption would take CPU time from the
+/// actors' thread.
 async fn in_background(schedule: Schedule, tenure: Tenure) -> Result<Newest, String> {
     let made = background::block_on("backups", move || async move { schedule.keep_up(&tenure).await }).await;
     made.map_err(|error| error.to_string())?
@@ -182,7 +188,8 @@ async fn in_background(schedule: Schedule, tenure: Tenure) -> Result<Newest, Str
 }
 
 impl Schedule {
-    /// Returns when the place has other backups, or does not answer. Says whether the newest one is gone.
+    /// Waits until the list of backups differs from `names`, or the backup location stops answering. Returns whether
+    /// the newest backup has become unreadable. Returns `None` immediately if `names` is `None`.
     async fn until_changed(&self, names: Option<(String, Vec<String>)>) -> Option<bool> {
         let (newest, names) = names?;
         loop {
@@ -200,7 +207,7 @@ impl Schedule {
         }
     }
 
-    /// Opens the place, unless it is the bare mount point of the disk that had the backups.
+    /// Opens the backup location. Fails if it is a mount point whose backup disk is not mounted.
     async fn open(&self) -> Result<Place, Error> {
         let place = Place::open(&self.to)?.0;
         place.check_mounted(&self.scratch.join(LAST_PLACE)).await?;
@@ -230,7 +237,8 @@ impl Schedule {
         let cluster = client.node_status(&self.server, NODE_TIMEOUT).await?.cluster_id;
         let seen = place.names().await?;
         let all = place.manifests_of(&cluster).await?;
-        // A leader that was paused would take the backups of its successor for those of a copy.
+        // Confirm that this node's term is still current. A leader that was paused would otherwise mistake its
+        // successor's backups for those of a rival server.
         client.leader().await?;
         if client.node_status(&self.server, NODE_TIMEOUT).await?.term != tenure.term {
             return Err(Error::NotMoved("there was an election meanwhile".to_owned()));
@@ -242,7 +250,8 @@ impl Schedule {
                  it another backup.to. No backup is deleted meanwhile"
             );
         }
-        // A restore takes the last backup. That should be one of the original.
+        // A restore uses the newest backup by default. If that one comes from a restored copy of this cluster, make a
+        // new backup right away.
         let is_displaced = all
             .last()
             .is_some_and(|last| is_later_epoch(&last.cluster, &cluster));
@@ -250,8 +259,9 @@ impl Schedule {
             backup.cluster == cluster && (backup.content.is_some() || !settings.with_content)
         };
         let now = Instant::now();
-        // The time in a manifest is that of the cluster's history, which can be ahead after a wrong clock. A name has the time of
-        // a clock. If that is in the future, the age is unknown, and a backup is due.
+        // Take the age of a backup from its name, which holds a wall-clock time. The time in the manifest comes from
+        // the cluster's history, and can be ahead if a clock was once wrong. If the name lies in the future, the age is
+        // unknown, and a backup is due.
         let found = all
             .iter()
             .rfind(counts)
@@ -262,7 +272,7 @@ impl Schedule {
                 newest,
             ))
         });
-        // Beside a rival, only its own last one counts.
+        // While another server writes to the same location, only this leader's own latest backup counts as recent.
         let last = tenure
             .last
             .as_ref()
@@ -275,7 +285,8 @@ impl Schedule {
             Some(recent) => recent,
             None => {
                 let made = self.create(&place, &client).await;
-                // Only older backups may have the files that this one lacks. A full place gets the room that the rules allow.
+                // Do not prune after an incomplete backup, because only older backups may contain the missing files. Do
+                // prune if the location is full, to free the space that the keep rules allow.
                 let prunes = made
                     .as_ref()
                     .map_or_else(Error::is_full, |made| made.unreadable_files() == 0);
@@ -285,7 +296,8 @@ impl Schedule {
                 (now, made?)
             }
         };
-        // What a rival has added meanwhile must count as a change: it may have displaced this one.
+        // Leave out the backups that another server has added in the meantime, so that `until_changed` notices them.
+        // One of them may be newer than this leader's backup.
         let mut names = self.open().await?.names().await?;
         names.retain(|name| *name == newest.name || seen.contains(name));
         Ok(Newest {
@@ -340,7 +352,7 @@ impl Schedule {
             daily: settings.keep_daily,
             weekly: settings.keep_weekly,
             monthly: settings.keep_monthly,
-            // Somebody else has made those.
+            // A metadata-only schedule must not delete backups with content, because somebody else has made them.
             all_with_content: !settings.with_content,
             every: Some(settings.every),
         };

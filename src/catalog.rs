@@ -1,4 +1,5 @@
-//! Looks into the state of a backup, for `minfs-backup`: which files it has, and which blocks are theirs.
+//! Reads the metadata inside a backup, to tell the crate `minfs-backup` which files the backup contains and which
+//! blocks they use.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -24,13 +25,14 @@ use crate::storage::StorageError;
 use crate::storage::scratch::ScratchState;
 use crate::storage::tables::StateView;
 
-/// Names that are read at a time.
+/// The number of directory entries that are read at a time.
 const PAGE: usize = 1000;
 
-/// A [`NewCatalog`](minfs_backup::catalog::NewCatalog).
+/// Creates an empty catalog in the directory `scratch`, for a backup of the given state `format`. This function is a
+/// [`NewCatalog`](minfs_backup::catalog::NewCatalog).
 ///
 /// # Errors
-/// This program cannot read the format, or `scratch` cannot be written.
+/// Fails if this program cannot read that format, or if `scratch` is not writable.
 pub fn new(scratch: &Path, format: u32) -> Result<Box<dyn Catalog>> {
     OtherFormat::check(format).map_err(|_| {
         Error::Usage(format!(
@@ -84,7 +86,7 @@ impl Catalog for Files {
             .ok()
             .flatten();
         let root = root.ok_or_else(|| Error::NotFound(format!("not found in the backup: {path}")))?;
-        // Not recursive: a tree can be thousands of directories deep.
+        // Use an explicit stack instead of recursion, because a tree can be thousands of directories deep.
         let mut pages = Vec::from_iter(
             root.is_directory()
                 .then(|| (String::new(), root.inode, String::new())),
@@ -95,7 +97,7 @@ impl Catalog for Files {
             let page = children_at(view, directory, &from, at, PAGE).map_err(of_scratch)?;
             pages.extend(page.next.map(|next| (prefix.clone(), directory, next)));
             for (name, entry) in page.children {
-                // A backup is input: no name may lead out of the tree, and no directory may be inside itself.
+                // A backup is untrusted input. Reject names that would lead out of the tree, and directory cycles.
                 let is_name = !["", ".", ".."].contains(&&*name) && !name.contains('/');
                 if !is_name || entry.is_directory() && !directories.insert(entry.inode) {
                     return Err(of_scratch(StorageError::Corrupt(format!(
@@ -146,7 +148,7 @@ impl Catalog for Files {
     }
 }
 
-/// The name of a file of a snapshot or of a version, as `fsck` writes it.
+/// Returns the display name of a file in a snapshot or of an S3 version, in the same form as `minfs fsck` prints it.
 fn label(view: &StateView<'_>, file: &kept_files::KeptFile) -> std::result::Result<String, StorageError> {
     let path = real_path(view, file.directory, &file.name)?.unwrap_or_else(|| format!("…/{}", file.name));
     Ok(match &file.snapshot {
@@ -164,7 +166,7 @@ fn item(
     entry: Entry,
     at: Stamp,
 ) -> std::result::Result<Item, StorageError> {
-    // The record of a directory has no past.
+    // Directory records are not kept in the history, so use the record's modification time only for the present state.
     let record = if entry.is_directory() && at == Stamp::PRESENT {
         view.directory(entry.inode)?
     } else {
@@ -207,7 +209,7 @@ fn item(
     })
 }
 
-/// Where the bytes of a file are, in order.
+/// Returns the ranges of stored blocks that make up a file, in file order.
 fn extents(view: &StateView<'_>, file: &Entry) -> std::result::Result<Vec<Extent>, StorageError> {
     let (mut found, mut start) = (Vec::new(), 0);
     for used in runs_of_file(view, file)? {

@@ -1,26 +1,27 @@
 //! The MetaServer of MinFS, and the programs. A MetaServer keeps the names, attributes and block locations of a distributed file
 //! system. Several MetaServers replicate them through Raft.
 //!
-//! This crate is the wiring: it reads the settings, and connects the parts of three crates below it. Begin with [`node`].
+//! The programs in `src/bin/` and the integration tests call this crate. It reads the settings, and assembles a running
+//! server from the three crates in the table. Begin with [`node`].
 //!
-//! | crate | path here | what it has |
+//! | crate | re-exported as | contents |
 //! |---|---|---|
 //! | `minfs-actors` (`src/actors`) | [`actors`], [`delivery`] | the running server |
 //! | `minfs-raft` (`crates/raft`) | [`raft`] | what openraft needs from us: the log, the state machine and the network |
-//! | `minfs-state` (`crates/state`) | [`domain`], [`encoding`], [`storage`], [`space`] | the rules, their bytes, and LMDB |
+//! | `minfs-state` (`crates/state`) | [`domain`], [`encoding`], [`storage`], [`space`] | the file system's rules, the encoding of its records, and their storage in LMDB |
 //!
 //! `docs/design/architecture.md` describes all crates of the workspace.
 //!
 //! # Modules
 //!
-//! In reading order. A module imports only modules above it in this list; a unit test checks that.
+//! The list is in reading order. A module imports only the modules above it; a unit test checks that.
 //!
 //! 1. [`config`]: reads and validates `config.yaml`.
-//! 2. [`catalog`]: looks into the state of a backup.
+//! 2. [`catalog`]: lists the files and blocks in a backup.
 //! 3. [`backups`]: makes backups on a schedule.
 //! 4. [`monitoring`]: the metrics of a MetaServer, and whether it can serve.
 //! 5. [`node`]: creates, connects, starts and stops the actors.
-//! 6. [`standalone`]: all servers in one process, for `minfs server`.
+//! 6. [`standalone`]: runs all servers on one machine, for `minfs server`.
 //! 7. [`convert`]: converts a stopped cluster of format 3.
 //! 8. [`program`]: reads the command line of `metaserver`, and runs a [`node`].
 //! 9. `fuzzing`: the fuzz targets of `fuzz/`. Only with the feature `fuzzing`, and in unit tests.

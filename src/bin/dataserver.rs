@@ -1,4 +1,5 @@
-//! The DataServer: `dataserver --port 8001 --data-dir DIR --metaserver HOST:PORT[,…]`.
+//! The `dataserver` program: `dataserver --port 8001 --data-dir DIR --metaserver HOST:PORT[,…]`. This file handles
+//! startup and signals; the server is in the crate `minfs_dataserver`.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -13,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The most threads that wait for the disk. Each has a stack of 2 MiB.
+/// The maximum number of threads for blocking disk I/O. Each has a stack of 2 MiB.
 const DISK_THREADS: usize = 64;
 
 fn main() -> ExitCode {
@@ -21,7 +22,8 @@ fn main() -> ExitCode {
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     minfs_daemon::private::set_umask();
     let encryption = arguments.encryption.clone();
-    // Before the log, which may be inside the directory: a wrong key must change nothing there.
+    // Check the key before opening the log, which may be inside the data directory. A start with a wrong key must
+    // change nothing there.
     match encryption.unlock(&arguments.data_dir) {
         Ok(data) if arguments.unpack => return unpack(&data),
         Ok(_) => {}
@@ -34,7 +36,7 @@ fn main() -> ExitCode {
             });
         }
     }
-    // Every pack stays open.
+    // Raise the limit of open files, because the DataServer keeps every pack file open.
     minfs_daemon::connections::allow_open_files();
     let settings = match settings(arguments) {
         Ok(settings) => settings,
@@ -53,7 +55,7 @@ fn main() -> ExitCode {
     match runtime {
         Ok(runtime) => {
             let exit = runtime.block_on(serve(settings, &encryption));
-            // The lookup of a host name may hang for much longer.
+            // Limit the wait at shutdown, because a pending DNS lookup can block a thread for much longer.
             runtime.shutdown_timeout(Duration::from_secs(2));
             exit
         }
@@ -64,7 +66,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Makes a file of each packed block, for a release without packs.
+/// Moves each block out of its pack file into a file of its own, so that a release without packs can use the directory.
 fn unpack(data_dir: &Path) -> ExitCode {
     match BlockStore::open(data_dir, None).and_then(BlockStore::unpack) {
         Ok(blocks) => {
@@ -108,7 +110,8 @@ async fn serve(settings: Settings, encryption: &at_rest::Arguments) -> ExitCode 
         return ExitCode::FAILURE;
     };
     loop {
-        // At a new address, the start waits until the former one is unused.
+        // Handle signals during the start too: a DataServer with a new address waits there until its former address is
+        // unused.
         let started = tokio::select! {
             started = start(settings.clone(), encryption.clone()) => started,
             _ = terminate.recv() => return ExitCode::SUCCESS,

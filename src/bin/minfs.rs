@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 
-/// As in the other servers, for `minfs server`.
+/// `minfs server` runs the servers in this program, so use the same allocator as `metaserver` and `dataserver`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

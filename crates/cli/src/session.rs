@@ -1,4 +1,5 @@
-//! Runs a command on a connection to the cluster, for the process and for the shell.
+//! Dispatches a parsed command to its implementation, with a connection to the cluster. Both a normal `minfs`
+//! invocation and the shell use it.
 
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ impl Session {
         })
     }
 
-    /// The same cluster with another time limit.
+    /// Returns a copy of this session with a different timeout.
     pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
             client: self.client.with_timeout(timeout),
@@ -46,7 +47,7 @@ impl Session {
         }
     }
 
-    /// A client for `diff`. With a single address it asks only that server.
+    /// Returns a client for `minfs diff`. If the user gave a single server address, the client asks only that server.
     async fn pinned(&self) -> Result<Client, Failure> {
         let options = Options {
             pinned: matches!(&self.source, Source::Servers(servers) if servers.len() == 1),

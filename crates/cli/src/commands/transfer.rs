@@ -1,7 +1,7 @@
-//! `put`, `get`, `cat`: single files. `-` stands for the standard input or output.
+//! `put`, `get` and `cat`: upload, download and print single files. `-` stands for the standard input or output.
 //!
-//! A link that the user names is followed, and a pipe or device is streamed. In a directory that the user names, a link is
-//! replaced.
+//! If an argument is a symbolic link, the link is followed, and if it is a pipe or device, the content is streamed. If
+//! the destination argument is a directory, an existing link inside it is replaced instead of followed.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -28,9 +28,9 @@ use crate::shared::progress::Progress;
 
 /// Upload a local file
 ///
-/// An existing file is replaced in one step when the upload is complete. Permissions and modification time are kept.
-/// put succeeds when every block is stored on at least two DataServers (on one, if the replication factor is 1). The
-/// content of a file of up to 16 KiB may be on a quorum of the MetaServers instead.
+/// An existing file is replaced atomically when the upload is complete. Permissions and modification time are
+/// preserved. The command succeeds once every block is stored on at least two DataServers (or on one, if the
+/// replication factor is 1). A file of up to 16 KiB may at first be stored on a quorum of the MetaServers instead.
 #[derive(Debug, Args)]
 pub(crate) struct Put {
     #[command(flatten)]
@@ -43,8 +43,8 @@ pub(crate) struct Put {
     parents: bool,
     /// Local file, pipe or device, or - for the standard input
     pub(crate) local: PathBuf,
-    /// Absolute path of the file, or of a directory that receives it (a slash at the end always means a
-    /// directory)
+    /// Absolute path of the new file, or of the directory to upload into. A path that ends with a slash always means a
+    /// directory
     pub(crate) remote: String,
 }
 
@@ -63,7 +63,7 @@ impl Put {
         }
         if self.no_clobber {
             refuse_existing(there.is_some(), &path)?;
-            // Another client may create the file during the upload.
+            // Have the servers check again at the end, because another client may create the file during the upload.
             content.condition = Some(Condition::MISSING);
         }
         let progress = Progress::new(out);
@@ -107,7 +107,8 @@ fn refuse_existing(exists: bool, path: &str) -> Result<(), Error> {
     }
 }
 
-/// The path for `local`, what is there, and how to write it: `remote`, or an entry of `remote` when that is a directory.
+/// Decides where to upload `local`: to `remote` itself, or into `remote` if that is a directory. Returns the final
+/// path, the kind of any existing entry there, and the upload destination.
 async fn target_path(
     client: &Client,
     local: &Path,
@@ -158,7 +159,7 @@ pub(crate) struct Get {
     at: At,
     /// Absolute path
     pub(crate) remote: String,
-    /// Local file, pipe or device, a directory that receives it, or - for the standard output
+    /// The local file, pipe or device to write to, a directory to download into, or - for the standard output
     #[arg(default_value = ".")]
     pub(crate) local: PathBuf,
 }
@@ -195,7 +196,8 @@ impl Get {
         Ok(Exit::Ok)
     }
 
-    /// Downloads files into a directory. One that fails stops no other. Returns the exit code of the first failure.
+    /// Downloads several files into a directory. Continues after a failed file, unless the cluster is unavailable.
+    /// Returns the exit code of the first failure.
     async fn fetch_all(&self, files: &Files, out: &mut Output, remotes: &[String], into: &LocalPath) -> Exit {
         let (mut documents, mut failed, mut first) = (Vec::new(), Vec::new(), None);
         let mut made = HashMap::new();
@@ -278,14 +280,16 @@ impl Get {
     }
 }
 
-/// Where the file `remote` goes in a local directory. The clean path has no `..`, so the file stays inside.
+/// Returns the local path for the file `remote` inside `directory`. Normalizing `remote` first removes any `..`, so the
+/// result cannot escape the directory.
 fn file_in(directory: &LocalPath, remote: &str) -> Result<LocalPath, Error> {
     Ok(directory.join(&unescape(name_of(&clean(remote)?))))
 }
 
 /// Print the content of files
 ///
-/// The checksum of the whole file is verified at the end. If it does not match (exit code 10), the content is already printed.
+/// The checksum of a whole file can be verified only after the file has been printed. If it does not match, the exit
+/// code is 10, and the printed content is damaged.
 #[derive(Debug, Args)]
 pub(crate) struct Cat {
     #[command(flatten)]

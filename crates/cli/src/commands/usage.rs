@@ -15,8 +15,8 @@ use crate::shared::tree::Tree;
 
 /// Show the size of directories in bytes
 ///
-/// The servers keep the totals, so `du -s` is answered at once, however large the directory is. With --at, all names
-/// are read and added up.
+/// The servers maintain the total size of every directory, so `du -s` answers immediately, however large the directory
+/// is. With --at, the command has to list the whole tree and add up the sizes.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Du {
@@ -36,7 +36,7 @@ pub(crate) struct Du {
 struct Total {
     path: String,
     bytes: u64,
-    /// Files, directories and links below it.
+    /// The number of files, directories and links below the path.
     files: u64,
 }
 
@@ -72,8 +72,8 @@ impl Du {
         Ok(Exit::Ok)
     }
 
-    /// The totals of the directories below `path`. The servers keep those of the present. For an earlier moment they are
-    /// added up here, and that of `path` itself is the last one.
+    /// Walks the tree at `path`. Without `--at`, returns the total of each subdirectory, as the servers maintain it.
+    /// With `--at`, returns a single total for `path`, added up from its files.
     async fn walk(&self, client: &Client, path: &str) -> Result<Vec<Total>, Failure> {
         let mut tree = Tree::below(client, path);
         let mut totals = Vec::new();
@@ -103,7 +103,7 @@ impl Du {
     }
 }
 
-/// Show the space in the cluster
+/// Show the total, used and free space of the cluster
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Df {
@@ -124,11 +124,13 @@ impl Df {
             .sum();
         let free = capacity.saturating_sub(used);
         let horizon = Moment::of_change(past.horizon).unix_ms();
-        // Only the leader's last check of all blocks knows how much the past has.
+        // The size of the history is not tracked directly. Derive it from the total that the leader counted in its last
+        // check of all blocks.
         let stored = client.upkeep().await.ok().and_then(|upkeep| upkeep.stored_bytes);
         let only_past = stored.map(|stored| stored.saturating_sub(root.size));
         let coded = erasure::coded(client).await;
-        // The servers show totals of 0 to a user who may read only below the root.
+        // The servers report totals of 0 to a user who may read only some subdirectories. Do not present that as an
+        // empty cluster.
         let is_hidden = root.files == 0 && matches!(client.locate("/").await, Err(Error::Denied(_)));
         let totals = (!is_hidden).then_some(&root);
         if out.json() {
@@ -200,10 +202,10 @@ impl Df {
 /// A change that would exceed a limit is refused (exit code 5).
 #[derive(Debug, Args)]
 pub(crate) struct QuotaOfDirectory {
-    /// The most bytes of all files below the directory, such as 500M or 2T; `none` removes the limit
+    /// The maximum total size of the files below the directory, such as 500M or 2T; `none` removes the limit
     #[arg(long, value_name = "SIZE", value_parser = limit)]
     bytes: Option<Limit>,
-    /// The most files, directories and links below the directory; `none` removes the limit
+    /// The maximum number of files, directories and links below the directory; `none` removes the limit
     #[arg(long, value_name = "N", value_parser = limit)]
     files: Option<Limit>,
     /// Remove both limits
@@ -213,7 +215,7 @@ pub(crate) struct QuotaOfDirectory {
     pub(crate) path: String,
 }
 
-/// A number, or `none`.
+/// A parsed quota value. It holds `None` if the user typed `none`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Limit(pub(crate) Option<u64>);
 

@@ -1,6 +1,8 @@
-//! `user`: who may do what. `token`: what a user gives to a job or a guest.
+//! `minfs user` manages users, their rights and their credentials. `minfs token` derives restricted tokens, for example
+//! for a job or a guest.
 //!
-//! Invariant: a secret goes to stdout or to a new file of its owner, never into a JSON document or a message.
+//! Invariant: a secret is written only to stdout or to a new file that only its owner can read, and never into a JSON
+//! document or a message.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -25,71 +27,75 @@ use crate::shared::output::{Output, printable, time};
 /// Manage users with their rights, S3 keys and tokens
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
-    /// Add a user, without any right
+    /// Add a user, initially without any rights
     ///
-    /// Its name is the one in its certificate: see `minfs security issue`. Without a certificate it needs a key or a token.
+    /// To connect, the user needs a key, a token, or a certificate that is issued for the same name (see
+    /// `minfs security issue`).
     Add {
-        /// The number of its user, for the files that it creates [default: the next free one]
+        /// The numeric user id that owns the files which this user creates [default: the next free id]
         #[arg(long)]
         uid: Option<u32>,
-        /// The numbers of its groups, separated by commas; the first one is that of its files
+        /// The user's numeric group ids, separated by commas. New files of the user belong to the first group
         #[arg(long, value_delimiter = ',')]
         groups: Vec<u32>,
-        /// Its name
+        /// The user's name
         name: String,
     },
     /// Delete a user, with its rights, keys and tokens
     Delete {
-        /// Its name
+        /// The user's name
         name: String,
     },
-    /// Give a user a right at a path and at everything below it
+    /// Give a user a right to a path and everything below it
     ///
-    /// A right that it has at exactly this path is replaced.
+    /// If the user already has a right at exactly this path, the new right replaces it.
     Grant {
-        /// Its name
+        /// The user's name
         name: String,
-        /// What it may do
+        /// The right to grant
         right: Right,
         /// Absolute path; it need not exist
         path: String,
     },
-    /// Take away the right that was given at a path
+    /// Remove the right that a user was granted at a path
     Revoke {
-        /// Its name
+        /// The user's name
         name: String,
-        /// Absolute path, as it was given
+        /// The absolute path at which the right was granted
         path: String,
     },
-    /// Make a key for a user: the access key id and the secret access key of S3
+    /// Create an S3 key for a user, and print its access key id and secret access key
     Key {
         #[command(flatten)]
         to: SecretFile,
-        /// Delete this key instead, and all tokens that were made with it
+        /// Do not create a key. Instead, delete the key with this id, which also invalidates all tokens that were
+        /// derived from it
         #[arg(long, value_name = "ID", conflicts_with = "to")]
         delete: Option<String>,
         /// The user's name
         name: String,
     },
-    /// Make a token: whoever has it in MINFS_TOKEN or MINFS_TOKEN_FILE is the user
+    /// Create a token with which a program or person can connect as the user
     ///
-    /// `minfs token narrow` makes one with fewer rights from it. `minfs user list` shows the key behind it, and
-    /// `minfs user key --delete` ends it.
+    /// To use the token, put it in MINFS_TOKEN, or in the file that MINFS_TOKEN_FILE names. `minfs token narrow`
+    /// derives a token with fewer rights from it. Each token is based on a key, which `minfs user list` shows. To
+    /// revoke the token, delete that key with `minfs user key --delete`.
     Token {
         #[command(flatten)]
         to: SecretFile,
         /// The user's name
         name: String,
     },
-    /// Make an invitation: one text that connects a person on another machine
+    /// Create an invitation: a piece of text with which a person can connect from another machine
     ///
-    /// It has the addresses of this site, its CA, and a new token of the user, so it is a secret. The person gives it to `minfs
-    /// connect`. `minfs user key --delete` ends the access. The site needs TLS: `minfs server --network`, or a secured cluster.
+    /// The invitation contains the addresses of this site, its CA certificate, and a new token for the user, so keep it
+    /// secret. The person passes it to `minfs connect`. To revoke the access, use `minfs user key --delete`. The site
+    /// must use TLS: it must be a `minfs server --network` or a secured cluster.
     Invite {
         #[command(flatten)]
         to: SecretFile,
-        /// Where the other machine reaches the site, such as the outer side of a port forwarding: host:port,… [default: the site's own
-        /// addresses]
+        /// The addresses at which the other machine reaches the site, as host:port,…. Use this if the site is behind
+        /// port forwarding [default: the site's own addresses]
         #[arg(long, value_name = "ADDRESSES")]
         address: Option<String>,
         /// The URL at which the invited person reaches S3 [default: the S3 address of `minfs server`]
@@ -105,25 +111,26 @@ pub(crate) enum UserCommand {
 /// Derive a token with fewer rights, for a job or a guest
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token with fewer rights from the one in MINFS_TOKEN or MINFS_TOKEN_FILE
+    /// Derive a token with fewer rights from the token in MINFS_TOKEN or MINFS_TOKEN_FILE
     ///
-    /// For a job or a guest. No server is asked. The new token ends with the old one at the latest.
+    /// Use this to give a job or a guest limited access. The new token is computed locally, without a server. It stops
+    /// working at the latest when the original token does.
     Narrow {
         #[command(flatten)]
         to: SecretFile,
-        /// Only this path and what is below it
+        /// Restrict the token to this path and everything below it
         #[arg(long, value_name = "PATH")]
         below: Option<String>,
-        /// Only reads
+        /// Restrict the token to reading
         #[arg(long)]
         read_only: bool,
-        /// Only for so long, such as 30m or 12h
+        /// Make the token expire after this time, such as 30m or 12h
         #[arg(long = "for", value_name = "TIME", value_parser = duration)]
         lasts: Option<Duration>,
     },
 }
 
-/// Where a secret goes.
+/// The option `--to`, which writes a new secret to a file.
 #[derive(Debug, Args)]
 pub(crate) struct SecretFile {
     /// Write the secret to this new file, which only you can read, and not to stdout
@@ -132,7 +139,8 @@ pub(crate) struct SecretFile {
 }
 
 impl SecretFile {
-    /// Prints the secret that `make` returns, or writes it into the file. The file is made first, so that no secret is lost.
+    /// Calls `make` to create a secret, and writes the secret to the `--to` file or to stdout. The file is created
+    /// before the secret, so that an unusable path cannot cause a secret to be lost.
     async fn fill<T>(
         &self,
         out: &mut Output,
@@ -154,7 +162,7 @@ impl SecretFile {
             .mode(0o600)
             .open(path);
         let mut file = file.map_err(|error| local_failure(path, error))?;
-        // An empty file would be in the way of the next try.
+        // Remove the empty file on failure, or the next attempt would fail because the file exists.
         let (secret, rest) = make(out)
             .await
             .inspect_err(|_| drop(std::fs::remove_file(path)))?;
@@ -165,11 +173,12 @@ impl SecretFile {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Right {
-    /// See and read, also the history
+    /// List and read files, including their history
     Read,
-    /// Read and change
+    /// Read, create, change and delete files
     Write,
-    /// Also restore, delete forever, set quotas and give rights; at / everything
+    /// Everything that write allows, plus restore, delete permanently, set quotas and grant rights. At /, this right
+    /// allows every operation
     Administer,
 }
 
@@ -240,13 +249,15 @@ async fn token(client: &Client, out: &mut Output, to: &SecretFile, name: &str) -
     Ok(Exit::Ok)
 }
 
-/// Reads a typed `list` of addresses. One without a port gets that of the `entrance`.
+/// Parses a `list` of addresses that replace the site's own. An address without a port gets the port of the first
+/// server in `entrance`.
 pub(super) fn servers_in_place_of(entrance: &Entrance, list: &str) -> Result<Vec<String>, Failure> {
     let usual = entrance.servers.first().and_then(|it| HostPort::split(it));
     parse_servers(list, usual.map_or(META_SERVER, |usual| usual.port)).map_err(Failure::Usage)
 }
 
-/// How the person of an invitation reaches the site: as the options say, and otherwise as the site says.
+/// Returns the connection details for an invitation: those that the site reports, overridden by `--address` and
+/// `--endpoint`.
 async fn entrance(
     client: &Client,
     address: Option<String>,
@@ -256,7 +267,7 @@ async fn entrance(
     if let Some(list) = address {
         entrance.servers = servers_in_place_of(&entrance, &list)?;
     }
-    // MINFS_ENDPOINT does not replace what the server knows.
+    // --endpoint always overrides the site's S3 URL. MINFS_ENDPOINT is used only if the site reports no URL.
     if (endpoint.is_some() || entrance.endpoint.is_empty())
         && let Some(url) = Endpoint::public_url(endpoint)?
     {

@@ -14,24 +14,28 @@ use tokio::time::timeout;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, join, kind_name, print_error, printable, time};
 
-/// How often a quiet directory is looked for.
+/// How often to check that the watched directory still exists, when no changes arrive.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
-/// A mount may still be writing a file that has changed. It needs a second to tell the servers that it has the file open. So `watch`
-/// waits for the first time here before it asks whether the file is closed. It prints a file that stays open after the second time.
+/// Two delays for a changed file that a mount may still be writing. `watch` waits for the first delay before it asks
+/// whether the file is closed, because a mount needs a second to report an open file. After the second delay, `watch`
+/// prints the file even if it is still open.
 const QUIET: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(600));
 
-/// The most files that wait. Further ones come at once.
+/// The maximum number of files whose output is delayed. Changes of further files are printed immediately.
 const MAX_WAITING: usize = 100_000;
 
 /// Print the changes below a directory as they happen
 ///
-/// Each line has a path that has changed or is removed. With --json, each line is a JSON document. Quick changes of a path may come as
-/// one, and after a failover one may come twice. A directory that is moved or deleted comes without its content. A file that
-/// a mount writes comes when it is closed, or after ten minutes without a change. The parts of S3's multipart uploads do not come.
+/// Each line names a path that was changed or removed. With --json, each line is a JSON document. Several changes to a
+/// path in quick succession may be reported as one, and a change may be reported twice after a failover. When a
+/// directory is moved or deleted, the entries inside it are not reported. A file that is written through a mount is
+/// reported when it is closed, or after ten minutes without a change. The parts of S3 multipart uploads are not
+/// reported.
 ///
-/// It runs until it is interrupted, and waits for servers that are away. If it may have missed changes, as after a restart of all MetaServers, or the directory is moved or
-/// deleted, it ends with exit code 5.
+/// The command runs until you interrupt it, and keeps waiting while the servers are unreachable. It exits with code 5
+/// if the watched directory is moved or deleted, or if it may have missed changes, for example after a restart of all
+/// MetaServers.
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
     /// Absolute path of a directory
@@ -42,9 +46,9 @@ impl Watch {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let (inode, mut checked) = (client.stat(&self.path).await?.inode, Instant::now());
         let mut watch = client.watch(&self.path).await?;
-        // A script waits for this line before it changes something.
+        // A script can wait for this line to be sure that the watch has begun.
         print_error(&printable(&format!("watching {}", self.path)));
-        // When each file that waits has changed last, and when it is looked at next.
+        // The files whose output is delayed, each with the time of its last change and the time of its next check.
         let mut waiting = BTreeMap::<String, (Instant, Instant)>::new();
         while !out.closed() {
             let next = timeout(
@@ -56,7 +60,8 @@ impl Watch {
                 watch.next(),
             )
             .await;
-            // A watch follows the directory, and its paths are printed below this name.
+            // Check that the directory is still at this path. The watch would follow a moved directory, and the printed
+            // paths would then be wrong.
             let is_there = checked.elapsed() < CHECK_EVERY / 20
                 || match client
                     .stat(&self.path)
@@ -99,7 +104,7 @@ impl Watch {
                 Ok(Some(Err(error))) => return Err(error.into()),
             }
             self.release(client, &mut waiting, watch.moment(), out).await;
-            // The reader may be a pipe.
+            // Flush now, so that a program that reads from a pipe sees each change promptly.
             if out.finish().is_err() {
                 break;
             }
@@ -107,7 +112,7 @@ impl Watch {
         Ok(Exit::Ok)
     }
 
-    /// Prints the files that have waited and are complete.
+    /// Checks the delayed files that are due, and prints those that have been closed or have waited too long.
     async fn release(
         &self,
         client: &Client,
@@ -128,7 +133,7 @@ impl Watch {
                 Ok(Some(_)) | Err(Error::Unavailable(_)) => {
                     waiting.insert(path, (since, Instant::now() + QUIET.0 / 4));
                 }
-                // The watch names it again, or the directory with which it has moved.
+                // The file was deleted or moved. The watch reports that separately, for the file or for its directory.
                 Ok(None) | Err(_) => {}
             }
         }

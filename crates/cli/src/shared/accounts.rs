@@ -1,4 +1,4 @@
-//! The names of users and groups on this machine. The cluster stores their numbers.
+//! Translates between this machine's user and group names and the numeric ids that the cluster stores.
 
 use std::collections::HashMap;
 use std::process::Command;
@@ -11,17 +11,17 @@ pub(crate) struct Accounts {
     pub(crate) groups: Names,
 }
 
-/// Users or groups.
+/// A table of names and numeric ids, for either users or groups.
 pub(crate) struct Names {
-    /// The database of `getent`.
+    /// The database to query with `getent`: `passwd` or `group`.
     database: &'static str,
-    /// In the order of the file.
+    /// The names and ids, in the order in which the file lists them.
     known: Vec<(String, u32)>,
     by_number: HashMap<u32, usize>,
 }
 
 impl Accounts {
-    /// Reads `/etc/passwd` and `/etc/group`. A file that cannot be read has no names.
+    /// Reads `/etc/passwd` and `/etc/group`. An unreadable file is treated as empty.
     pub(crate) fn read() -> Self {
         let read =
             |path, database| Names::parse(database, &std::fs::read_to_string(path).unwrap_or_default());
@@ -51,7 +51,7 @@ impl Names {
         names
     }
 
-    /// The name, or the number if it has none.
+    /// Returns the name for a numeric id, or the id itself as text if it has no name.
     pub(crate) fn name(&self, number: u32) -> String {
         match self.by_number.get(&number) {
             Some(index) => self.known[*index].0.clone(),
@@ -59,8 +59,8 @@ impl Names {
         }
     }
 
-    /// The number of a name, or of a number in digits. A name that is not in the file may come from the network:
-    /// `getent` knows it then.
+    /// Converts a typed name or number to a numeric id. A name that is not in the local file is looked up with
+    /// `getent`, which also knows network accounts.
     pub(crate) fn number(&self, typed: &str) -> Result<u32, Failure> {
         if let Some((_, number)) = self.known.iter().find(|(name, _)| name == typed) {
             return Ok(*number);

@@ -1,4 +1,4 @@
-//! One change for each of many paths, with many changes in one request.
+//! Applies a change to each of many paths, and sends the changes in batches to save requests.
 
 use minfs_client::proto::v1;
 use minfs_client::{Client, Error, Kind, Operation};
@@ -9,7 +9,8 @@ use super::failure::{Exit, Failure};
 use super::glob::leads_nowhere;
 use super::output::{Output, Raw, print_error, printable};
 
-/// The most changes in one request. Two paths of 4 KiB each fit into the largest request.
+/// The maximum number of changes in one request. The request stays within the size limit even if each change has two
+/// paths of 4 KiB.
 pub(crate) const MAX_CHANGES: usize = 400;
 
 /// A path for which a command failed.
@@ -35,12 +36,12 @@ impl Problem {
 /// Changes that are sent together. If one is refused, the others still happen.
 pub(crate) struct Batch<'a> {
     client: &'a Client,
-    /// What happens to a path, such as `removed`: the name of their list in `--json`.
+    /// The verb for a successful change, such as `removed`. `--json` uses it as the key for the list of changed paths.
     what: &'a str,
     details: Option<Raw>,
     ignores_missing: bool,
     waiting: Vec<(String, Operation)>,
-    /// `None`: nobody wants to see them.
+    /// The paths that were changed. They are collected only for `--json`; otherwise this is `None`.
     changed: Option<Vec<String>>,
     count: u64,
     failed: Vec<Problem>,
@@ -62,13 +63,14 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// The same, but with `ignores` it is no failure if nothing is at a path.
+    /// Sets whether a path that does not exist is silently skipped instead of counted as a failure.
     pub(crate) fn ignoring_missing(mut self, ignores: bool) -> Self {
         self.ignores_missing = ignores;
         self
     }
 
-    /// Prints a path that a dry run would change, or counts why it would not.
+    /// Records the `result` of a dry run for one path, without sending a change. Prints the path if it would be
+    /// changed.
     ///
     /// # Errors
     /// [`Failure::Client`] if the cluster does not answer.
@@ -89,7 +91,7 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
-    /// Adds a change of `path`.
+    /// Queues a change of `path`, and sends the batch if it is full.
     ///
     /// # Errors
     /// [`Failure::Client`] if the cluster does not answer.
@@ -101,7 +103,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Adds a path for which no change is possible.
+    /// Records a failure for `path`.
     pub(crate) fn fail(&mut self, path: String, failure: Failure) {
         self.count += 1;
         self.failed.push(Problem::new(path, &failure));
@@ -136,7 +138,8 @@ impl<'a> Batch<'a> {
     /// Sends the last changes and prints the failures. On success it prints nothing, except with `--json`.
     ///
     /// # Errors
-    /// [`Failure::Client`] if the cluster does not answer. If there was only one path, the reason why it failed.
+    /// Returns [`Failure::Client`] if the cluster does not answer. If the batch had only one path and that path failed,
+    /// returns its failure.
     pub(crate) async fn finish(mut self, out: &mut Output) -> Result<Exit, Failure> {
         self.send().await?;
         let exit = match self.first_failure {
@@ -159,7 +162,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Puts a link in the place of a file or link, in one step.
+/// Atomically replaces a file or symbolic link with a new symbolic link.
 pub(crate) async fn replace_by_link(client: &Client, path: &str, create: v1::Create) -> Result<(), Error> {
     let target = create.target.clone().unwrap_or_default();
     if client.stat_link(target.clone()).await?.kind() == Kind::Directory {

@@ -1,5 +1,5 @@
-//! How to reach the cluster. An option comes first, then a profile that is named, then the environment, then the profile
-//! `default`.
+//! Determines the connection settings, and connects to the cluster. The order of precedence is: command-line options,
+//! an explicitly selected profile, environment variables, and the profile `default`.
 
 use std::time::{Duration, SystemTime};
 
@@ -37,7 +37,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// The options alone.
+    /// Returns only the settings that were given on the command line.
     pub(crate) fn typed(&self) -> Result<Profile, Failure> {
         if self.server.is_some() && self.etcd.is_some() {
             return Err(Failure::Usage(
@@ -56,7 +56,7 @@ impl Connection {
         })
     }
 
-    /// The settings in effect.
+    /// Returns the effective settings, merged from the command line, the profile and the environment.
     pub(crate) fn settings(&self, environment: &Environment) -> Result<Profile, Failure> {
         let typed = self.typed()?;
         let variables = Profile {
@@ -67,7 +67,8 @@ impl Connection {
         };
         Ok(match self.profile.as_ref().or(environment.profile.as_ref()) {
             Some(name) => typed.or(profiles::read(name, environment)?).or(variables),
-            // Its certificate and its token must not go to another cluster.
+            // Ignore the default profile when servers are named, so that its certificate and token are not sent to a
+            // different cluster.
             None if typed.names_servers() || variables.names_servers() => typed.or(variables),
             None => {
                 let mut default = profiles::read_default(environment)?;
@@ -118,7 +119,8 @@ impl Profile {
         timeout.map_err(|why| Failure::Usage(format!("timeout {why}")))
     }
 
-    /// What proves who the user is, if it has no certificate.
+    /// Loads the user's token from the token file or the environment. A user without a certificate authenticates with
+    /// this token.
     pub(crate) fn token(&self) -> Result<Option<Token>, Failure> {
         let token = match &self.token_file {
             Some(file) => Token::from_file(file).map(Some),
@@ -127,7 +129,7 @@ impl Profile {
         token.map_err(|error| Failure::Usage(error.to_string()))
     }
 
-    /// How the connections are secured.
+    /// Loads the TLS settings and certificates for the connection.
     fn tls(&self, environment: &Environment) -> Result<Tls, Failure> {
         let mode = self.tls.as_deref().map(str::parse).transpose();
         let arguments = security::Arguments {
@@ -139,7 +141,7 @@ impl Profile {
             .map_err(Failure::Usage)?;
         let tls = Tls::open(&settings);
         let tls = tls.map_err(|error| Failure::Usage(format!("{error} (--security-dir)")))?;
-        // The servers would only close the connection.
+        // Report an expired certificate here, because the servers would close the connection without an explanation.
         match tls.expires().is_some_and(|end| end < SystemTime::now()) {
             true => Err(Failure::Usage(format!(
                 "your certificate in {} has expired: ask for a new one",

@@ -1,4 +1,5 @@
-//! The content of one file: from a local file or pipe, and to one or to the output.
+//! Helpers for transferring one file: they open a local file or pipe for upload, and download to a file, a pipe or
+//! stdout.
 
 use std::fs::File;
 use std::io;
@@ -31,8 +32,8 @@ async fn is_stream(path: &Path) -> bool {
     there.is_ok_and(|there| !there.is_file() && !there.is_dir())
 }
 
-/// Whether `path` leads to the file or pipe that is the standard output, as `/dev/stdout` does. Then nothing but the content
-/// may be printed.
+/// Returns whether `path` refers to the same file or pipe as stdout, as `/dev/stdout` does. In that case the command
+/// must print nothing except the file's content.
 pub(crate) fn is_output(path: &Path) -> bool {
     let output = io::stdout().as_fd().try_clone_to_owned();
     match (
@@ -46,7 +47,7 @@ pub(crate) fn is_output(path: &Path) -> bool {
     }
 }
 
-/// The content of what the user has named: a file, a pipe, a device, or `-`.
+/// Opens an upload source that the user gave as an argument: a file, a pipe, a device, or `-` for stdin.
 pub(crate) async fn open_named(local: &Path) -> Result<Content, Failure> {
     if local.as_os_str() == "-" {
         return Ok(Content::new(Box::new(io::stdin()), None, "the input"));
@@ -57,7 +58,7 @@ pub(crate) async fn open_named(local: &Path) -> Result<Content, Failure> {
     }
 }
 
-/// Opens a pipe or device. It has no size, and its attributes say nothing about the content.
+/// Opens a pipe or device for upload. The size is unknown, and the attributes of the pipe or device are not copied.
 pub(crate) async fn open_stream(path: &Path) -> Result<Content, Failure> {
     let opened = tokio::fs::File::open(path).await;
     let stream = opened.map_err(|error| local_failure(path, error))?;

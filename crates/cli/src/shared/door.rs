@@ -1,4 +1,5 @@
-//! The start of `s3` and `console`: both are servers that act for the users of keys.
+//! Options and startup code that `minfs s3`, `minfs console` and `minfs server` share. The S3 gateway and the console
+//! are both HTTP servers that act on behalf of users who present an access key.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -21,7 +22,8 @@ use tokio::net::TcpListener;
 use super::failure::{Failure, local_failure, wait_for_signal};
 use super::output::Output;
 
-/// The keys of the cluster's users, and that in the environment. `door` names the server in messages.
+/// Returns the access keys that the server accepts: the keys of the cluster's users, and a key from the environment if
+/// one is set. `door` is the server's name in error messages.
 pub(crate) fn keys(
     client: &Client,
     door: &str,
@@ -32,14 +34,16 @@ pub(crate) fn keys(
     let key = match (security, of(VARIABLES)) {
         (Mode::Off, Ok(None)) => of(MINIO_VARIABLES)?,
         (Mode::Off, key) => key?,
-        // A secured cluster needs no key here. One that was meant for MinIO must not open it.
+        // In a secured cluster this key is optional. Ignore MinIO's variables, so that a key meant for MinIO does not
+        // grant access.
         (Mode::Optional | Mode::Required, key) => key.unwrap_or_else(|why| {
             log::warn!("{why}");
             None
         }),
     };
     let key = key.map(|key| OneKey::new(&key.id, &key.secret, &key.id));
-    // Only a secured cluster knows who is a gateway, and gives it the keys of users.
+    // A cluster without TLS cannot authenticate a gateway, and so does not give it the users' keys. A key from the
+    // environment is then required.
     if key.is_none() && security == Mode::Off {
         let [access_key, secret] = VARIABLES;
         return Err(Failure::Usage(format!(
@@ -50,7 +54,7 @@ pub(crate) fn keys(
     Ok(Arc::new(ClusterKeys::new(client, key).with_lifetimes(lifetimes)))
 }
 
-/// Listens where `--listen` says.
+/// Binds the address given with `--listen`, and returns the listener and its actual address.
 pub(crate) async fn listen(typed: &str, default_port: u16) -> Result<(TcpListener, SocketAddr), Failure> {
     let unusable = |source| local_failure(typed, source);
     let address =
@@ -64,7 +68,8 @@ pub(crate) fn record(file: Option<&Path>) -> Result<Recorder, Failure> {
     Recorder::open(file, record::KEEP).map_err(|error| Failure::Usage(format!("{error} (--record)")))
 }
 
-/// Prints the line for which a script waits. The returned future completes when the server must stop.
+/// Prints and flushes the line that reports the server as ready, for which scripts wait. Returns a future that
+/// completes on SIGINT or SIGTERM.
 pub(crate) fn announce(
     out: &mut Output,
     document: &Value,
@@ -81,15 +86,18 @@ pub(crate) fn announce(
 /// The options `--trusted-proxy` and `--allow-sse-c`.
 #[derive(Debug, Clone, Args)]
 pub struct Proxies {
-    /// Address or network of a proxy whose X-Forwarded-For and X-Forwarded-Proto count in bucket policies and for SSE-C; may be repeated
+    /// The address or network of a trusted reverse proxy. The gateway uses that proxy's X-Forwarded-For and
+    /// X-Forwarded-Proto headers for bucket policies and SSE-C. May be repeated
     #[arg(long, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_network)]
     pub trusted_proxy: Vec<minfs_s3::IpNet>,
-    /// Accept objects with a customer's key (SSE-C) in each bucket that does not block them. They need TLS
+    /// Allow encryption with customer-provided keys (SSE-C) in every bucket that does not block it. SSE-C requests must
+    /// use TLS
     #[arg(long, env = "MINFS_ALLOW_SSE_C", hide_env_values = true, value_parser = clap::builder::BoolishValueParser::new())]
     pub allow_sse_c: bool,
 }
 
-/// An empty variable is not set.
+/// Returns the path given for a file option, with `~` expanded. An empty value, such as an empty environment variable,
+/// counts as unset.
 pub(crate) fn named(file: Option<&OsString>) -> Option<PathBuf> {
     file.filter(|file| !file.is_empty())
         .map(minfs_input::home::expand)
@@ -98,7 +106,8 @@ pub(crate) fn named(file: Option<&OsString>) -> Option<PathBuf> {
 /// The option `--sign-on`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Providers {
-    /// Single sign-on: a YAML file with providers of OpenID Connect, and the rules for whom they admit
+    /// Enable single sign-on. This YAML file lists the OpenID Connect providers, and the rules that decide who may sign
+    /// in
     #[arg(long, value_name = "FILE", env = "MINFS_SIGN_ON", hide_env_values = true)]
     sign_on: Option<OsString>,
 }
@@ -113,7 +122,8 @@ impl Providers {
             .map_err(|why| format!("{why} (--sign-on)"))
     }
 
-    /// Only a secured cluster knows who is a gateway, and gives it the keys of users.
+    /// Refuses `--sign-on` unless the client has a gateway certificate, because a cluster gives the users' keys only to
+    /// an authenticated gateway.
     pub(crate) fn check(&self, client: &Client) -> Result<(), Failure> {
         let is_gateway = client
             .options()
@@ -130,17 +140,18 @@ impl Providers {
 /// The options `--https-cert` and `--https-key`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Certificate {
-    /// Serve HTTPS with this certificate of a public CA: a PEM file with its chain, such as fullchain.pem. It is reloaded when it
-    /// changes
+    /// Serve HTTPS with this certificate from a public CA. Give a PEM file that includes the chain, such as
+    /// fullchain.pem. The file is reloaded when it changes
     #[arg(long, value_name = "FILE", env = "MINFS_HTTPS_CERT", hide_env_values = true)]
     https_cert: Option<OsString>,
-    /// The private key of that certificate [default: it is in the same file]
+    /// The file with the private key for --https-cert [default: the certificate file itself]
     #[arg(long, value_name = "FILE", env = "MINFS_HTTPS_KEY", hide_env_values = true)]
     https_key: Option<OsString>,
 }
 
 impl Certificate {
-    /// Begins to watch the files. They may be unusable: see [`check_certificate`].
+    /// Loads the certificate and key, and starts watching their files for changes. This succeeds even if the files are
+    /// unusable; call [`check_certificate`] to find out.
     pub(crate) fn watch(&self) -> Result<Https, String> {
         let public = match (named(self.https_cert.as_ref()), named(self.https_key.as_ref())) {
             (None, None) => None,
@@ -167,10 +178,10 @@ pub(crate) struct GatewayFiles {
     /// A YAML file with the webhooks to which buckets can send events
     #[arg(long, value_name = "FILE", env = "MINFS_WEBHOOKS", hide_env_values = true)]
     pub(crate) webhooks: Option<OsString>,
-    /// Make users and buckets match this file at the start, as `minfs apply` does
+    /// At startup, make the users and buckets match this file, as `minfs apply` does
     #[arg(long, value_name = "FILE", env = "MINFS_APPLY", hide_env_values = true)]
     pub(crate) apply: Option<OsString>,
-    /// With --apply: also remove the users, grants, keys and settings that it does not name
+    /// With --apply, also remove the users, grants, keys and settings that the file does not list
     #[arg(long, requires = "apply")]
     pub(crate) prune: bool,
 }
@@ -178,7 +189,7 @@ pub(crate) struct GatewayFiles {
 /// The buckets that a gateway makes at its start.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Buckets {
-    /// Make this bucket if it is missing; may be repeated
+    /// Create this bucket at startup if it does not exist; may be repeated
     #[arg(long, value_name = "NAME[,…]", env = "MINFS_BUCKETS", hide_env_values = true, value_parser = buckets)]
     bucket: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! The address of an S3 gateway, and a plain GET to a server.
+//! Parses the URL of an S3 gateway, and provides a minimal HTTP GET for `minfs share` and `minfs ready`.
 
 use std::io;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use super::environment::variable;
 use super::failure::Failure;
 
-/// Where an S3 gateway is.
+/// The scheme and address of an S3 gateway.
 pub(crate) struct Endpoint {
     pub(crate) is_https: bool,
     /// `host:port`.
@@ -18,7 +18,8 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Without a port, a URL has that of its scheme, and a host that of the gateway.
+    /// Parses a URL or a bare host. The default port is 80 or 443 for a URL, and the gateway's usual port 9000 for a
+    /// bare host.
     pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
         let is_https = Typed::parse(text).map_err(Failure::Usage)?.is_https;
         let port = match (is_https, text.contains("://")) {
@@ -26,14 +27,14 @@ impl Endpoint {
             (false, true) => 80,
             (false, false) => addresses::S3,
         };
-        // Browsers send the host in lower case, and it is signed.
+        // The host is part of a presigned URL's signature, and browsers send it in lower case.
         let address = parse_server(text, port)
             .map_err(Failure::Usage)?
             .to_ascii_lowercase();
         Ok(Self { is_https, address })
     }
 
-    /// The URL that `--endpoint` names, or else the environment.
+    /// Returns the normalized S3 URL from `--endpoint`, or else from `MINFS_ENDPOINT`.
     pub(crate) fn public_url(option: Option<String>) -> Result<Option<String>, Failure> {
         let named = option.or(variable("MINFS_ENDPOINT"));
         let endpoint = named.as_deref().map(Self::parse).transpose()?;
@@ -43,7 +44,8 @@ impl Endpoint {
             .map(|(scheme, host)| format!("{scheme}://{host}")))
     }
 
-    /// The scheme, and the header `Host` of a browser.
+    /// Returns the URL scheme, and the host as a browser sends it in the `Host` header, without the scheme's default
+    /// port.
     pub(crate) fn parts(&self) -> (&str, &str) {
         let (scheme, usual) = if self.is_https {
             ("https", ":443")
@@ -57,7 +59,8 @@ impl Endpoint {
 /// The time limit of a request.
 pub(crate) const WITHIN: Duration = Duration::from_secs(5);
 
-/// The status and the beginning of the answer to a GET without TLS. Each of the `headers` ends with CRLF.
+/// Sends an HTTP GET without TLS, and returns the status code and the first part of the body. Each line in `headers`
+/// must end with CRLF.
 pub(crate) async fn get(
     address: &str,
     host: &str,
@@ -67,7 +70,8 @@ pub(crate) async fn get(
 ) -> io::Result<(u16, String)> {
     let asked = async {
         let mut socket = TcpStream::connect(address).await?;
-        // HTTP/1.0 has no chunks, and closes the connection.
+        // HTTP/1.0 keeps parsing simple: the server uses no chunked encoding, and closes the connection after the
+        // response.
         let request = format!("GET {target} HTTP/1.0\r\nHost: {host}\r\n{headers}\r\n");
         socket.write_all(request.as_bytes()).await?;
         let mut answer = Vec::new();

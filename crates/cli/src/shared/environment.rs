@@ -8,15 +8,15 @@ use minfs_security::settings as security;
 /// The settings from environment variables. The command line has priority.
 #[derive(Debug, Default)]
 pub struct Environment {
-    /// `MINFS_SERVER`.
+    /// The addresses of the MetaServers, from `MINFS_SERVER`.
     pub server: Option<String>,
-    /// `MINFS_ETCD`.
+    /// The addresses of etcd, from `MINFS_ETCD`.
     pub etcd: Option<String>,
-    /// `MINFS_SECURITY_DIR` and `MINFS_TLS`.
+    /// The TLS settings, from `MINFS_SECURITY_DIR` and `MINFS_TLS`.
     pub security: security::Environment,
     /// The history file of the shell: `MINFS_HISTORY`, or `.minfs_history` in the home directory.
     pub history: Option<PathBuf>,
-    /// `MINFS_PROFILE`.
+    /// The name or file of the selected profile, from `MINFS_PROFILE`.
     pub profile: Option<String>,
     /// The directory with the profiles: `minfs/profiles` in `XDG_CONFIG_HOME`, or in `~/.config`.
     pub profiles: Option<PathBuf>,

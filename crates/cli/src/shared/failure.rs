@@ -14,7 +14,7 @@ use super::output::{Output, print_error, printable};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done.
+    /// The command succeeded.
     Ok = 0,
     /// `diff` or `cluster --verify` found differences, `fsck` or `cluster` found a problem, a node is not safe to stop, or a
     /// server is not ready.
@@ -27,7 +27,7 @@ pub enum Exit {
     AlreadyExists = 4,
     /// An invalid argument or a failed precondition.
     Mistake = 5,
-    /// Nothing happened; try again.
+    /// The cluster was unavailable and nothing was changed, so it is safe to try again.
     Unavailable = 6,
     /// The request may have been executed.
     OutcomeUnknown = 7,
@@ -37,7 +37,7 @@ pub enum Exit {
     Server = 9,
     /// The content of a file, or with `cluster --verify` the state of a node, is damaged.
     Damaged = 10,
-    /// The user may not do this, or the cluster does not know who asks.
+    /// The user lacks the necessary right, or could not be authenticated.
     Denied = 11,
     /// Ended by SIGINT: 128 + 2, as in shells.
     Interrupted = 130,
@@ -158,7 +158,7 @@ pub(crate) fn print_failure(done: Result<Exit, Failure>, out: &mut Output) -> Ex
     if out.json() {
         out.document(&json!({"error": failure.document()}));
     } else if let Failure::Usage(message) = &failure {
-        // The messages of clap have several lines.
+        // Escape each line separately, to keep the line breaks in clap's messages.
         let lines: Vec<String> = message.lines().map(printable).collect();
         print_error(&lines.join("\n"));
     } else {

@@ -1,8 +1,8 @@
-//! Patterns in cluster paths: `*`, `?`, `[a-z]` and `[!a-z]`, in every part of a path.
+//! Expands the wildcards `*`, `?`, `[a-z]` and `[!a-z]` in any component of a cluster path.
 //!
-//! The rules are those of shells: a pattern does not match a dot at the beginning of a name, a backslash makes the
-//! next character an ordinary one, and a pattern that matches nothing stands for itself. One rule is added: if a path
-//! exists exactly as it is written, it is not a pattern. So a name with a star can be given to every command.
+//! The rules are as in a Unix shell: a wildcard does not match a leading dot, a backslash escapes the next character,
+//! and a pattern without matches is kept as a literal path. There is one additional rule: a path that exists exactly as
+//! written is never treated as a pattern. So every command can address a file that has `*` in its name.
 
 use minfs_client::{Client, Error, Kind, Reason};
 use regex::Regex;
@@ -14,7 +14,8 @@ use super::pattern::{WILDCARDS, translate, whole};
 /// Replaces each pattern by the paths that match it, in byte order.
 pub(crate) async fn expand(client: &Client, paths: &[String]) -> Result<Vec<String>, Failure> {
     let mut expanded = Vec::new();
-    // The command reads what matches. The other names that are listed here are of no interest.
+    // Suppress the warnings about thinned-out versions while listing. They matter only for the matching files, which
+    // the command reads afterwards.
     let client = &client.on_stand_in(|_, _| ());
     for path in paths {
         match matches(client, path).await? {
@@ -40,7 +41,8 @@ async fn matches(client: &Client, path: &str) -> Result<Vec<String>, Error> {
             match pattern.literal() {
                 Some(name) => {
                     let path = join(&directory, &name);
-                    // Between patterns, only the next listing tells whether it exists.
+                    // Check only the last component. A missing directory in the middle is detected when the next
+                    // component is looked up.
                     if parts.peek().is_some() || exists(client, &path).await? {
                         next.push(path);
                     }
@@ -56,7 +58,7 @@ async fn matches(client: &Client, path: &str) -> Result<Vec<String>, Error> {
     Ok(found)
 }
 
-/// Whether the error says that nothing is at a path. That a moment has expired does not say so.
+/// Returns whether `error` means that the path does not exist. An error about expired history does not count.
 pub(crate) fn leads_nowhere(error: &Error) -> bool {
     matches!(
         error.reason(),
@@ -72,7 +74,8 @@ async fn exists(client: &Client, path: &str) -> Result<bool, Error> {
     }
 }
 
-/// The paths in a directory that match. With `inner`, only what can be a directory.
+/// Returns the paths of the entries in `directory` that match `pattern`. If `inner` is set, returns only directories
+/// and symbolic links.
 async fn children(
     client: &Client,
     directory: &str,
@@ -99,9 +102,9 @@ async fn children(
 struct Pattern {
     /// The characters with which all matching names begin.
     prefix: String,
-    /// Whether they are all that it has.
+    /// Whether the pattern has no wildcards, so that `prefix` is the whole name.
     is_literal: bool,
-    /// `None`: it matches nothing.
+    /// The compiled pattern, or `None` if the pattern is invalid and matches nothing.
     regex: Option<Regex>,
 }
 
@@ -123,7 +126,7 @@ impl Pattern {
         }
     }
 
-    /// The name, if the pattern matches only one.
+    /// Returns the unescaped name if the pattern has no wildcards.
     fn literal(&self) -> Option<String> {
         self.is_literal.then(|| self.prefix.clone())
     }

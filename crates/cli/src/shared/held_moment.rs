@@ -1,4 +1,4 @@
-//! Keeps a moment readable while a tree is copied or restored from it.
+//! Holds a temporary snapshot, so that the source's history cannot expire while a tree is copied or restored from it.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,7 +16,8 @@ pub(crate) struct HeldMoment {
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl HeldMoment {
-    /// Keeps the moment of `client` readable for the tree at `path`, and returns it.
+    /// Creates a temporary snapshot of the tree at `path`, at the point in time that `client` reads. Returns the guard
+    /// and that point in time.
     pub(crate) async fn of(client: &Client, path: &str) -> Result<(Self, Moment), Error> {
         let client = &client.with_snapshots_of(client.stat(path).await?.inode);
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -32,7 +33,8 @@ impl HeldMoment {
         let created = client.create_snapshot(&name).await;
         held.name.take_if(|_| created.is_err());
         match created {
-            // Snapshots are for administrators. The past is kept for a while without them.
+            // Only administrators may create snapshots. Other users continue without one, and rely on the normal
+            // retention of the history.
             Err(Error::Denied(_)) => Ok((held, client.moment())),
             created => Ok((held, created?)),
         }
@@ -48,7 +50,8 @@ impl HeldMoment {
 }
 
 impl Drop for HeldMoment {
-    /// The command was interrupted. Its runtime may end, so another thread deletes the snapshot.
+    /// Deletes the snapshot if the command was interrupted before `release`. This uses a new thread and runtime,
+    /// because the command's runtime may be shutting down.
     fn drop(&mut self) {
         let Some(name) = self.name.take() else { return };
         let source = Source::Servers(self.client.addresses());

@@ -20,18 +20,18 @@ pub(crate) struct Entry {
     pub(crate) kind: Kind,
     #[serde(skip)]
     pub(crate) letter: char,
-    /// The type of a special file. For programs that do not know this field, it is an empty file.
+    /// The type of a special file, such as `fifo`. A program that ignores this field sees an empty regular file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) special: Option<&'static str>,
-    /// `major:minor`.
+    /// The device number of a block or character device, as `major:minor`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) device: Option<String>,
-    /// See [`hard_links`].
+    /// The number of hard links, if there is more than one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) links: Option<u64>,
     /// The size in bytes. For a directory: the sum of all files below it.
     pub(crate) size: u64,
-    /// RFC 3339, UTC.
+    /// The modification time in RFC 3339 format, in UTC.
     mtime: String,
     pub(crate) mtime_ms: i64,
     /// The permissions in octal.
@@ -44,13 +44,14 @@ pub(crate) struct Entry {
     pub(crate) md5: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) link_to: String,
-    /// The time of this version, if it stands in for the one of the moment that was asked for.
+    /// The time of this version. It is set only if the requested version has expired early, and this later version is
+    /// shown in its place.
     #[serde(skip_serializing_if = "Option::is_none")]
     stand_in: Option<String>,
 }
 
 impl Entry {
-    /// `node` was read at the moment `at`.
+    /// Builds the output entry for `node`, which was read as of the time `at`.
     pub(crate) fn new(path: String, node: Node, at: Moment) -> Self {
         let (kind, (letter, special)) = (node.kind(), type_of(&node));
         let device = || format!("{}:{}", major(node.device), minor(node.device));
@@ -88,7 +89,7 @@ impl Entry {
             "" => String::new(),
             to => format!(" -> {to}"),
         };
-        // Not a column: scripts count the columns.
+        // Append the link count at the end instead of adding a column, because scripts rely on the column positions.
         let names = self
             .links
             .map_or(String::new(), |links| format!(" ({links} hard links)"));
@@ -132,7 +133,7 @@ impl Columns {
 
 /// How entries are printed.
 pub(crate) struct Printer {
-    /// `None`: only names.
+    /// The state for a long listing (`-l`), or `None` if only names are printed.
     long: Option<(Columns, Accounts)>,
 }
 

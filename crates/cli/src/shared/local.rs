@@ -1,4 +1,4 @@
-//! Local directories for `mirror` and `diff`, and the types of local entries.
+//! Lists local directories for `mirror` and `diff`, and defines the types of local entries.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -32,7 +32,7 @@ impl Kind {
         }
     }
 
-    /// That of an entry in the cluster.
+    /// Returns the type of an entry in the cluster.
     pub(crate) fn of_node(node: &Node) -> Self {
         match node.kind() {
             RemoteKind::Directory => Kind::Directory,
@@ -55,7 +55,7 @@ impl Kind {
 /// One local directory.
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
-    /// In byte order of the names, like the servers' listings.
+    /// The entries, sorted by the bytes of their names like the servers' listings.
     pub(crate) entries: Vec<(String, Kind)>,
     /// The paths of entries whose names are not UTF-8, converted for display.
     pub(crate) non_utf8: Vec<String>,
@@ -84,7 +84,7 @@ impl Skipped {
         self.non_utf8_names.extend(more.non_utf8_names);
     }
 
-    /// A sentence for the output; `None` when nothing was skipped.
+    /// Returns a summary of the skipped entries, or `None` if nothing was skipped.
     pub(crate) fn sentence(&self) -> Option<String> {
         let Skipped {
             symlinks,

@@ -1,7 +1,6 @@
-//! `--at`: which earlier moment a command shows.
+//! The option `--at`, which makes a command read the cluster as it was at an earlier time or in a snapshot.
 //!
-//! A time without a zone is a local time. What could mean several moments is refused, and so is a time at which the cluster
-//! did not exist.
+//! A time without a zone is a local time. An ambiguous time is refused, and so is a time before the cluster existed.
 
 use chrono::Local;
 use clap::Args;
@@ -15,8 +14,8 @@ const FORMS: &str = "2026-12-17T07:00:00Z, '2026-12-17 07:00', 'yesterday 14:00'
 /// The option `--at`.
 #[derive(Debug, Args)]
 pub(crate) struct At {
-    /// Read an earlier moment: 2026-12-17, '2026-12-17 07:00 UTC', 12:30, yesterday, '10m ago', 7d, or the name of a snapshot.
-    /// Times without a zone are local
+    /// Use the files as they were at an earlier time: 2026-12-17, '2026-12-17 07:00 UTC', 12:30, yesterday, '10m ago',
+    /// 7d, or the name of a snapshot. A time without a zone is local time
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
 }
@@ -34,7 +33,7 @@ impl At {
         self.at.is_some()
     }
 
-    /// The client that reads this moment.
+    /// Returns a client that reads as of the `--at` time, or a plain clone of `client` if the option was not given.
     pub(crate) async fn client(&self, client: &Client) -> Result<Client, Failure> {
         match &self.at {
             None => Ok(client.clone()),
@@ -69,7 +68,8 @@ async fn find(client: &Client, typed: &str) -> Result<Moment, Failure> {
         return Err(Failure::Usage(message));
     }
     let moment = Moment::corrected(time.timestamp_millis(), &history);
-    // The servers refuse the root before the cluster existed. For another path they would only say "not found".
+    // Look up the root to get a clear error for a time before the cluster existed. For any other path, the servers
+    // would answer only "not found".
     match client.at(moment).stat("/").await {
         Ok(_) | Err(Error::Denied(_)) => Ok(moment),
         Err(error) => Err(error.into()),

@@ -1,4 +1,4 @@
-//! Options and values that several commands have.
+//! Options and value parsers that several commands share.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(crate) fn server_name(text: &str) -> Result<String, String> {
 /// The option `--bwlimit`.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct Bandwidth {
-    /// The most bytes of content in a second, such as 500K or 10M; 0: no limit
+    /// Limit the transfer to this many bytes per second, such as 500K or 10M. 0 means no limit
     #[arg(long, value_name = "RATE", value_parser = bandwidth)]
     bwlimit: Option<u64>,
 }
@@ -57,7 +57,7 @@ fn bandwidth(text: &str) -> Result<u64, String> {
 /// The number of concurrent block transfers.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct Blocks {
-    /// Maximum number of blocks in transfer at once (fewer for blocks larger than 32 MiB)
+    /// Maximum number of blocks to transfer in parallel (fewer if blocks are larger than 32 MiB)
     #[arg(short, long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
     #[command(flatten)]

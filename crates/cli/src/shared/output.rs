@@ -19,7 +19,7 @@ pub struct Output {
     sink: Arc<Mutex<Sink>>,
 }
 
-/// What is printed, and how.
+/// The global options that control the output.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct Style {
     /// Print one JSON document instead of text
@@ -36,7 +36,8 @@ pub(crate) struct Style {
 }
 
 impl Style {
-    /// A time in a line of text: in the local zone on a terminal. It is one word, which `--at` takes.
+    /// Formats a time for output: in the local zone for text on a terminal, and in UTC otherwise. The result contains
+    /// no spaces, and is valid input for `--at`.
     pub(crate) fn time(self, unix_ms: i64) -> String {
         match DateTime::from_timestamp_millis(unix_ms).filter(|_| self.is_terminal && !self.json) {
             Some(time) => time
@@ -83,14 +84,14 @@ impl Output {
         }
     }
 
-    /// The same for what a command has done: the line is a summary.
+    /// Reports a completed action: prints `document` with `--json`, and otherwise `line`, unless `--quiet` is set.
     pub(crate) fn done(&mut self, document: &Value, line: impl AsRef<str>) {
         if self.json() || !self.style.quiet {
             self.result(document, line);
         }
     }
 
-    /// Prints the document of a command that has no such text.
+    /// Prints `document` with `--json`, and nothing otherwise.
     pub(crate) fn if_json(&mut self, document: &Value) {
         if self.json() {
             self.document(document);
@@ -113,21 +114,21 @@ impl Output {
         self.style.json
     }
 
-    /// Prints what a command has done, unless it must be quiet.
+    /// Prints a summary line on stdout, unless `--quiet` is set.
     pub(crate) fn summary(&mut self, line: impl AsRef<str>) {
         if !self.style.quiet {
             self.line(line);
         }
     }
 
-    /// A remark that is no error, unless the command must be quiet.
+    /// Prints an informational note on stderr, unless `--quiet` or `--json` is set.
     pub(crate) fn note(&self, note: impl AsRef<str>) {
         if !self.style.quiet {
             self.remark(note);
         }
     }
 
-    /// Where a line for each path goes, if they are wanted.
+    /// Returns the writer for the per-path lines of `--verbose`, or `None` if those lines are not wanted.
     pub(crate) fn details(&self) -> Option<Raw> {
         (self.style.verbose && !self.style.json).then(|| self.raw())
     }
@@ -170,14 +171,14 @@ impl Output {
     /// Writes the buffered output.
     ///
     /// # Errors
-    /// The first error of any write, except a closed pipe.
+    /// Returns the first error of any earlier write. A closed pipe is not an error.
     pub(crate) fn finish(&mut self) -> io::Result<()> {
         self.write(|sink| sink.flush());
         lock(&self.sink).failure.take().map_or(Ok(()), Err)
     }
 
     fn write(&mut self, write: impl FnOnce(&mut BufWriter<Box<dyn Write + Send>>) -> io::Result<()>) {
-        // `finish` returns the error.
+        // The sink stores the error, and `finish` returns it later.
         let _ = lock(&self.sink).write(write);
     }
 }
@@ -205,11 +206,12 @@ fn lock(sink: &Mutex<Sink>) -> MutexGuard<'_, Sink> {
     sink.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// See [`Output::raw`]. After an error all writes fail; [`Output::finish`] returns the error.
+/// A handle for writing raw bytes to a command's output from any thread. After one write has failed, all later writes
+/// fail, and [`Output::finish`] returns the error.
 pub(crate) struct Raw(Arc<Mutex<Sink>>);
 
 impl Raw {
-    /// Prints a line at once.
+    /// Prints a line and flushes it immediately.
     pub(crate) fn say(&self, line: &str) {
         let _ = lock(&self.0).write(|sink| writeln!(sink, "{}", printable(line)).and_then(|()| sink.flush()));
     }
@@ -230,7 +232,7 @@ pub(crate) fn print_error(message: &str) {
     let _ = writeln!(io::stderr(), "minfs: {message}");
 }
 
-/// A number with the words that fit it: `1 file`, or `2 files`.
+/// Formats a count with the singular or plural noun, such as `1 file` or `2 files`.
 pub(crate) fn counted(number: impl ToString, one: &str, several: &str) -> String {
     let number = number.to_string();
     format!("{number} {}", if number == "1" { one } else { several })
@@ -324,7 +326,8 @@ pub(crate) fn name_of(path: &str) -> &str {
     path.rsplit_once('/').map_or(path, |(_, name)| name)
 }
 
-/// These fields of a struct of the client. The struct may grow, while a document of `--json` stays as it is.
+/// Converts `value` to JSON, keeping only the fields in the space-separated list `names`. This keeps the `--json`
+/// output stable when a struct of the client gains fields.
 pub(crate) fn fields(value: impl Serialize, names: &str) -> Value {
     let mut document = json!(value);
     if let Some(fields) = document.as_object_mut() {
@@ -368,7 +371,7 @@ pub(crate) struct Units {
     #[arg(short = 'h', long = "human-readable")]
     pub(crate) human: bool,
     /// Print help
-    // `-h` has another meaning here, as in coreutils.
+    // Only `--help` prints help here, because `-h` means human-readable, as in coreutils.
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
 }

@@ -1,4 +1,4 @@
-//! Cluster paths, and the forms that people give them.
+//! Validates and normalizes cluster paths as users type them.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -10,7 +10,8 @@ use super::failure::Failure;
 
 const S3_URL: &str = "s3://";
 
-/// What to write for `s3://bucket/key`. It is not taken as it is: it may mean another service, or a gateway with another root.
+/// If `typed` is an `s3://bucket/key` URL, returns a message that suggests the equivalent path. Such a URL is not
+/// converted automatically, because it could refer to another S3 service, or to a gateway with a different root.
 fn s3_hint(typed: &str, prefix: &str) -> Option<String> {
     let rest = typed.strip_prefix(S3_URL)?;
     Some(format!(
@@ -18,7 +19,7 @@ fn s3_hint(typed: &str, prefix: &str) -> Option<String> {
     ))
 }
 
-/// A cluster path, which may begin with `minfs:`.
+/// Removes the optional `minfs:` prefix from a cluster path. Rejects S3 URLs.
 pub(crate) fn cluster_path(typed: &str) -> Result<String, Failure> {
     if let Some(hint) = s3_hint(typed, "") {
         return Err(Error::InvalidArgument(hint).into());
@@ -31,7 +32,7 @@ pub(crate) fn without_prefix(typed: &str) -> &str {
     path.unwrap_or(typed)
 }
 
-/// Checks a path that may be local. A local directory may really be called `s3:`.
+/// Rejects an S3 URL in an argument that may be a local path, unless a local directory named `s3:` really exists.
 pub(crate) fn check_place(place: &OsStr) -> Result<(), Failure> {
     match s3_hint(&place.to_string_lossy(), REMOTE) {
         Some(hint) if !Path::new(S3_URL).exists() => Err(Failure::Usage(hint)),
@@ -42,7 +43,7 @@ pub(crate) fn check_place(place: &OsStr) -> Result<(), Failure> {
 /// The prefix of cluster paths in commands that take local paths too.
 pub(crate) const REMOTE: &str = "minfs:";
 
-/// An absolute path as the target of a change.
+/// Converts an absolute path to the target of a request. Fails for a relative path.
 pub(crate) fn target(path: &str) -> Result<v1::Target, Error> {
     match path.starts_with('/') {
         true => Ok(path.into()),
@@ -50,14 +51,14 @@ pub(crate) fn target(path: &str) -> Result<v1::Target, Error> {
     }
 }
 
-/// A path as the servers understand it.
+/// Validates and normalizes a path by the same rules as the servers.
 pub(crate) fn clean(path: &str) -> Result<String, Error> {
     let clean = minfs_proto::path::CleanPath::parse(path);
     let clean = clean.map_err(|invalid| Error::InvalidArgument(invalid.to_string()))?;
     Ok(clean.as_str().to_owned())
 }
 
-/// `None` for what does not exist.
+/// Converts a "not found" error into `Ok(None)`.
 pub(crate) fn existing(node: Result<Node, Error>) -> Result<Option<Node>, Error> {
     match node {
         Ok(node) => Ok(Some(node)),

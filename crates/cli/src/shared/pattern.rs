@@ -1,4 +1,5 @@
-//! Wildcards: `*`, `?`, `[a-z]`, `[!a-z]`, `[[:digit:]]`, and a backslash before an ordinary character. None matches a slash.
+//! Translates wildcard patterns to regular expressions. Patterns may contain `*`, `?`, `[a-z]`, `[!a-z]`, `[[:digit:]]`
+//! and backslash escapes. These wildcards do not match a slash.
 
 use globset::GlobBuilder;
 use regex::Regex;
@@ -9,7 +10,7 @@ pub(crate) const WILDCARDS: [char; 3] = ['*', '?', '['];
 /// The regular expression for a pattern, without anchors. `**` becomes `double_star`.
 ///
 /// # Errors
-/// The message says what is wrong.
+/// Returns a message for the user if the pattern is invalid.
 pub(crate) fn translate(pattern: &str, double_star: &str) -> Result<String, String> {
     let mut pieces = Vec::new();
     for piece in pieces_of(pattern) {
@@ -22,16 +23,17 @@ pub(crate) fn translate(pattern: &str, double_star: &str) -> Result<String, Stri
     Ok(pieces.join(double_star))
 }
 
-/// The matcher for whole texts.
+/// Compiles `regex` so that it must match the entire text.
 ///
 /// # Errors
-/// The message says what is wrong.
+/// Returns a message for the user if the expression cannot be compiled.
 pub(crate) fn whole(regex: &str) -> Result<Regex, String> {
     Regex::new(&format!("(?s)^(?:{regex})$"))
         .map_err(|_| "the pattern is too long, or matches nothing".to_owned())
 }
 
-/// Cuts a pattern at each `**`, and escapes what only globset gives a meaning: braces, and a backslash at the end.
+/// Splits a pattern at each `**`. Also escapes braces and a trailing backslash, which are special to the globset crate
+/// but literal in MinFS patterns.
 fn pieces_of(mut rest: &str) -> Vec<String> {
     let (mut pieces, mut piece) = (Vec::new(), String::new());
     while let Some(first) = rest.chars().next() {
@@ -57,7 +59,8 @@ fn pieces_of(mut rest: &str) -> Vec<String> {
     pieces
 }
 
-/// The bytes of a set behind its `[`. A `]` at the beginning belongs to the set. `None`: it does not end.
+/// Returns the length in bytes of a character class, given the text after its `[`, or `None` if the class is not
+/// closed. A `]` in the first position is a member of the class.
 fn length_of_set(text: &str) -> Option<usize> {
     let members = text.strip_prefix(['!', '^']).unwrap_or(text);
     let first = members.chars().next()?.len_utf8();

@@ -1,4 +1,4 @@
-//! Profiles: options that are typed once. Each is a YAML file.
+//! Reads profiles: named sets of connection options, each stored in a YAML file.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use super::options::duration;
 /// The profile that is used when no server is named.
 pub(crate) const DEFAULT: &str = "default";
 
-/// Each setting has the name and the form of its option.
+/// A set of connection settings. Each field has the same name and syntax as the corresponding command-line option.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Profile {
@@ -37,7 +37,7 @@ impl Profile {
         self.server.is_some() || self.etcd.is_some()
     }
 
-    /// These settings, completed by `other`.
+    /// Returns these settings, with the missing ones taken from `other`.
     pub(crate) fn or(self, other: Self) -> Self {
         let (server, etcd) = match self.names_servers() {
             true => (self.server, self.etcd),
@@ -61,7 +61,7 @@ impl Profile {
             .flatten()
     }
 
-    /// The text of its file.
+    /// Returns the profile as the YAML text for its file.
     pub(crate) fn text(&self) -> Result<String, Failure> {
         let settings = serde_json::to_value(self).map_err(|error| Failure::Usage(error.to_string()))?;
         let settings = settings.as_object().into_iter().flatten();
@@ -69,7 +69,7 @@ impl Profile {
         Ok(set.map(|(name, value)| format!("{name}: {value}\n")).collect())
     }
 
-    /// `None`: there is no such file.
+    /// Reads a profile from a file. Returns `None` if the file does not exist.
     pub(crate) fn read(path: &Path) -> Result<Option<Self>, Failure> {
         let text = match text_file::read(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -85,7 +85,8 @@ impl Profile {
         if let Some(Err(why)) = profile.timeout.as_deref().map(duration) {
             return Err(failed(document.with_line("timeout", &format!("timeout {why}"))));
         }
-        // A profile works from every directory, and moves with the files beside it.
+        // Resolve relative paths against the profile's own directory. The profile then works from any working
+        // directory, and can be moved together with its files.
         let dir = path.parent().unwrap_or(path);
         profile.paths().for_each(|it| *it = dir.join(home::expand(&it)));
         Ok(Some(profile))
@@ -102,12 +103,12 @@ pub(crate) fn file_of(name: &str, environment: &Environment) -> Result<PathBuf, 
     Ok(directory(environment)?.join(format!("{name}.yaml")))
 }
 
-/// Where `minfs connect` keeps the CA and the token of the profile in this file.
+/// Returns the directory in which `minfs connect` stores the CA certificate and the token for the profile `file`.
 pub(crate) fn secrets_of(file: &Path) -> PathBuf {
     file.with_extension("d")
 }
 
-/// The profile of this name, or in this file.
+/// Reads the profile that `name` selects, which is either a profile name or the path of a file.
 pub(crate) fn read(name: &str, environment: &Environment) -> Result<Profile, Failure> {
     let path = match name.contains('/') || name.ends_with(".yaml") {
         true => home::expand(name),
@@ -123,7 +124,7 @@ pub(crate) fn read(name: &str, environment: &Environment) -> Result<Profile, Fai
 
 /// The profile `default`, or an empty one.
 pub(crate) fn read_default(environment: &Environment) -> Result<Profile, Failure> {
-    // A service may have no access to its home directory.
+    // `exists` is also false if access is denied. That is intended: a service may have no access to its home directory.
     match file_of(DEFAULT, environment).ok().filter(|path| path.exists()) {
         Some(path) => Ok(Profile::read(&path)?.unwrap_or_default()),
         None => Ok(Profile::default()),

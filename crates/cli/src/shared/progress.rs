@@ -59,7 +59,7 @@ impl Progress {
         tokio::task::spawn_blocking(move || {
             let mut directories = vec![root];
             while let Some(directory) = directories.pop() {
-                // The copy reports directories that cannot be read.
+                // Ignore unreadable directories here; the copy itself reports them.
                 for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
                     match entry.metadata() {
                         _ if bar.is_finished() => return,
@@ -92,7 +92,7 @@ impl Progress {
         }
     }
 
-    /// The same for a pipe: its length is not known before its end.
+    /// Adds `bytes` to both the transferred bytes and the total, because the length of a pipe is not known in advance.
     pub(crate) fn moved_from_pipe(&self, bytes: i64) {
         self.moved(bytes);
         self.bar.set_length(self.bar.position());
@@ -127,8 +127,9 @@ fn write_time_left(state: &ProgressState, out: &mut dyn Write) {
     }
 }
 
-/// The remaining time, if the rest is transferred at the average rate so far. `None` until there is a rate.
-/// (The estimate of `indicatif` weighs the last seconds most: between two blocks it grows to years.)
+/// Estimates the remaining time from the average rate so far. Returns `None` until one block has been transferred. The
+/// estimate of `indicatif` is not used: it weights the last seconds most, so it grows to years in the pause between two
+/// blocks.
 fn time_left(elapsed: Duration, done: u64, total: u64) -> Option<Duration> {
     (done >= MIN_BYTES_FOR_ESTIMATE).then(|| elapsed.mul_f64(total.saturating_sub(done) as f64 / done as f64))
 }

@@ -37,7 +37,8 @@ impl SizeChange {
         })
     }
 
-    /// The new size of a file that has `size` bytes. The servers refuse one that is too large.
+    /// Returns the new size for a file that currently has `size` bytes. The servers check the result against the
+    /// maximum file size.
     pub(crate) fn apply(self, size: u64) -> u64 {
         match self {
             Self::To(bytes) => bytes,
@@ -53,7 +54,7 @@ impl SizeChange {
 
 const FORM: &str = "must be a size such as 4096, 4K, 4KiB or 4KB, with at most one of + - < > / % before it";
 
-/// As in coreutils, a unit alone counts once, and the limit is that of a local file.
+/// Parses a size. As in coreutils, a unit without a number means one unit (`K` is `1K`), and the maximum is `i64::MAX`.
 fn bytes(text: &str) -> Result<u64, String> {
     let once = if text.starts_with(char::is_alphabetic) {
         "1"
@@ -66,7 +67,7 @@ fn bytes(text: &str) -> Result<u64, String> {
     }
 }
 
-/// The value of `fsck --rate`, which may be a unit alone, too.
+/// Parses the value of `fsck --rate`. A unit without a number is accepted, so `M` means `1M`.
 pub(crate) fn rate(text: &str) -> Result<u64, String> {
     parse_rate(text).or_else(|_| bytes(text))
 }

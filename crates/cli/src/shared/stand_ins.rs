@@ -1,6 +1,8 @@
-//! Says on stderr for which files a command got a later version, because the one of the moment was thinned out.
+//! Warns on stderr when a command reads a later version of a file than the user asked for.
 //!
-//! `Session::run` gives every command a client that reports here, so a command need not know about it.
+//! The history drops short-lived versions early ("thinning"), and a read then gets a later version, called a stand-in.
+//! `Session::run` gives every command a client that reports stand-ins to this module, so the commands need no code for
+//! it.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,22 +11,22 @@ use minfs_client::{Client, Moment, Node, Target};
 
 use super::output::{Style, print_error, printable};
 
-/// So many files are named. The others are counted.
+/// The maximum number of files that get their own warning. Any further files are only counted.
 const NAMED: usize = 5;
 
-/// The stand-ins of one command. They are printed when this is dropped: after the progress bar, and also when the command
-/// fails or is interrupted.
+/// Collects the files for which one command got a later version than requested. The warnings are printed on drop, so
+/// they appear after the progress bar, even if the command fails or is interrupted.
 pub(crate) struct StandIns(Arc<Mutex<Seen>>);
 
 #[derive(Default)]
 struct Seen {
-    /// Inode and version. A command may read a file several times.
+    /// The inode and version of each file seen so far, so that a file that is read repeatedly counts only once.
     all: HashSet<(u64, u64)>,
     notes: Vec<String>,
 }
 
 impl StandIns {
-    /// Also returns the client whose reads are observed.
+    /// Returns a new collector, and a copy of `client` that reports substituted versions to it.
     pub(crate) fn of(client: &Client, style: Style) -> (Self, Client) {
         let seen = Arc::new(Mutex::new(Seen::default()));
         let stand_ins = StandIns(seen.clone());

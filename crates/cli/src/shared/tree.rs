@@ -1,11 +1,11 @@
-//! Everything below a directory of the cluster, page by page.
+//! Walks a directory tree in the cluster, one listing page at a time.
 
 use minfs_client::{Client, Error, Kind, Node, Pages};
 
 use super::output::join;
 
-/// A walk through a tree. A directory comes before what is in it. Memory is bounded by the number of directories that
-/// wait, not by the number of files.
+/// A walk through a tree, which returns each directory before its entries. Memory use depends on the number of
+/// directories still to be visited, not on the number of files.
 pub(crate) struct Tree<'a> {
     client: &'a Client,
     waiting: Vec<String>,
@@ -38,7 +38,7 @@ impl<'a> Tree<'a> {
                     self.waiting.extend(below.map(|node| join(directory, &node.name)));
                     return Ok(Some((directory.clone(), nodes)));
                 }
-                // Another client deleted or moved it meanwhile.
+                // "Not found" means that another client has deleted or moved the directory in the meantime, so skip it.
                 Ok(None) | Err(Error::NotFound(_)) => self.current = None,
                 Err(error) => return Err(error),
             }

@@ -46,7 +46,7 @@ where
     };
     while let Some(next) = stack.last_mut() {
         let id = next.id;
-        // The next directory in order always runs, in addition to those that are read ahead.
+        // Always start the directory whose output is due next, even if read-ahead has used up all `jobs`.
         if let Some(directory) = next.directory.take() {
             running.push(started(id, directory));
         }

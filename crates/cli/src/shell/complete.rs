@@ -21,7 +21,7 @@ use super::words::{quoted, split};
 use crate::arguments::Arguments;
 use crate::shared::paths::REMOTE;
 
-/// How long a listing is cached, and its timeout.
+/// How long the listing of a cluster directory is cached for completion.
 const CACHE_TIME: Duration = Duration::from_secs(1);
 const LIST_TIMEOUT: Duration = Duration::from_millis(1500);
 

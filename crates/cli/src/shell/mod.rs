@@ -1,4 +1,4 @@
-//! `shell`: runs many commands over the same connections.
+//! `minfs shell`: runs many commands over the same connections. Begin with `run_lines`.
 //!
 //! [`Arguments`] parses every line, as it does the command line. Only `cd`, `pwd`, `help`, `exit` and `quit`
 //! are built into the shell. Cluster paths can be relative to the current directory.
@@ -254,7 +254,8 @@ async fn run_line(
     Ok(Step::Done(Exit::Ok))
 }
 
-/// Reads the words of a line. To make the parser takes longer than most commands, so it is made once.
+/// Parses the words of one shell line. The parser is built only once, because building it takes longer than most
+/// commands.
 fn parse(words: &[&str]) -> Result<Arguments, clap::Error> {
     static PARSER: LazyLock<Mutex<clap::Command>> = LazyLock::new(|| Mutex::new(Arguments::command()));
     let mut parser = PARSER.lock().unwrap_or_else(PoisonError::into_inner);
