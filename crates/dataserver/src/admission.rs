@@ -1,9 +1,11 @@
-//! Bounds the memory of gRPC calls before their messages are read. It wraps all services of a port.
+//! Limits the memory use of gRPC calls before their messages are read. This layer wraps all services of a port.
 //!
-//! A message begins with its length, and tonic reserves that much at once. So the length is checked and charged here, when it
-//! arrives. The services charge what they need for their answers.
+//! A gRPC message begins with its length, and tonic allocates that much immediately. So the length is checked as soon
+//! as it arrives, and *charged* to (reserved from) the client's memory budget. The services add the memory for their
+//! responses.
 //!
-//! Invariant: a call keeps its [`Charge`] until the last byte of its answer has left, also if the client never reads it.
+//! Invariant: a call keeps its [`Charge`] until the last byte of its response has been sent, even if the client never
+//! reads it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,10 +25,11 @@ use tonic::codegen::http;
 
 use super::shares::{Party, Share, Shares};
 
-/// What every call is charged, in bytes: its headers, its task and its first buffers.
+/// The memory that is reserved for every call's headers, task and initial buffers, in bytes.
 const CALL: usize = 32 << 10;
 
-/// What a stream of reflection is charged: its requests and answers pile up if the client does not read.
+/// The memory that is reserved for a gRPC reflection stream, whose requests and responses pile up if the client does
+/// not read.
 const REFLECTION: usize = 1 << 20;
 
 /// The largest message of `WriteBlock`, in bytes.
@@ -38,10 +41,11 @@ pub(super) const MAX_BATCH: usize = MAX_BYTES + (512 << 10);
 /// The largest message of all other calls. `Blocks.Read` has a ticket for each block.
 pub(super) const MAX_REQUEST: usize = 128 << 10;
 
-/// The slowest client, in bytes per second. A slower one would keep its memory and its temporary file for ever.
+/// The minimum transfer rate of a client, in bytes per second. Without a minimum, a slow client could hold memory and a
+/// temporary file forever.
 pub(super) const MIN_RATE: u32 = 4 << 10;
 
-/// The bytes before a message: a flag, and its length.
+/// The size of the gRPC message prefix, which contains a compression flag and the message's length.
 const PREFIX: usize = 5;
 
 /// The memory that is reserved for one call. It is in the extensions of the request. Clones share it.
@@ -52,12 +56,12 @@ pub(super) struct Charge(Option<Arc<Charged>>);
 struct Charged {
     share: Share,
     largest_message: AtomicUsize,
-    /// The bytes of the request so far.
+    /// The number of request bytes received so far.
     received: AtomicUsize,
 }
 
 impl Charge {
-    /// Begins with this share of the memory.
+    /// Creates a charge whose initial reservation is `share`.
     pub fn new(share: Share) -> Charge {
         Charge(Some(Arc::new(Charged {
             share,
@@ -73,7 +77,7 @@ impl Charge {
     /// Reserves more bytes.
     ///
     /// # Errors
-    /// `RESOURCE_EXHAUSTED`.
+    /// Fails with `RESOURCE_EXHAUSTED` if the client's memory budget is used up.
     pub fn add(&self, bytes: usize) -> Result<(), Status> {
         self.0
             .as_ref()
@@ -86,7 +90,8 @@ impl Charge {
         charged.map_or(0, |charged| charged.largest_message.load(Ordering::Relaxed))
     }
 
-    /// Waits for the next `message` of the request, however large it is. `None`: too little of it has come within `limit`.
+    /// Waits for the next `message` of the request, for as long as data keeps arriving. Returns `None` if the rate
+    /// falls below `MIN_RATE` during a period of `limit`.
     pub async fn message<T>(&self, limit: Duration, message: impl Future<Output = T>) -> Option<T> {
         let received = || {
             self.0
@@ -108,17 +113,17 @@ impl Charge {
         let Some(charged) = &self.0 else { return Ok(()) };
         match length.saturating_sub(charged.largest_message.fetch_max(length, Ordering::Relaxed)) {
             0 => Ok(()),
-            // A buffer that grows doubles.
+            // Reserve twice the amount, because the receive buffer doubles when it grows.
             more => self.add(2 * more),
         }
     }
 }
 
-/// The services of a port, behind these checks.
+/// Wraps the gRPC services of a port with the memory and message size checks.
 pub(super) struct Admission {
     pub routes: Routes,
     pub memory: Shares,
-    /// How long a request without blocks may take to arrive.
+    /// The time limit for receiving a request that contains no block data.
     pub timeout: Duration,
 }
 
@@ -128,7 +133,7 @@ impl Handler for Admission {
         if let Some(caller) = connection.and_then(|connection| connection.caller()).cloned() {
             request.extensions_mut().insert(caller);
         }
-        // The services time the calls with blocks themselves.
+        // Calls that upload blocks get no timeout here, because their services apply their own.
         let (bytes, max_message, timeout) = match request.uri().path() {
             "/dfs_project.DataServerService/WriteBlock" => (CALL, MAX_PIECE, None),
             "/minfs.blocks.Blocks/Write" => (CALL, MAX_BATCH, None),
@@ -155,7 +160,7 @@ impl Handler for Admission {
         Box::pin(async move {
             match tokio::time::timeout(patience, answer).await {
                 Ok(answer) => Ok(answer?.map(|body| Body::new(Answer { body, charge }))),
-                // The status that tonic's client makes when its own timer is first.
+                // Use the same status that tonic's client reports when its own timer fires first.
                 Err(_) => Ok(Status::cancelled("Timeout expired").into_http()),
             }
         })
@@ -170,14 +175,14 @@ struct Messages {
     timeout: Option<Duration>,
     /// Starts when the body has to wait for the first time.
     timer: Option<Pin<Box<Sleep>>>,
-    /// What has arrived of the next message's prefix.
+    /// The part of the next message's prefix that has arrived so far.
     prefix: Vec<u8>,
-    /// The bytes that the present message still lacks.
+    /// The number of bytes of the current message that have not arrived yet.
     left: usize,
 }
 
 impl Messages {
-    /// Checks and charges the messages that begin in `data`.
+    /// Checks the size of each message that begins in `data`, and reserves memory for it.
     fn admit(&mut self, mut data: &[u8]) -> Result<(), Status> {
         if let Some(charged) = &self.charge.0 {
             charged.received.fetch_add(data.len(), Ordering::Relaxed);
@@ -221,7 +226,7 @@ impl HttpBody for Messages {
             (Poll::Pending, Some(timeout)) => {
                 let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
                 ready!(timer.as_mut().poll(cx));
-                // Not `CANCELLED`: tonic takes that for the end of the request.
+                // Do not use `CANCELLED`, which tonic would treat as a normal end of the request.
                 let late = format!("the request was not complete after {timeout:?}");
                 Poll::Ready(Some(Err(Status::deadline_exceeded(late))))
             }
@@ -240,7 +245,8 @@ struct Answer {
     charge: Charge,
 }
 
-/// Bytes of an answer. They wait in the connection's buffers after the body has ended.
+/// Response bytes that keep the call's memory reserved. They can remain in the connection's buffers after the response
+/// body has ended.
 struct Unsent {
     data: Bytes,
     _charge: Charge,

@@ -1,10 +1,39 @@
-//! Serves patched and erasure-coded blocks to clients that know neither extents nor shards, and makes shards for the leader.
+//! Builds blocks that are not stored in one piece: patched blocks and erasure-coded blocks.
 //!
-//! The assembler shows the reader's ticket to a MetaServer, and gets the extents with tickets of their own. It reads those that
-//! are here from the disk, and the others with the client's reader.
+//! Current clients read the parts of such blocks themselves. Older clients can only ask a DataServer for a whole block,
+//! so `service` assembles it for them here. `orders` also calls this module, to create shards and replicas for the
+//! leader.
 //!
-//! Invariants: nothing is stored. One [`WINDOW`] of a block is assembled at a time. Only requests for shards go to this DataServer,
-//! and those never reach the assembler.
+//! # Patched blocks
+//!
+//! Stored blocks never change. When a program overwrites 4 KiB in the middle of the 4 MiB block A, the mount stores
+//! only those bytes, as a new block B. The MetaServers then record a *patched block* P, which is just a list of
+//! *extents*:
+//!
+//! ```text
+//! P = A[0 .. 1 MiB] + B[0 .. 4 KiB] + A[1 MiB + 4 KiB .. 4 MiB]
+//! ```
+//!
+//! When a client asks for P, the assembler presents the client's ticket to a MetaServer, and receives the extents with
+//! tickets for A and B. It then builds P one [`WINDOW`] at a time. It starts from zeros, copies the extents that are on
+//! the local disk, and fetches the remaining extents from other DataServers. Gaps between extents stay zero.
+//!
+//! # Erasure-coded blocks
+//!
+//! With the scheme `4+2`, a 4 MiB block is split into four data shards of 1 MiB, and two parity shards are computed
+//! from them. The six shards are on six DataServers, and any four of them are enough to recover the block. The client
+//! library contains the codec. The assembler uses it in three cases:
+//!
+//! - A read fetches the data shards, and decodes only if one of them is unavailable.
+//! - A repair recreates a lost shard from four other shards.
+//! - A conversion reads a replicated block once, and sends each shard to its DataServer. The reverse conversion turns
+//!   shards into a replica. Conversions are slowed down while clients are active, but repairs are not.
+//!
+//! # Invariants and cost
+//!
+//! The assembler stores nothing itself, and builds only one window of a read at a time. It never calls itself
+//! recursively: its only requests to this DataServer are for shards, which are read directly from the disk. The cost is
+//! that remote data crosses the network twice on its way to an old client.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -25,19 +54,21 @@ use super::conversion_pace::ConversionPace;
 use super::peers::OwnAddress;
 use super::service::blocking;
 
-/// How many bytes are assembled at a time. An old DataServer sends its whole block for each window.
+/// The number of bytes that are assembled at a time. An old DataServer cannot read ranges, so it sends its whole block
+/// again for each window.
 const WINDOW: u64 = 1 << 20;
 
-/// How many windows of a read are in memory: one is sent, one waits, and the next one is there in pieces and as a whole.
+/// The memory to reserve for one read, in windows. One window is being sent, one is queued, and the next exists both as
+/// separate pieces and assembled.
 const WINDOWS_IN_MEMORY: u64 = 5;
 
-/// How long a reader waits for a MetaServer. That is enough for an election.
+/// How long a read waits for a MetaServer. This is long enough to outlast a leader election.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many windows are fetched from other DataServers at once. The service has charged their memory.
+/// The maximum number of concurrent fetches from other DataServers. The service has already reserved their memory.
 const JOBS: usize = 256;
 
-/// Clones share the connections.
+/// Builds patched and erasure-coded blocks from their parts. Clones share the same connections.
 #[derive(Clone)]
 pub(super) struct Assembler {
     store: BlockStore,
@@ -45,12 +76,13 @@ pub(super) struct Assembler {
     stall_timeout: Duration,
     /// Set when the MetaServers are known.
     files: Arc<OnceLock<Files>>,
-    /// The bytes of the blocks that are rebuilt at once. Each is in memory up to three times.
+    /// Limits the total size of the blocks that are rebuilt concurrently, with one permit per byte. Each rebuild uses
+    /// up to three times the block's size in memory.
     rebuilding: Arc<Semaphore>,
     pub pace: ConversionPace,
 }
 
-/// A block that is not on this disk, and that a reader may read.
+/// A block that is not on this disk, whose parts have been located for an authorized reader.
 pub(super) struct Assembled {
     assembler: Assembler,
     ticket: Bytes,
@@ -69,14 +101,15 @@ impl Assembler {
         }
     }
 
-    /// From now on it asks the MetaServers of `client`.
+    /// Sets the client through which blocks are located on the MetaServers.
     pub fn connect(&self, client: &Client) {
         let options = TransferOptions {
             jobs: JOBS,
             stall: self.stall_timeout,
             ..TransferOptions::default()
         };
-        // The reader may have the number from a MetaServer that is ahead of this one.
+        // Use linearizable reads, because the reader may have got the block's number from a MetaServer that is ahead of
+        // the one that answers us.
         let client = client.with_timeout(LOCATE_TIMEOUT).linearizable();
         self.files.get_or_init(|| Files::new(client, options));
     }
@@ -86,10 +119,11 @@ impl Assembler {
         files.ok_or_else(|| Status::unavailable("this DataServer knows no MetaServer yet"))
     }
 
-    /// Asks for the extents or the shards of a block.
+    /// Asks a MetaServer for the extents or the shards of a block.
     ///
     /// # Errors
-    /// `NOT_FOUND`: no file has it. `PERMISSION_DENIED`: the ticket is not for it. `UNAVAILABLE`.
+    /// Fails with `NOT_FOUND` if no file uses the block, with `PERMISSION_DENIED` if the ticket is not valid for it,
+    /// and with `UNAVAILABLE` if no MetaServer answers.
     pub async fn locate(&self, id: BlockId, ticket: Bytes) -> Result<Assembled, Status> {
         match self.files()?.client().locate_patched(id.0, ticket.clone()).await {
             Ok(block) => Ok(Assembled {
@@ -105,11 +139,12 @@ impl Assembler {
         }
     }
 
-    /// The bytes `window` of a block.
+    /// Assembles the byte range `window` of a block.
     async fn assemble(&self, block: &Block, window: Range<u64>) -> Result<Bytes, Status> {
         if !BlockId(block.id).is_patched() {
             let mut block = block.clone();
-            // Those of a coded block are assemblers, which would pass the request around.
+            // The `locations` of an erasure-coded block are DataServers that would assemble it in turn. Remove them,
+            // and our own address, to prevent a loop of requests.
             block
                 .locations
                 .retain(|addr| block.shards.is_none() && !self.own_address.is_own(addr));
@@ -149,7 +184,8 @@ impl Assembler {
 }
 
 impl Assembled {
-    /// How long the making of the shard or replica `number` must wait. A repair never waits, but a change of the block's form may.
+    /// Returns how long to wait before creating the shard or replica `number`. A repair never waits. A conversion
+    /// between replicas and shards, or between schemes, is rate-limited.
     pub fn delay_of(&self, number: BlockId) -> Duration {
         let present = self.block.shards.as_ref().map(|shards| shards.scheme);
         match present.and_then(Scheme::from_number) == number.shard().map(|shard| shard.scheme) {
@@ -158,7 +194,8 @@ impl Assembled {
         }
     }
 
-    /// Makes the shard or the replica `number` of what other DataServers have.
+    /// Computes the content of the shard or replica `number` from the block's existing replicas or shards. Also sends
+    /// the shards in `others` to their DataServers.
     pub async fn rebuild(self, number: BlockId, others: Vec<Delivery>) -> Result<Bytes, Status> {
         let Assembled { assembler, block, .. } = self;
         let bytes = block.size.min(MAX_CODED_BYTES) as u32;
@@ -172,7 +209,7 @@ impl Assembled {
         })
     }
 
-    /// In bytes.
+    /// Returns the length of the block in bytes.
     pub fn length(&self) -> u64 {
         self.block.size
     }
@@ -181,22 +218,24 @@ impl Assembled {
         self.block.shards.is_some()
     }
 
-    /// What a read of it may take, in bytes. A coded block may have to be decoded as a whole.
+    /// Returns the memory to reserve for reading this block, in bytes. An erasure-coded block may have to be decoded as
+    /// a whole.
     pub fn memory(&self) -> usize {
         (WINDOWS_IN_MEMORY * self.length().min(WINDOW) + u64::from(self.is_coded()) * self.length()) as usize
             + self.block.extents.iter().map(memory_of).sum::<usize>()
     }
 
-    /// The bytes `window`, which are inside the block.
+    /// Reads the byte range `window`, which must lie inside the block.
     ///
     /// # Errors
-    /// Those of [`Assembler::locate`]. `UNAVAILABLE`: no replica of an extent can be read.
+    /// Fails with `UNAVAILABLE` if no replica of an extent can be read, or with any error of [`Assembler::locate`].
     pub async fn read(&mut self, window: Range<u64>) -> Result<Bytes, Status> {
         let failure = match self.assembler.assemble(&self.block, window.clone()).await {
             Ok(data) => return Ok(data),
             Err(failure) => failure,
         };
-        // The block may be gone, its replicas may have moved, or their tickets may have expired.
+        // Locate the block again and retry once. It may have been deleted, its replicas may have moved, or their
+        // tickets may have expired.
         let now = self
             .assembler
             .locate(BlockId(self.block.id), self.ticket.clone())
@@ -208,7 +247,8 @@ impl Assembled {
         self.assembler.assemble(&self.block, window).await
     }
 
-    /// What the block has of `range`, window by window, in pieces of at most [`CHUNK`] bytes.
+    /// Streams `range`, clipped to the block's length. Each item is one window, split into pieces of at most [`CHUNK`]
+    /// bytes.
     pub fn batches(self, range: Range<u64>) -> BoxStream<'static, Result<Vec<Bytes>, Status>> {
         let end = range.end.min(self.length());
         let batches = stream::try_unfold((self, range.start), move |(mut patched, at)| async move {
@@ -224,7 +264,7 @@ impl Assembled {
     }
 }
 
-/// An extent is in memory with the block, and with the window.
+/// Estimates the memory for an extent's description, which exists once for the block and once for the current window.
 fn memory_of(extent: &Extent) -> usize {
     const DESCRIPTION: usize = 2 << 10;
     DESCRIPTION + extent.stored.as_ref().map_or(0, |stored| stored.content.len())
@@ -242,13 +282,14 @@ fn cut(extent: &Extent, window: &Range<u64>) -> Option<Extent> {
     })
 }
 
-/// Where an extent is in the window that begins at `start`.
+/// Returns the position of `extent` within the window that begins at the block offset `start`.
 fn place_of(extent: &Extent, start: u64) -> Range<usize> {
     let at = (extent.offset - start) as usize;
     at..at + extent.length as usize
 }
 
-/// A window with the bytes that are on this disk, and the extents that it lacks. Blocks the thread.
+/// Fills a window with the extents that are stored on this disk. Returns the window, and the extents that must be
+/// fetched from elsewhere. Blocks the thread.
 fn read_own(
     store: &BlockStore,
     mut extents: Vec<Extent>,
@@ -260,7 +301,7 @@ fn read_own(
     (data, extents)
 }
 
-/// `None`: this DataServer has no good replica.
+/// Copies one extent from the local disk into `into`. Returns `None` if this DataServer has no intact replica.
 fn read_extent(store: &BlockStore, extent: &Extent, mut into: &mut [u8]) -> Option<()> {
     let stored = extent
         .stored

@@ -1,9 +1,11 @@
-//! A blank data directory: one without blocks that no cluster has accepted yet.
+//! Tracks whether the data directory is *blank*: it contains no blocks, and no cluster has accepted it yet.
 //!
-//! It may be the mount point of a disk that is not mounted. Only the leader can tell: it knows the id or the address from
-//! before. So the heartbeats say that the directory is blank, and the leader refuses them until an operator admits it.
+//! A blank directory may really be the mount point of a disk that is not mounted. Only the leader can detect that,
+//! because it already knows the DataServer's id or address. So heartbeats report that the directory is blank, and in
+//! that case the leader rejects them until an operator admits the DataServer.
 //!
-//! Invariant: a blank directory takes no block. Clients may still have allocations for the DataServer that was here.
+//! Invariant: a blank directory accepts no blocks, even though clients may still hold allocations for the DataServer
+//! that ran at this address.
 
 use std::io;
 use std::time::Duration;
@@ -22,7 +24,7 @@ enum State {
     Accepted,
 }
 
-/// Whether the data directory is blank. Clones share that. By default it is not.
+/// A shared flag that tells whether the data directory is blank (empty and not yet accepted). The default is not blank.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Blank(watch::Sender<State>);
 
@@ -38,14 +40,14 @@ impl Blank {
         *self.0.borrow() != State::Accepted
     }
 
-    /// A heartbeat was not accepted.
+    /// Records that the leader did not accept a heartbeat, so that writes stop waiting and fail.
     pub fn refuse(&self) {
         if self.is_blank() {
             self.0.send_replace(State::Waiting);
         }
     }
 
-    /// A heartbeat was accepted, and the directory names its cluster.
+    /// Records that the leader accepted a heartbeat, and that the cluster's id is stored in the directory.
     pub fn accept(&self) {
         self.0.send_replace(State::Accepted);
     }

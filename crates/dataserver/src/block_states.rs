@@ -1,5 +1,5 @@
-//! Asks the MetaServers whether the write of a block has ended. `guard` needs that for clients without a ticket, and for
-//! blocks that may be erasure-coded.
+//! Asks the MetaServers whether a block is still open for writing. The module `guard` needs to know that for clients
+//! without a ticket, and for blocks that may be erasure-coded.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -11,10 +11,10 @@ use minfs_proto::heartbeat::LACKS_SERVED_STATE;
 use minfs_proto::ids::BlockId;
 use tonic::{Code, Status};
 
-/// How long the MetaServers may take to answer. A failover takes less.
+/// How long to wait for the MetaServers. This is longer than a leader failover takes.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Clones share the connection.
+/// Looks up the state of blocks on the MetaServers. Clones share the same connection.
 #[derive(Clone, Default)]
 pub(super) struct BlockStates {
     client: Arc<OnceLock<Client>>,
@@ -23,23 +23,25 @@ pub(super) struct BlockStates {
 }
 
 impl BlockStates {
-    /// From now on it asks the MetaServers of `client`.
+    /// Sets the client through which the MetaServers are queried.
     pub fn connect(&self, client: &Client) {
         self.client
             .get_or_init(|| client.with_timeout(TIMEOUT).linearizable());
     }
 
-    /// The leader says that no block from this number on has been coded.
+    /// Stores the leader's bound: only blocks with numbers below `block` may have been erasure-coded.
     pub fn set_coded_below(&self, block: u64) {
         self.coded_below.store(block, Ordering::Relaxed);
     }
 
-    /// Records whether the last heartbeat has met only MetaServers that run on old data directories.
+    /// Records whether the last heartbeat reached only MetaServers that were started from outdated copies of their data
+    /// directories.
     pub fn set_outdated(&self, is_outdated: bool) {
         self.is_outdated.store(is_outdated, Ordering::Relaxed);
     }
 
-    /// Refuses new blocks while the MetaServers are outdated. They give out the numbers of blocks that exist already.
+    /// Fails while the MetaServers' state is outdated, because they would then allocate block numbers that are already
+    /// in use.
     pub fn check_current(&self) -> Result<(), Status> {
         match self.is_outdated.load(Ordering::Relaxed) {
             true => Err(Status::unavailable(LACKS_SERVED_STATE)),
@@ -47,16 +49,18 @@ impl BlockStates {
         }
     }
 
-    /// Whether a block that is not here may be stored as shards. New blocks never are, so their writes ask nobody.
+    /// Returns whether `block` may exist as shards. This is false for new blocks, so ordinary writes need no request to
+    /// a MetaServer.
     pub fn may_be_coded(&self, block: BlockId) -> bool {
         block.0 < self.coded_below.load(Ordering::Relaxed)
     }
 
-    /// What the cluster has recorded about a block. `None`: no MetaServer has answered.
+    /// Returns the MetaServers' record of a block, or `None` if no MetaServer answered.
     pub async fn of(&self, block: BlockId) -> Option<BlockSize> {
         match self.client.get()?.block_sizes(vec![block.0]).await {
             Ok(mut sizes) => sizes.pop(),
-            // A MetaServer without this call accepts an overwrite in place, so all its blocks count as open.
+            // An old MetaServer that lacks this call allows overwriting in place, so treat every block as open for
+            // writing.
             Err(Error::Server {
                 code: Code::Unimplemented,
                 ..

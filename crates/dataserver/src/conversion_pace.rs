@@ -1,30 +1,33 @@
-//! Spreads the conversions of blocks over time while clients use this DataServer.
+//! Rate-limits the conversion of blocks between replicas and erasure-coded shards while clients are using this
+//! DataServer.
 //!
-//! The leader orders many conversions with one heartbeat. At full speed they take the whole disk and all processors for seconds, and
-//! a small request waits ten times as long as usual.
+//! The leader orders many conversions in one heartbeat response. At full speed, they saturate the disk and all CPUs for
+//! seconds, and small requests take ten times as long as usual.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use minfs_security::link::Movement;
 
-/// Bytes of blocks a second. The leader orders up to 256 MiB at once, and repeats an order after a minute.
+/// The conversion rate, in bytes per second. At this rate, the largest set of orders (256 MiB) finishes before the
+/// leader repeats them after a minute.
 const RATE: f64 = (5 << 20) as f64;
 
-/// Clients count as active for so long after a small request.
+/// Clients count as active for this long after a small request.
 const ACTIVE_FOR: Duration = Duration::from_secs(2);
 
-/// Clones share it.
+/// The rate limiter for erasure coding conversions. Clones share its state.
 #[derive(Clone, Default)]
 pub(super) struct ConversionPace {
-    /// Notes each request for small blocks or a short range. Conversions send hardly any of those themselves.
+    /// Records the time of each request for small blocks or a short range. Such requests indicate client activity,
+    /// because conversions cause hardly any.
     pub small_requests: Movement,
     /// When the next conversion may begin.
     next: Arc<Mutex<Option<Instant>>>,
 }
 
 impl ConversionPace {
-    /// Gives a conversion of `bytes` its place. Returns how long it must wait.
+    /// Reserves a time slot for converting a block of `bytes`, and returns how long to wait for that slot.
     pub fn delay(&self, bytes: u64, now: Instant) -> Duration {
         if self.small_requests.silence() > ACTIVE_FOR {
             return Duration::ZERO;
@@ -33,7 +36,8 @@ impl ConversionPace {
         let begins = next.map_or(now, |next| next.max(now));
         let slot = Duration::from_secs_f64(bytes as f64 / RATE);
         *next = Some(begins + slot);
-        // DataServers of one machine get their orders at the same time, and must not work in step.
+        // Add jitter. The DataServers of one machine receive their orders at the same time, and should not all start
+        // together.
         begins - now + slot.mul_f64(rand::random())
     }
 }

@@ -1,10 +1,12 @@
-//! Tells a DataServer that has moved from a copy of its data directory. Both have the same id.
+//! Distinguishes a DataServer that has moved from a clone of its data directory. Both start with a known id at a new
+//! address.
 //!
-//! `<data dir>/address` has the address of the last start. With another one, a DataServer first asks there who it is. It also asks
-//! where the leader says that its id is in use. The question is a health check, which other servers answer with an error. The
-//! leader asks it, too: on a cloned machine, the host name of the original may lead to the clone itself.
+//! `<data dir>/address` contains the address of the last start. If the address has changed, the DataServer first probes
+//! the old address for a running original. It also probes any address at which the leader reports its id in use. The
+//! probe is a special gRPC health check, to which only the original responds without an error. The leader sends such
+//! probes too, because on a cloned machine the original's host name may resolve to the clone itself.
 //!
-//! Invariant: a DataServer that has met its original sends no further heartbeat, also after a restart.
+//! Invariant: a clone that has found its original never sends another heartbeat, even after a restart.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,16 +27,18 @@ use super::owning_cluster::OwningCluster;
 
 const FILE: &str = "address";
 
-/// How long the former address must stay unused, because the original may be restarting. And the time between two questions.
+/// How long the old address must stay unused before a move is accepted, because the original may just be restarting. It
+/// is probed every `INTERVAL`.
 pub(super) const RESTART_TIME: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Asks whether this DataServer is a copy, and answers its copies.
+/// Checks whether this DataServer is a clone, and answers the probes of its own clones.
 pub(super) struct CopyCheck {
     dir: PathBuf,
     id: String,
     tls: Tls,
-    /// Random. Two names may stand for one address, so a process may ask itself.
+    /// A random id of this process. It lets the process recognize its own probe when two host names lead to the same
+    /// address.
     pub process: u64,
     log: LogThrottle,
 }
@@ -50,7 +54,7 @@ impl CopyCheck {
         }
     }
 
-    /// `None`: the directory is blank.
+    /// Returns the id of the cluster that owns the data directory, or `None` if no cluster has accepted it yet.
     fn cluster(&self) -> Option<String> {
         Some(without_epoch(OwningCluster::open(&self.dir).ok()?.cluster()?).to_owned())
     }
@@ -60,7 +64,8 @@ impl CopyCheck {
         Some(fs::read_to_string(self.dir.join(FILE)).ok()?.trim().to_owned())
     }
 
-    /// Fails if this DataServer is a copy. Call it before it listens. If `addr` is new, the original has `patience` to answer.
+    /// Fails if this DataServer is a clone. Must be called before the server starts listening. If `addr` differs from
+    /// the last address, waits for `patience` in case the original reappears there.
     pub async fn before_start(&self, addr: &str, patience: Duration) -> io::Result<()> {
         copies::check_unmarked(&self.dir)?;
         let Some(former) = self
@@ -89,7 +94,8 @@ impl CopyCheck {
         }
     }
 
-    /// Stores the address of this start. A DataServer also starts on a disk that takes no writes.
+    /// Stores the current address. A failure is only logged, because a DataServer must be able to start on a read-only
+    /// disk.
     pub fn store_address(&self, addr: &str) {
         if self.former_address().as_deref() != Some(addr)
             && let Err(error) = durable::replace_file(&self.dir.join(FILE), format!("{addr}\n").as_bytes())
@@ -98,8 +104,8 @@ impl CopyCheck {
         }
     }
 
-    /// The leader says that the id of the DataServer at `addr` is in use at `holder`. Fails, and marks the directory, if that is
-    /// its original.
+    /// Handles the leader's reply that this DataServer's id is already in use at `holder`. `addr` is our own address.
+    /// If the original runs at `holder`, marks the data directory as a clone and fails.
     pub async fn refused_for(&self, holder: &str, addr: &str) -> io::Result<()> {
         if holder == addr {
             let why = format!(
@@ -111,8 +117,8 @@ impl CopyCheck {
         self.ask(holder, addr).await.map(drop)
     }
 
-    /// Fails, and marks the directory, if the original of the DataServer at `addr` answers at `other`. Returns whether a process
-    /// there is [`Probe::Silent`].
+    /// Probes the address `other`. If this DataServer's original answers, marks the data directory as a clone and
+    /// fails. Otherwise returns whether an unresponsive process is there ([`Probe::Silent`]).
     async fn ask(&self, other: &str, addr: &str) -> io::Result<bool> {
         let (Some(cluster), Ok(endpoint)) = (self.cluster(), minfs_proto::channel::endpoint(other)) else {
             return Ok(false);
@@ -128,7 +134,7 @@ impl CopyCheck {
         }
     }
 
-    /// The answer to a health check of `service`, if a copy of this DataServer asks.
+    /// Returns the response to a health check if `service` encodes a probe from a clone of this DataServer.
     pub fn answer(&self, service: &str) -> Option<tonic::Response<HealthCheckResponse>> {
         let [ORIGINAL, cluster, id, process, addr] = service.splitn(5, ' ').collect::<Vec<_>>()[..] else {
             return None;
@@ -142,7 +148,7 @@ impl CopyCheck {
                 addr.escape_debug().to_string()
             );
         }
-        // Another program may call every service healthy.
+        // Add a marker, because an unrelated program might report every service name as healthy.
         let mut answer = tonic::Response::new(HealthCheckResponse::default());
         answer.metadata_mut().insert(ORIGINAL, 1.into());
         Some(answer)

@@ -1,9 +1,11 @@
-//! Reads of blocks without gRPC: [`minfs_proto::direct_reads`] has the format.
+//! Serves block reads over a simple binary protocol instead of gRPC. [`minfs_proto::direct_reads`] defines the format.
 //!
-//! The kernel moves whole chunks from the file to the socket, so this server does not check them. The reader does. If a
-//! checksum is wrong, the reader asks again through gRPC. Then this server verifies the block, and quarantines it.
+//! The kernel sends whole chunks straight from the file to the socket, so the client verifies their checksums instead
+//! of this server. If a checksum is wrong, the client repeats the read through gRPC. This server then verifies the
+//! block, and quarantines it.
 //!
-//! A short range is read and verified here, because the reader does not get the rest of its chunks.
+//! A short range is verified here, because the client does not receive the whole chunks that the stored checksums
+//! cover.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -32,28 +34,29 @@ use super::shares::{Party, Share};
 /// How long a connection stays open without a request. Clients close theirs earlier.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// Where the data begin in the buffer for the encryption. rustls copies them to the beginning of another buffer. On some AMD
-/// processors, glibc copies slowly if both places have nearly the same position in a page (glibc's bug 30994).
+/// The offset of the data in the buffer that is passed to TLS. rustls copies the data to the start of another buffer.
+/// On some AMD processors, that copy is slow if source and destination have nearly the same offset within a page (glibc
+/// bug 30994).
 const OFFSET: usize = 1024;
 
-/// A direct read counts as a call of this method.
+/// The gRPC method under which direct reads are counted in the metrics.
 const METHOD: &str = "/dfs_project.DataServerService/ReadBlock";
 
-/// Answers direct reads with the limits of the service.
+/// Serves direct reads, under the same resource limits as the gRPC service.
 #[derive(Clone)]
 pub(super) struct DirectReads {
     service: Service,
     calls: Calls,
 }
 
-/// What a client asks for. No range: the whole block.
+/// A read request. If `range` is `None`, the client wants the whole block.
 struct Request {
     id: u64,
     range: Option<Range<u64>>,
     ticket: Vec<u8>,
 }
 
-/// What it gets: `bytes`, and then `chunks`.
+/// A response. `bytes` is sent first, followed by `chunks` from the block's file.
 struct Answer {
     bytes: Vec<u8>,
     chunks: Option<Chunks>,
@@ -102,8 +105,10 @@ impl DirectReads {
         }
     }
 
-    /// The answer to a request that is allowed, and what it takes of the limits. `None`: gRPC says why not, sends the whole
-    /// block from its pack, or assembles a patched one.
+    /// Prepares the response, and returns it with the resource permits to hold while it is sent.
+    ///
+    /// Returns `None` if the client must repeat the read through gRPC. That is the case for any error, for a whole
+    /// block in a pack, and for a patched block.
     async fn answer(&self, caller: &Caller, request: Request) -> Option<(Answer, [Option<Share>; 2])> {
         let (service, party) = (&self.service, || Party::of(Some(caller)));
         let block = service
@@ -113,7 +118,7 @@ impl DirectReads {
         let length = |range: &Range<u64>| range.end.saturating_sub(range.start);
         match request.range {
             Some(range) if length(&range) <= MAX_EXACT => {
-                // It is in memory twice: with its chunks, and as the answer.
+                // Reserve twice the size: the data is in memory once as whole chunks, and once in the response.
                 let memory = service
                     .memory
                     .take(party(), 2 * (length(&range) as usize + CHUNK));
@@ -136,7 +141,7 @@ impl DirectReads {
         blocking(read).await.ok()?
     }
 
-    /// Opens the file of a block, for all its chunks or for those that are `range`.
+    /// Prepares to send a block from its file: either the whole block, or `range`, which must consist of whole chunks.
     async fn chunks(&self, block: BlockId, range: Option<Range<u64>>) -> Option<Answer> {
         let store = self.service.store.clone();
         let reader = blocking(move || store.read(block)).await.ok()?.ok()?;
@@ -154,7 +159,7 @@ impl DirectReads {
     }
 }
 
-/// Waits for the next request. All but its head must come within `limit`.
+/// Waits for the next request. Once its fixed-size header has arrived, the rest must follow within `limit`.
 async fn receive(stream: &mut Stream, limit: Duration) -> io::Result<Request> {
     let mut begun = [0; HEAD];
     timeout(IDLE, stream.read_exact(&mut begun)).await??;
@@ -171,7 +176,8 @@ async fn receive(stream: &mut Stream, limit: Duration) -> io::Result<Request> {
     Ok(Request { id, range, ticket })
 }
 
-/// The whole answer for a short range. `None`: the block is damaged, or does not have all of it.
+/// Builds the complete response for a short range. Returns `None` if the block is damaged or ends before the range
+/// does.
 fn in_memory(mut reader: BlockReader, range: &Range<u64>) -> Option<Answer> {
     let length = range
         .end
@@ -190,12 +196,13 @@ fn in_memory(mut reader: BlockReader, range: &Range<u64>) -> Option<Answer> {
     Some(Answer { bytes, chunks: None })
 }
 
-/// Sends chunks as they are on the disk. Fails if the client takes nothing for `limit`.
+/// Sends chunks with `sendfile`. Fails if the client accepts no data for `limit`.
 async fn send(mut socket: TcpStream, mut chunks: Chunks, limit: Duration) -> io::Result<TcpStream> {
     while !chunks.range.is_empty() {
         timeout(limit, socket.writable()).await??;
         let sent;
-        // On a thread that may wait for the disk. It does not wait for the client.
+        // `sendfile` may wait for the disk, so run it on a blocking thread. The socket is non-blocking, so a slow
+        // client does not hold that thread.
         (sent, socket, chunks) =
             spawn_blocking(move || (send_some(&socket, &mut chunks), socket, chunks)).await?;
         sent?;
@@ -220,14 +227,14 @@ fn send_some(socket: &TcpStream, Chunks { file, range }: &mut Chunks) -> io::Res
     Ok(())
 }
 
-/// The same over TLS, for which the data must be read.
+/// Sends chunks over TLS. Encryption rules out `sendfile`, so the data is read into a buffer.
 async fn encrypt(socket: &mut Stream, Chunks { mut file, range }: Chunks, limit: Duration) -> io::Result<()> {
     let (mut at, mut data) = (range.start, vec![0; OFFSET + CHUNK]);
     while at < range.end {
         let left = usize::try_from(range.end - at).unwrap_or(usize::MAX);
         data.truncate(OFFSET.saturating_add(left));
-        // What the system has in memory is read here, so that this processor's cache has it for the encryption. The rest is
-        // read on a thread that may wait for the disk.
+        // Read cached data on this thread, so that it is in this CPU's cache for the encryption. Data that needs the
+        // disk is read on a blocking thread.
         if !read_cached(&file, &mut data[OFFSET..], at) {
             let read;
             (read, data, file) = spawn_blocking(move || {
@@ -238,7 +245,7 @@ async fn encrypt(socket: &mut Stream, Chunks { mut file, range }: Chunks, limit:
             read?;
         }
         at += (data.len() - OFFSET) as u64;
-        // Each piece that the client takes is progress.
+        // The timeout applies to each piece, so a slow client is fine as long as it makes progress.
         timeout(limit, socket.write_all(&data[OFFSET..])).await??;
     }
     Ok(())

@@ -1,6 +1,8 @@
-//! Takes blocks and shards without gRPC: [`minfs_proto::direct_writes`] has the format.
+//! Receives blocks and shards over a simple binary protocol instead of gRPC. [`minfs_proto::direct_writes`] defines the
+//! format.
 //!
-//! This file only reads requests and writes answers. [`Service::write`] checks, stores and forwards the data, as it does for gRPC.
+//! This file only reads requests and writes responses. [`Service::write`] checks, stores and forwards the data, as it
+//! does for gRPC.
 
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
@@ -27,13 +29,14 @@ use super::upload::{Allowance, Body};
 /// How long a connection stays open without a request. Clients close theirs earlier.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// The time between two signs of progress.
+/// The interval between the progress messages that are sent to the client.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the rest of a refused request is read. If the connection were closed with unread data, the answer could get lost.
+/// How long the rest of a rejected request is read and discarded. Closing a connection with unread data could lose the
+/// error response.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// A direct write counts as a call of this method.
+/// The gRPC method under which direct writes are counted in the metrics.
 const METHOD: &str = "/dfs_project.DataServerService/WriteBlock";
 
 /// Answers the requests of one connection. Ends when the client closes it or sends nothing for [`IDLE`], after a refusal, and
@@ -116,7 +119,7 @@ async fn send(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8], limit: Durat
     timeout(limit, writer.flush()).await?
 }
 
-/// Tells the client whenever bytes have come from it, or have moved on to one of the `replicas`.
+/// Sends progress messages to the client while data is arriving from it or is being forwarded to one of the `replicas`.
 async fn report_progress(
     writer: &mut (impl AsyncWrite + Unpin),
     received: &Movement,
@@ -137,7 +140,7 @@ async fn report_progress(
 /// The data of one request.
 struct Data<'d, R> {
     reader: &'d mut R,
-    /// The bytes that have not come yet. `None`: the request is complete.
+    /// The number of bytes still expected, or `None` once the request is complete.
     left: Option<u64>,
     allowance: Allowance,
     received: &'d Movement,

@@ -1,4 +1,4 @@
-//! The answer to `ReadBlock`: a stream of messages, of which one batch is read ahead. `service` starts it.
+//! Streams the response to `ReadBlock`, reading one batch ahead of the client. The module `service` calls this code.
 
 use std::time::Duration;
 
@@ -26,9 +26,11 @@ enum ReadAhead {
     End,
 }
 
-/// The data of a block as messages. One batch is read ahead. A client that takes no data for `limit` receives
-/// an error, so that it cannot mistake the end of the stream for the end of the block. `offset`: where the range begins, if the
-/// client has asked for one.
+/// Converts a block's data into response messages, reading one batch ahead. `offset` is the start of the requested
+/// range, if the client asked for a range.
+///
+/// A client that accepts no data for `limit` receives an error, so that it cannot mistake the end of the stream for the
+/// end of the block.
 pub(super) fn block_messages(
     batches: Batches,
     mut offset: Option<u64>,

@@ -40,8 +40,8 @@ pub(super) enum CopyError {
     Disk { block: BlockId, source: io::Error },
 }
 
-/// Copies `block` from the DataServer at `source_addr`, which the ticket shows that it may. Does nothing if the block exists here.
-/// `most`: the bytes that it may have.
+/// Copies `block` from the DataServer at `source_addr`, using `ticket` as the authorization to read it. Does nothing if
+/// the block is already stored here. Fails if it is larger than `most` bytes.
 pub(super) async fn copy(
     store: &BlockStore,
     peers: &Peers,

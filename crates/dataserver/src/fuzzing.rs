@@ -1,4 +1,4 @@
-//! The fuzz target of this crate. `minfs::fuzzing` explains it.
+//! Lists the fuzz targets of this crate. `minfs::fuzzing` explains how they are run.
 
 type Target = fn(&[u8]);
 

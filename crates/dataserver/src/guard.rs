@@ -1,16 +1,16 @@
-//! What a client may do with a block. The services ask here before they touch a block. Each refusal is recorded.
+//! Authorizes clients' access to blocks. The services call this module before they touch a block, and each denial goes
+//! to the audit log. A *ticket* is a MetaServer's short-lived permission to read, write or delete one block.
 //!
-//! Invariant: a ticket never changes the content of a block. A ticket to write is still valid when its file is finalized, or when
-//! its user has lost the right. So whoever writes a block again must send the same bytes.
+//! Invariants:
 //!
-//! Invariant: a ticket stores no more than its limit, however often it is used. A block that is here is not stored again, and few
-//! calls write one block at once.
-//!
-//! Invariant: without a ticket, a block gets other bytes only while the MetaServers say that its write is open. Old clients need
-//! that: an allocation that one of them has given up goes to the next one.
-//!
-//! Invariant: no client replaces or deletes a shard, or writes a replica of a coded block. The ticket to read a block reads its
-//! shards. A ticket to write names one shard for each DataServer, and reads that one back.
+//! - A ticket never allows changing a stored block. A write ticket remains valid after its file is finalized or its
+//!   user has lost access, so a repeated write must send identical bytes.
+//! - A ticket never stores more than its size limit, however often it is used. An existing block is not stored again,
+//!   and only a few calls may write the same block concurrently.
+//! - Without a ticket, a block can be overwritten only while the MetaServers report its write as still open. Old
+//!   clients need this, because an allocation that one of them abandons is handed to the next writer.
+//! - No client can replace or delete a shard, or write a replica of an erasure-coded block. A block's read ticket also
+//!   covers its shards. A write ticket covers one shard for each DataServer, and allows reading that shard back.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,7 +31,8 @@ use super::block_store::{BlockReader, BlockStore, CHUNK, ReadError};
 use super::service::{block_id, blocking, read_status};
 use super::surplus::Surplus;
 
-/// The most calls that write the same block at once. A client may try again before its last call has ended here.
+/// The maximum number of concurrent writes of one block. More than one is allowed, because a client may retry before
+/// this server has noticed the end of its previous call.
 pub(super) const MAX_WRITES_OF_A_BLOCK: usize = 4;
 
 /// The number of calls that write each block.
@@ -53,7 +54,7 @@ impl Guard {
     /// Checks that a ticket allows an operation on the block with this number.
     ///
     /// # Errors
-    /// Those of [`TicketKeys::check`]. `INVALID_ARGUMENT`: no block can have this number.
+    /// Fails with `INVALID_ARGUMENT` if `id` is not a valid block number, or with an error of [`TicketKeys::check`].
     pub fn check(
         &self,
         caller: Option<&Caller>,
@@ -91,7 +92,8 @@ impl Guard {
         }
     }
 
-    /// The same for a write. All its data must pass the result before they are stored, and it must be kept until then.
+    /// Checks that a ticket allows writing the block `id`. The caller must pass all data through the returned
+    /// `WriteOnce`, and keep that value until the block is stored.
     pub async fn check_write<'w>(
         &'w self,
         caller: Option<&'w Caller>,
@@ -113,7 +115,7 @@ impl Guard {
         if !block.is_valid() {
             return Err(Status::invalid_argument(format!("not a block id: {block}")));
         }
-        // It is sent to each replica.
+        // Limit the ticket's size, because it is forwarded to every replica.
         if ticket.len() > MAX_TICKET {
             let why = format!(
                 "the ticket has {} bytes, at most {MAX_TICKET} are possible",
@@ -158,8 +160,8 @@ impl Guard {
         })
     }
 
-    /// Checks that this DataServer may connect to `peers` for the caller. Its connections count as those of its owner, so
-    /// another account must not choose where they go.
+    /// Checks that the caller may make this DataServer connect to `peers`. In `minfs server`, outgoing connections
+    /// carry the privileges of the owning account, so other accounts must not choose their destination.
     pub fn check_peers(
         &self,
         caller: Option<&Caller>,
@@ -200,7 +202,7 @@ fn account_of(caller: Option<&Caller>) -> Account {
     caller.map_or(Account::Any, |caller| caller.account)
 }
 
-/// One of the calls that write a block.
+/// A guard that counts one running write of a block.
 struct Claim<'w>(&'w Writing, BlockId);
 
 impl<'w> Claim<'w> {
@@ -225,7 +227,8 @@ impl Drop for Claim<'_> {
     }
 }
 
-/// Compares a write with the limit of its ticket, and with the block that is there already, if there is one.
+/// Checks the data of a write against the ticket's size limit, and against the existing content if the block is already
+/// stored.
 pub(super) struct WriteOnce<'w> {
     guard: &'w Guard,
     caller: Option<&'w Caller>,
@@ -233,26 +236,29 @@ pub(super) struct WriteOnce<'w> {
     pub block: BlockId,
     pub limit: Option<WriteLimit>,
     _claim: Option<Claim<'w>>,
-    /// The block that is here, while all bytes so far are the same.
+    /// A reader of the existing block, as long as all received bytes match it.
     stored: Option<BlockReader>,
-    /// What was read of it and not compared yet.
+    /// Data of the existing block that has been read but not yet compared.
     expected: Bytes,
-    /// The bytes that have arrived.
+    /// The number of bytes received so far.
     length: u64,
 }
 
 impl WriteOnce<'_> {
-    /// Whether the block is here already, with the same bytes so far. It must not be stored again then.
+    /// Returns whether the block already exists and matches the data received so far. In that case it must not be
+    /// stored again.
     pub fn is_stored(&self) -> bool {
         self.stored.is_some()
     }
 
-    /// Whether other bytes may replace the block that is here. [`Self::finish`] decides that.
+    /// Returns whether this caller could be allowed to overwrite the block with different data. [`Self::finish`] makes
+    /// the final decision.
     pub fn may_replace(&self) -> bool {
         !self.guard.needs_ticket(self.caller) && self.block.shard().is_none()
     }
 
-    /// Checks that the block may have `length` bytes. One that is here is compared instead.
+    /// Checks `length` against the ticket's size limit. An existing block is exempt, because its content is compared
+    /// instead.
     pub fn check_length(&self, length: u64) -> Result<(), Status> {
         match self.limit {
             Some(WriteLimit { bytes, .. }) if length > bytes.into() && !self.is_stored() => {
@@ -295,7 +301,8 @@ impl WriteOnce<'_> {
         Ok(())
     }
 
-    /// Checks that the block may end here, and may be stored. `has_checksum`: the client has declared one, so it is no old client.
+    /// Makes the final checks after all data has arrived, before the block is stored. `has_checksum` is true if the
+    /// client declared a checksum, which old clients never do.
     pub async fn finish(&mut self, has_checksum: bool) -> Result<(), Status> {
         if self
             .stored
@@ -321,7 +328,8 @@ impl WriteOnce<'_> {
         Ok(())
     }
 
-    /// Checks that the block is not stored as shards. A ticket to write may outlive the replicas.
+    /// Fails if the block has been erasure-coded. A write ticket can still be valid after the replicas were replaced by
+    /// shards.
     pub async fn check_not_coded(&self) -> Result<(), Status> {
         let (block, states) = (self.block, &self.guard.states);
         if block.shard().is_some() || !states.may_be_coded(block) {
@@ -336,16 +344,19 @@ impl WriteOnce<'_> {
         }
     }
 
-    /// Checks that new bytes change no file. This comes last, because another client may finalize while they arrive.
+    /// Checks that the write cannot change a finalized file. This must be the last check, because another client may
+    /// finalize the file while the data is arriving.
     async fn check_open(&self, has_checksum: bool) -> Result<(), Status> {
         let block = self.block;
-        // Such a client writes its own allocation, delivers inline content, or restores a block from a backup.
+        // A current client that adds a missing block is writing its own allocation, delivering inline content, or
+        // restoring a backup. None of these changes a file.
         if has_checksum && !self.store.has(block) {
             return Ok(());
         }
         let state = self.guard.states.of(block).await.map(|known| known.state());
         match (state, self.store.has(block)) {
-            // Old clients ignore a refusal, so an outage of the MetaServers must not cost them a new block.
+            // Accept a new block even if the MetaServers are unreachable. Old clients ignore errors, so a rejection
+            // would silently lose their data.
             (Some(State::Open), _) | (Some(State::Unused) | None, false) => Ok(()),
             (Some(State::Written | State::Unused), true) => Err(self.refuse("has other content already")),
             (Some(State::Written), false) => Err(self.refuse("is written already")),
@@ -355,15 +366,15 @@ impl WriteOnce<'_> {
         }
     }
 
-    /// The block is about to be stored, with at most `length` bytes. Its file may get fewer. Afterwards would be too late: a client
-    /// can cancel its call while the disk writes.
+    /// Registers the block for a later check that removes any bytes that its file does not use. Must be called before
+    /// the block is stored, because the client can cancel the call during the disk write.
     pub fn will_store(&self, length: u64) {
         if self.limit.is_some() && !self.is_stored() {
             self.guard.surplus.add(self.block, length);
         }
     }
 
-    /// The bytes are not those of the block that is here.
+    /// Handles received data that differs from the existing block.
     fn differs(&mut self) -> Result<(), Status> {
         self.stored = None;
         match self.may_replace() {

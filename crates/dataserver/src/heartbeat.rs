@@ -1,11 +1,32 @@
-//! Sends heartbeats to the leader and passes on its orders.
+//! Sends heartbeats with block reports to the leader, and passes the orders in its responses on to `orders`.
 //!
-//! `DataServer` starts one task. It sends a heartbeat every `heartbeat_interval`, and soon after the list of
-//! blocks has changed ([`HeartbeatSchedule`]). A heartbeat names the changed blocks ([`minfs_proto::reports`]);
-//! a leader of the release 0.4.0 gets all. The client finds the leader, also after a failover. The task continues while no
-//! MetaServer answers.
+//! `DataServer` starts one such task. It sends a heartbeat every `heartbeat_interval`, and soon after any block changes
+//! ([`HeartbeatSchedule`]). The client library finds the leader, also after a failover, and the task keeps trying while
+//! no MetaServer answers.
 //!
-//! Invariant: orders are carried out only if they come from the cluster that the blocks belong to, and not from an old copy of it.
+//! # Incremental block reports
+//!
+//! The leader must know which blocks each DataServer stores. Sending millions of ids every few seconds would be too
+//! expensive. But if only changes were sent, one lost message would leave the leader's list wrong forever. So each
+//! report contains the changed blocks and a *digest* of all blocks ([`minfs_proto::reports`]). The digest is a sum of
+//! per-block hashes, so both sides can update it in constant time.
+//!
+//! For example, the leader knows that this server stores the blocks 1 and 2:
+//!
+//! 1. Block 3 is written, and block 1 is deleted. The next report says "good: 3, gone: 1", with the digest
+//!    `h(2) + h(3)`.
+//! 2. The leader applies the changes to its list, and arrives at the same digest. The DataServer is *in sync*.
+//! 3. After a failover, the new leader has no list, so the digests differ. It requests the full list by setting
+//!    `list_from` in its response.
+//! 4. The DataServer sends one page of the list with each report, along with any new changes, until the digests match.
+//!    Meanwhile the leader counts this server's replicas as neither good nor lost.
+//!
+//! The changes in a failed report are sent again. Any other loss shows up as a wrong digest, and costs one full
+//! listing. Blocks that are queued for deletion are already reported as gone, so the leader never relies on a replica
+//! that is about to disappear. A leader of release 0.4.0 does not support these reports, and always gets the full list.
+//!
+//! Invariant: orders are executed only if they come from the cluster that owns the blocks, and not from an outdated
+//! copy of that cluster.
 
 use std::io;
 use std::sync::Arc;
@@ -35,17 +56,18 @@ use super::rewrite::Rewriter;
 use super::served::Served;
 use super::surplus::Surplus;
 
-/// Limits for one heartbeat with all its attempts, and for one attempt.
+/// The timeouts for one heartbeat including its retries, and for a single attempt.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(6);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Limit for the sign-off at a clean stop.
+/// The timeout for telling the leader that this DataServer is shutting down.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which MetaServers of another cluster are checked again.
 const OTHER_CLUSTER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The longest time between two heartbeats of a blank directory: an operator waits for it after its admission.
+/// The longest heartbeat interval while an empty data directory waits for admission. It is short, so that the
+/// operator's admission takes effect quickly.
 const BLANK_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between two looks at a disk that has not said yet how much space it has.
+/// How often to check for a disk failure while waiting for the free space query.
 const SPACE_TICK: Duration = Duration::from_millis(500);
 
 /// Decides when the next heartbeat is sent.
@@ -57,7 +79,8 @@ pub(super) struct HeartbeatSchedule {
 impl HeartbeatSchedule {
     /// The delay between a change and its report, because more changes often follow at once.
     const SETTLE_TIME: Duration = Duration::from_millis(200);
-    /// The minimum time between two heartbeats, also for more than [`Self::MANY_BLOCKS`] blocks.
+    /// The minimum time between two heartbeats. `MIN_INTERVAL_MANY` applies to full reports of more than
+    /// [`Self::MANY_BLOCKS`] blocks.
     const MIN_INTERVAL: Duration = Duration::from_millis(500);
     const MIN_INTERVAL_MANY: Duration = Duration::from_secs(2);
     const MANY_BLOCKS: usize = 100_000;
@@ -66,8 +89,8 @@ impl HeartbeatSchedule {
         HeartbeatSchedule { interval }
     }
 
-    /// The time of the next heartbeat. `last` is the time of the previous one, `changed` the time of the
-    /// first change since then, `blocks` the number of blocks in a full report, else 0.
+    /// Returns when the next heartbeat is due. `last` is the time of the previous heartbeat, and `changed` is the time
+    /// of the first change since then. `blocks` is the size of the last report if it was a full one, and otherwise 0.
     pub fn next(&self, last: Instant, changed: Option<Instant>, blocks: usize) -> Instant {
         let regular = last + self.interval;
         let gap = match blocks > Self::MANY_BLOCKS {
@@ -81,23 +104,24 @@ impl HeartbeatSchedule {
     }
 }
 
-/// What one report leaves for the next.
+/// The state that is carried from one block report to the next.
 #[derive(Default)]
 struct Reporting {
     sequence: u64,
-    /// The page that the leader has asked for.
+    /// The block id at which the next page of the full list starts, if the leader has requested a page.
     list_from: Option<u64>,
-    /// The leader has asked for the first page, or for the one behind the last.
+    /// Whether the transfer of the full list is advancing, so that the next page should be sent immediately.
     is_listing: bool,
-    /// Copies wait for this DataServer, or its turn to send its list.
+    /// Whether the leader wants another heartbeat soon, because it has more copy orders or has yet to request the full
+    /// list.
     has_more: bool,
-    /// Whether the leader takes only full reports.
+    /// Remembers whether the leader is too old for incremental reports.
     old: OldServers,
-    /// How many blocks the last of those had.
+    /// The number of blocks in the last report, if that was a full report.
     blocks: usize,
 }
 
-/// The name of the leader in [`Reporting::old`].
+/// The key that stands for the leader in [`Reporting::old`].
 const LEADER: &str = "";
 
 /// The heartbeat task.
@@ -105,7 +129,7 @@ pub(super) struct HeartbeatSender {
     pub id: String,
     /// The advertised address, `host:port`.
     pub addr: String,
-    /// The failure domain. Empty: none.
+    /// The zone (failure domain) of this DataServer, or an empty string if it has none.
     pub zone: String,
     pub at_rest: minfs_daemon::at_rest::AtRest,
     pub source: Source,
@@ -113,14 +137,14 @@ pub(super) struct HeartbeatSender {
     pub metaservers: Vec<String>,
     pub blank: Blank,
     pub copies: Arc<CopyCheck>,
-    /// Gets the reason if this DataServer is a copy. The task ends then.
+    /// Receives the explanation if this DataServer turns out to be a clone. The heartbeat task then exits.
     pub is_copy: watch::Sender<Option<String>>,
     pub served: Served,
     pub lineage: Option<Lineage>,
-    /// `minfs server` names its directories itself.
+    /// Whether this DataServer is part of `minfs server`, which reports the paths of its data directories itself.
     pub is_standalone: bool,
     pub tls: Tls,
-    /// The answers to heartbeats have the keys.
+    /// The keys for verifying tickets, which are updated from heartbeat responses.
     pub tickets: TicketKeys,
     pub members: Members,
     pub surplus: Surplus,
@@ -132,7 +156,7 @@ pub(super) struct HeartbeatSender {
     pub owning_cluster: OwningCluster,
     pub schedule: HeartbeatSchedule,
     pub log: minfs_daemon::logging::LogThrottle,
-    /// Publishes why the last heartbeat was not accepted. `None`: it was.
+    /// Publishes why the last heartbeat failed, or `None` if it was accepted.
     pub problem: watch::Sender<Option<String>>,
 }
 
@@ -163,7 +187,8 @@ impl HeartbeatSender {
         sign_off(async { Ok(client) }, self.id, self.addr).await;
     }
 
-    /// Its problems, and its directory while an operator must find that.
+    /// Returns a function that reports this DataServer's problems. If the disk is blank or has failed, the report
+    /// includes the directory's path, so that an operator can find the disk.
     fn condition(&self) -> impl Fn() -> Condition + use<> {
         let (id, at_rest, store) = (self.id.clone(), self.at_rest.clone(), self.store.clone());
         let (blank, is_standalone) = (self.blank.clone(), self.is_standalone);
@@ -178,7 +203,7 @@ impl HeartbeatSender {
         }
     }
 
-    /// Ends only if this DataServer is a copy.
+    /// Sends heartbeats in a loop. Returns only if this DataServer turns out to be a clone.
     async fn send_regularly(&mut self, client: &Client, mut outage: Outage) -> io::Error {
         let (mut changes, mut reporting) = (self.store.changes(), Reporting::default());
         loop {
@@ -271,7 +296,7 @@ impl HeartbeatSender {
         // The client has its own timeout. This one is a safeguard.
         let answer = timeout(HEARTBEAT_TIMEOUT * 3, sent).await;
         let answer = answer.map_err(|_| client::Error::Unavailable("no answer".to_owned()))??;
-        // The position of another cluster must not replace that of this one.
+        // Record the log position only if the response is from our own cluster.
         let is_own = self.owning_cluster.accepts(&answer.cluster_id);
         match is_own && !self.served.advance(&answer.cluster_id, &answer.position) {
             true => Err(client::Error::Denied(LACKS_SERVED_STATE.to_owned())),
@@ -279,7 +304,7 @@ impl HeartbeatSender {
         }
     }
 
-    /// `None`: the leader takes only full reports.
+    /// Sends an incremental block report. Returns `None` if the leader supports only full reports.
     async fn send_changes(
         &self,
         client: &Client,
@@ -304,10 +329,12 @@ impl HeartbeatSender {
             reporting.old.add(LEADER);
             return Ok(None);
         };
-        // A list that must begin again waits, so that a fault makes no busy loop.
+        // Send the next page immediately only if the listing advances. If it restarts, pause first, so that a fault
+        // cannot cause a busy loop.
         reporting.is_listing = answer.list_from > list_from;
         (reporting.list_from, reporting.has_more) = (answer.list_from, answer.has_more);
-        // Before the orders of this answer delete a replica.
+        // Update the bound before the orders in this response delete any replica, so that clients cannot rewrite a
+        // block that was just erasure-coded.
         self.states.set_coded_below(answer.coded_below);
         let malformed = || client::Error::Unavailable("the answer to a heartbeat is malformed".to_owned());
         answer.heartbeat().ok_or_else(malformed).map(Some)
@@ -330,7 +357,7 @@ impl HeartbeatSender {
         client.heartbeat(heartbeat).await
     }
 
-    /// A heartbeat without blocks.
+    /// Builds a heartbeat request without a block report.
     fn heartbeat(&self, space: Space, failure: Option<DiskFailure>) -> HeartbeatRequest {
         HeartbeatRequest {
             data_server_id: self.id.clone(),
@@ -347,7 +374,8 @@ impl HeartbeatSender {
         }
     }
 
-    /// The space on the disk. A disk that fails or hangs must not prevent the heartbeat that says so.
+    /// Returns the disk space, or zero free space if the disk fails. A hanging disk must not block the heartbeat that
+    /// reports its failure.
     async fn space(&self) -> Space {
         let disk = self.store.disk();
         if disk.failure().is_none() {
@@ -399,8 +427,9 @@ impl HeartbeatSender {
         }
     }
 
-    /// See [`OwningCluster::check`]. A directory without blocks has nothing to protect from another cluster. It is that of a new
-    /// site, whose MetaServers were restored from a backup after their first start.
+    /// Checks that the cluster `named` owns this data directory, using [`OwningCluster::check`]. A directory without
+    /// blocks has nothing to protect, so it may switch clusters. That happens at a new site whose MetaServers were
+    /// started once and then restored from a backup.
     fn check_cluster(&mut self, named: &str) -> io::Result<ClusterCheck> {
         if self.store.failure().is_none() && self.store.counts() == (0, 0) {
             self.owning_cluster.leave_for(named);
@@ -408,15 +437,19 @@ impl HeartbeatSender {
         self.owning_cluster.check(named)
     }
 
-    /// Whether the name of `cluster` would be written into a mount point, which would not look blank at the next start.
+    /// Returns whether joining `cluster` would write its id into the bare mount point of an unmounted disk. The mount
+    /// point would then look like a real data directory at the next start.
     fn is_unmounted(&self, cluster: &str) -> bool {
         let disk = self.store.disk();
         let is_new = self.owning_cluster.cluster() != Some(cluster);
         is_new && (disk.failure().is_some_and(|failure| !failure.readable) || disk.is_replaced())
     }
 
-    /// Follows a leader whose epoch began under a wrong clock. It refuses this DataServer, whose epoch has a higher number.
-    /// Returns whether the epoch has changed. It does not while a MetaServer of the present epoch answers.
+    /// Switches to the leader's epoch after the leader has rejected this DataServer for having a higher epoch number.
+    /// That happens if a recovery or restore ran with a wrong clock.
+    ///
+    /// Returns whether the epoch was switched. It is never switched while a MetaServer of the current epoch still
+    /// answers.
     async fn follow_new_epoch(&mut self, client: &Client) -> bool {
         let mut led = None;
         for addr in client.addresses() {
@@ -446,7 +479,8 @@ impl HeartbeatSender {
             }
             return false;
         }
-        // The restored state may have any earlier address of this directory.
+        // Clear the address history, because the restored state may know this DataServer by any of its earlier
+        // addresses.
         if let Some(lineage) = self
             .lineage
             .as_mut()
@@ -472,12 +506,14 @@ impl HeartbeatSender {
     }
 }
 
-/// Whether a heartbeat was refused by MetaServers that run on old data directories.
+/// Returns whether a heartbeat failed because the MetaServers were started from outdated copies of their data
+/// directories.
 fn is_from_outdated_state(error: &client::Error) -> bool {
     error.to_string().contains(LACKS_SERVED_STATE)
 }
 
-/// Tells the leader that the DataServer at `addr` stops. If its id belongs to another address, the leader shows a conflict.
+/// Tells the leader that the DataServer at `addr` is stopping. If the leader knows this id at another address, it
+/// reports a conflict to operators instead.
 pub(super) async fn sign_off(client: impl Future<Output = client::Result<Client>>, id: String, addr: String) {
     let message = HeartbeatRequest {
         data_server_id: id,

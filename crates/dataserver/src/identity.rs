@@ -9,7 +9,8 @@ use std::path::Path;
 use minfs_daemon::durable;
 use minfs_daemon::values::parse_id;
 
-/// The default id of the first release, if `dir` is of that release: it belongs to a cluster, and has no id stored.
+/// Returns the port-based default id that the first release used, if that release created `dir`. Such a directory has a
+/// `cluster` file but no `id` file.
 pub(super) fn of_first_release(dir: &Path, port: u16) -> Option<String> {
     (dir.join("cluster").exists() && !dir.join("id").exists()).then(|| format!("ds-{port}"))
 }
@@ -17,8 +18,7 @@ pub(super) fn of_first_release(dir: &Path, port: u16) -> Option<String> {
 /// Returns the id of the data directory `dir`. `given` is the value of `--id`.
 ///
 /// # Errors
-/// The directory has another id than the given one, the file has no valid id, or an error of the operating
-/// system, with the file name.
+/// Fails if the stored id differs from `given` or is invalid, or with an I/O error that names the file.
 pub(super) fn identity(dir: &Path, given: Option<&str>) -> io::Result<String> {
     let path = dir.join("id");
     let kept = match std::fs::read_to_string(&path) {

@@ -1,7 +1,8 @@
-//! The ports of this DataServer: the limits of their connections, and their services. The first bytes of a connection say
-//! whether it is for gRPC, for direct reads or for direct writes.
+//! Accepts connections on this DataServer's ports, and limits their number. The first bytes of a connection select the
+//! protocol: gRPC, direct reads or direct writes.
 //!
-//! Invariant: after its handshake a connection counts against the memory of its client. Connections alone never take all memory.
+//! Invariant: after its handshake, a connection counts towards its client's memory budget. Connections alone can never
+//! use up all memory.
 
 use std::io;
 use std::net::SocketAddr;
@@ -37,20 +38,20 @@ use super::service::{CLIENT_TIMEOUT_FACTOR, Service};
 use super::shares::Party;
 use super::small_blocks::SmallBlocks;
 
-/// How long a client may take until the server knows who it is, and then until it knows what it wants.
+/// The timeout for the TLS handshake, and again for the first bytes that select the protocol.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many connections may be without a request at once.
+/// The maximum number of connections that have not sent their first request yet.
 const MAX_HANDSHAKES: usize = 1024;
 
-/// What a connection is charged for its buffers, in bytes.
+/// The memory that is reserved for each connection's buffers, in bytes.
 const CONNECTION: usize = 192 << 10;
 
 /// The interval of keep-alive pings. They find clients that disappeared without closing the connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 const LIMITS: ConnectionLimits = ConnectionLimits {
-    // Further calls wait in the client.
+    // The client queues calls beyond this number.
     streams: 1024,
     stream_window: STREAM_WINDOW,
     connection_window: CONNECTION_WINDOW,
@@ -60,7 +61,8 @@ const LIMITS: ConnectionLimits = ConnectionLimits {
     verify_timeout: None,
     excess_timeout: Duration::ZERO,
     response_timeout: Duration::from_secs(30),
-    // `admission` charges them. A reader that stalls loses its call, and not the connection that it shares with others.
+    // Responses need no limit here, because `admission` accounts for their memory. So a stalled reader loses only its
+    // own call, and not the shared connection.
     responses: None,
 };
 
@@ -84,7 +86,7 @@ impl Ports {
         }
     }
 
-    /// Serves until `stop` completes, and then until every call is answered. Direct reads end at once.
+    /// Serves until `stop` completes, and then waits for running calls. Direct reads are aborted immediately.
     pub fn serve(
         &self,
         (name, listener): (&'static str, TcpListener),
@@ -124,8 +126,8 @@ impl Ports {
         Ok(port.serve(Arc::new(protocols), stop))
     }
 
-    /// Serves the old clients of a secured cluster on a port of their own. What they write goes to the ports for old clients of
-    /// the other DataServers.
+    /// Serves the old clients of a secured cluster on a separate port. Their writes are forwarded to the corresponding
+    /// ports of the other DataServers.
     pub async fn serve_old_clients(
         &self,
         service: &Service,
@@ -150,7 +152,7 @@ impl Ports {
     }
 }
 
-/// What a port speaks.
+/// The handlers for the protocols that share one port.
 struct Protocols {
     grpc: Arc<Grpc>,
     direct_reads: DirectReads,

@@ -1,20 +1,28 @@
-//! The DataServer stores blocks on a disk, serves them to clients, and carries out the leader's orders.
+//! The DataServer stores blocks of file content on one disk, and serves them to clients. It reports its blocks to the
+//! leading MetaServer, and executes the leader's *orders* to copy or delete blocks. It identifies blocks by number
+//! only.
 //!
-//! It depends on the client and the protocol, not on the MetaServer. In reading order:
+//! Begin at [`DataServer`], which starts and connects all parts. `src/bin/dataserver.rs` and `minfs server` run it, and
+//! tests run several in one process. The crate depends on the client library and the protocol, but not on the
+//! MetaServer's code.
 //!
-//! 1. [`settings`]: the command line
-//! 2. [`block_store`]: blocks in packs and files, with checksums; the only part that accesses the disk
-//! 3. `members`, `peers`, `liveness`, `pipeline`, `fetch`: writing a block to several DataServers, and copying one from another
-//! 4. `incoming`, `shares`, `admission`, `block_states`, `guard`, `upload`, `download`, `service`, `small_blocks`: the connections, what each client may take, the
-//!    check of tickets, and the gRPC services; `assembler`: patched blocks for clients that know no extents; `local`: for a
-//!    client in the same process
-//! 5. `identity`, `owning_cluster`, `blank`, `copies`, `served`, `meta_servers`, `heartbeat`, `orders`: reports to the leader, and the leader's orders
-//! 6. `registration`: the key in etcd
-//! 7. `scrubber`: finds silent damage; `surplus`: removes bytes that belong to no file
-//! 8. `monitoring`: metrics, and whether this DataServer can serve
+//! The modules, in reading order:
 //!
-//! [`DataServer`] starts and connects these parts. `src/bin/dataserver.rs` runs one; tests run several in one
-//! process.
+//! 1. [`settings`] defines the command line.
+//! 2. [`block_store`] stores blocks with checksums, in packs and in separate files.
+//! 3. `pipeline` writes a block to several DataServers, and `fetch` copies a block from another one. They use
+//!    `members`, `peers` and `liveness`.
+//! 4. `incoming` accepts connections, and `shares` and `admission` limit each client's resources. `guard` and
+//!    `block_states` authorize requests.
+//! 5. `service`, `upload`, `download` and `small_blocks` implement the gRPC services. `direct_reads` and
+//!    `direct_writes` transfer blocks without gRPC, and `local` serves a client in the same process.
+//! 6. `assembler` builds patched and erasure-coded blocks from their parts.
+//! 7. `heartbeat` reports to the leader, and `orders` executes the leader's orders. `meta_servers` remembers the
+//!    MetaServers' addresses, and `registration` announces this server in etcd.
+//! 8. `identity`, `owning_cluster`, `blank`, `copies`, `lineage` and `served` protect against a wrong cluster, an
+//!    unmounted disk, and cloned or outdated data directories.
+//! 9. `scrubber` finds silent corruption, and `surplus` removes bytes that belong to no file.
+//! 10. `monitoring` provides metrics and readiness.
 
 mod admission;
 mod assembler;
@@ -96,18 +104,19 @@ use self::served::Served;
 use self::service::Service;
 pub use self::settings::{Arguments, Settings};
 
-/// How often the DataServer looks for packs with deleted blocks, and how many bytes per second it moves then.
+/// How often the DataServer checks whether a pack should be compacted.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
-/// See [`COMPACTION_INTERVAL`].
+/// The rate limit of compaction, in bytes per second.
 const COMPACTION_RATE: u64 = 32 << 20;
 
-/// The longest time between two probes of the disk. There is one for each heartbeat if these come more often.
+/// The longest interval between two health probes of the disk. If the heartbeat interval is shorter, that is used
+/// instead.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A rescan takes at most one part in [`RESCAN_SHARE`] of the time.
+/// The pause after a rescan is at least this many times the rescan's duration, so rescans take at most 1% of the time.
 const RESCAN_SHARE: u32 = 100;
 
-/// The files beside the blocks whose [checksums](minfs_daemon::checksum) a start verifies.
+/// The metadata files in the data directory whose [checksums](minfs_daemon::checksum) are verified at startup.
 pub const SMALL_FILES: [&str; 5] = ["id", "cluster", "former-epochs", "served", "address"];
 
 /// Why a DataServer did not start.
@@ -133,7 +142,7 @@ pub enum StartError {
     /// The certificates cannot be used.
     #[error("{0} (--security-dir)")]
     Tls(#[from] TlsError),
-    /// The record cannot be opened.
+    /// The audit log cannot be opened.
     #[error("{0} (--record)")]
     Record(#[from] LoggingError),
     /// The gRPC server cannot be created.
@@ -158,12 +167,13 @@ pub struct DataServer {
     stop_reporting: watch::Sender<bool>,
     /// The heartbeat and the registration in etcd. Both sign off at a clean stop.
     reporting: Vec<JoinHandle<()>>,
-    /// Orders, scrubber, rescans, monitoring.
+    /// The background tasks: orders, scrubbing, rescans, compaction and monitoring.
     tasks: JoinSet<()>,
 }
 
 impl DataServer {
-    /// Opens the data directory, listens, and starts to report. It also starts when no MetaServer answers.
+    /// Opens the data directory, starts listening, and begins to send heartbeats. This succeeds even if no MetaServer
+    /// is reachable.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -171,8 +181,10 @@ impl DataServer {
         Box::pin(Self::starting(settings, None, false, None))
     }
 
-    /// The same for `minfs server`, whose MetaServer decides whether the directory is a copy.
-    /// With an `owner`, all accounts but this one and root need tickets.
+    /// Starts a DataServer as part of `minfs server`. It skips the startup check for a cloned data directory, which the
+    /// MetaServer does in that case.
+    ///
+    /// If `owner` is given, all local accounts except the owner and root need tickets to access blocks.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -184,7 +196,8 @@ impl DataServer {
         Box::pin(Self::starting(settings, owner, true, None))
     }
 
-    /// The same for one of several disks. It passes the blocks of every account on to the DataServers at `siblings`.
+    /// Starts the DataServer for one of several disks of `minfs server`, like [`Self::start_for`]. `siblings` contains
+    /// the addresses of the other disks' DataServers. Any account may have its writes forwarded to those addresses.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -196,7 +209,9 @@ impl DataServer {
         Box::pin(Self::starting(settings, owner, true, Some(siblings)))
     }
 
-    /// For [`Client::with_local`](minfs_client::Client::with_local). Whoever has it can read all blocks.
+    /// Returns a handle for in-process access to the blocks, to pass to
+    /// [`Client::with_local`](minfs_client::Client::with_local). It bypasses ticket checks, so its holder can read
+    /// every block.
     pub fn shortcut(&self) -> Arc<dyn minfs_client::LocalDataServer> {
         Arc::new(local::Local {
             address: self.addr.clone(),
@@ -235,7 +250,8 @@ impl DataServer {
         let local_addr = listener.local_addr().map_err(listen_error)?;
         let monitoring = minfs_daemon::monitoring::listen(settings.monitoring_port, local_addr).await?;
         let addr = advertised(&settings, local_addr);
-        // `minfs server` chooses the addresses and the directories of its DataServers itself.
+        // `minfs server` needs no address history, because it assigns the addresses and directories of its DataServers
+        // itself.
         let lineage = (!standalone).then(|| {
             let lineage = lineage::Lineage::open(&settings.data_dir, copy_check.former_address(), &addr);
             copy_check.store_address(&addr);
@@ -253,7 +269,7 @@ impl DataServer {
             advertised: addr.clone(),
             listening: local_addr,
         };
-        // While a cluster is switched over, old clients come without tickets.
+        // While a cluster is being migrated to TLS (optional mode), old clients still connect without tickets.
         let (tickets, members) = match tls.mode() {
             Mode::Required => (TicketKeys::needed(), Members::of_secured_cluster()),
             Mode::Off | Mode::Optional => (TicketKeys::not_needed(), Members::default()),
@@ -262,7 +278,8 @@ impl DataServer {
         let copies = Arc::new(Semaphore::new(settings.max_copies));
         let mut tasks = JoinSet::new();
         let of_orders = tickets.clone();
-        // The orders come from the owner's MetaServer, which may have no secret for tickets.
+        // With an owner, require tickets from clients but not for orders. Orders come from the owner's MetaServer,
+        // which may have no secret to sign tickets with.
         let tickets = match owner {
             Some(_) if !tickets.are_needed() => TicketKeys::needed(),
             Some(_) | None => tickets,
@@ -399,7 +416,7 @@ impl DataServer {
         })
     }
 
-    /// Its id in the cluster.
+    /// Returns the id of this DataServer in the cluster.
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -424,7 +441,8 @@ impl DataServer {
         &self.store
     }
 
-    /// Waits until a disk is mounted on the data directory while that is still blank. A new start then uses the disk.
+    /// Completes if a disk is mounted over the data directory while the directory is still empty and not accepted by a
+    /// cluster. The caller should then restart the DataServer, so that it uses the disk.
     pub fn disk_mounted(&self) -> impl Future<Output = ()> + use<> {
         let (disk, blank) = (self.store.disk().clone(), self.blank.clone());
         async move {
@@ -482,7 +500,7 @@ impl Drop for DataServer {
     }
 }
 
-/// The address that a DataServer on the socket `listening` tells the cluster.
+/// Returns the address that this DataServer advertises to the cluster, given the address that it listens on.
 fn advertised(settings: &Settings, listening: SocketAddr) -> String {
     settings
         .advertise
@@ -495,7 +513,7 @@ fn advertised(settings: &Settings, listening: SocketAddr) -> String {
         })
 }
 
-/// Fails if the data directory is a copy, and lets the leader show that.
+/// Fails if the data directory is a clone of a running DataServer's directory, and reports the conflict to the leader.
 async fn refuse_copy(
     check: &CopyCheck,
     settings: &Settings,
@@ -504,7 +522,8 @@ async fn refuse_copy(
     tls: &Tls,
 ) -> Result<(), StartError> {
     let addr = advertised(settings, settings.listen);
-    // An original without a fixed port does not return to its address.
+    // Without a fixed port, a restarting original would not return to its old address, so there is no point in waiting
+    // for it.
     let has_port = settings.listen.port() != 0;
     let patience = if has_port {
         copies::RESTART_TIME
@@ -512,7 +531,8 @@ async fn refuse_copy(
         Duration::ZERO
     };
     let checked = check.before_start(&addr, patience).await;
-    // With the address of its original, it would sign that one off.
+    // The conflict is reported through a sign-off. Skip that if the clone has the original's address, because the
+    // leader would then consider the original stopped.
     if checked.is_err() && has_port && check.former_address().is_some_and(|former| former != addr) {
         let options = Options {
             tls: tls.clone(),

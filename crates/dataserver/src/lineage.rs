@@ -1,8 +1,9 @@
-//! The addresses at which the cluster may know this data directory, stored in `<data dir>/known-at`.
+//! Tracks the addresses by which the cluster may know this data directory, in `<data dir>/known-at`.
 //!
-//! They are the address of the last accepted heartbeat, and those of later starts. Each heartbeat names them. If the leader has
-//! recorded another address for this id, then another directory has served since, and this one lacks its blocks. So the leader
-//! can refuse a directory that a move has left behind, also while the moved DataServer is off.
+//! The list contains the address of the last accepted heartbeat, and the addresses of all later starts. Each heartbeat
+//! includes the list. If the leader has recorded a different address for this id, then another copy of the directory
+//! has served in the meantime, and this copy lacks its newer blocks. So the leader can reject a directory that was left
+//! behind by a move, even while the moved DataServer is down.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,17 +12,18 @@ use minfs_daemon::durable;
 
 const FILE: &str = "known-at";
 
-/// The most addresses that are kept. The first one is among them.
+/// The maximum length of the list. The oldest address is always kept.
 const MAX_ADDRESSES: usize = 64;
 
 pub(super) struct Lineage {
     path: PathBuf,
-    /// Empty: they are not known.
+    /// The addresses, oldest first. The list is empty if they are unknown.
     pub addresses: Vec<String>,
 }
 
 impl Lineage {
-    /// For a start at `addr`. `former` is the address of the last start, which is all that release 0.5.0 has stored.
+    /// Loads the list, and adds the current address `addr`. `former` is the address of the last start, which is the
+    /// only address that release 0.5.0 stored.
     pub fn open(dir: &Path, former: Option<String>, addr: &str) -> Lineage {
         let path = dir.join(FILE);
         let stored = fs::read_to_string(&path).unwrap_or_default();
@@ -46,12 +48,13 @@ impl Lineage {
         lineage
     }
 
-    /// The leader has accepted a heartbeat from `addr`, so its record has no earlier address.
+    /// Reduces the list to `addr`. The leader has accepted a heartbeat from that address, so the earlier addresses are
+    /// obsolete.
     pub fn accepted_at(&mut self, addr: &str) {
         if self.addresses != [addr] {
             let was_stored = self.addresses.len() > 1;
             self.addresses = vec![addr.to_owned()];
-            // Without the file, the address of the last start counts.
+            // A single address needs no file, because the address of the last start is stored separately.
             if was_stored && let Err(error) = fs::remove_file(&self.path) {
                 log::debug!("{}", durable::with_path(&self.path, &error));
             }

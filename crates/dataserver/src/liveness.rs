@@ -1,10 +1,10 @@
-//! Keeps a destination that hangs from delaying a write: this server's disk, or another DataServer.
+//! Keeps a hanging destination from delaying a write. A destination is either this server's disk or another DataServer.
 //!
-//! The pipeline and the service for small blocks use it. It also answers the health checks of other writers
-//! ([`minfs_client::hangs`]).
+//! The write pipeline and the service for small blocks use this module. It also answers the health checks with which
+//! other writers detect hangs ([`minfs_client::hangs`]).
 //!
-//! Invariant: a destination is left out only if it hangs and [`QUORUM`] others take the block. One that is slow, or that is
-//! needed, has the whole stall timeout.
+//! Invariant: a destination is skipped only if it hangs and [`QUORUM`] other destinations accept the block. A
+//! destination that is merely slow, or that is needed for the quorum, gets the full stall timeout.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use super::block_store::Disk;
 use super::copies::CopyCheck;
 use super::peers::Peers;
 
-/// Knows which destinations hang. They are named by their addresses.
+/// Tracks which write destinations are hanging, by address.
 #[derive(Clone)]
 pub(super) struct Liveness {
     disk: Arc<Disk>,
@@ -54,7 +54,8 @@ impl Liveness {
         }
     }
 
-    /// Whether a block for this server and `others` is not even sent to `addr`, where it would only fill queues.
+    /// Returns whether to skip `addr` from the start when writing a block to this server and `others`. Sending to a
+    /// hanging destination would only fill queues.
     pub fn skips(&self, addr: &str, others: &[String]) -> bool {
         let all = others.iter().map(String::as_str).chain([&*self.own_address]);
         self.is_hanging(addr) && all.filter(|other| !self.is_hanging(other)).count() >= QUORUM
@@ -90,7 +91,8 @@ impl Liveness {
     }
 }
 
-/// The gRPC health service, with the service [`DISK`]. It also answers copies of this DataServer.
+/// The gRPC health service. It reports a stalled disk under the service name [`DISK`], and answers probes from clones
+/// of this DataServer.
 pub(super) struct HealthChecks {
     process: HealthService,
     copies: Option<Arc<CopyCheck>>,

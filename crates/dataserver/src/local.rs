@@ -1,4 +1,4 @@
-//! The shortcut for a client in the same process: `minfs server`.
+//! Gives a client in the same process direct access to the block store, without a socket. `minfs server` uses this.
 
 use std::ops::Range;
 
@@ -34,7 +34,8 @@ impl LocalDataServer for Local {
 
     fn write(&self, block: u64, data: Bytes) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            // The port decides whether a block may be replaced.
+            // Decline existing blocks. The client then uses the network service, which checks whether the block may be
+            // replaced.
             let Some(block) = block_id(block).ok().filter(|block| !self.store.has(*block)) else {
                 return false;
             };

@@ -1,7 +1,9 @@
-//! The addresses of the cluster's DataServers. In a secured cluster, a client can make this server connect to these only.
+//! Tracks the addresses of the cluster's DataServers. In a secured cluster, these are the only addresses that a client
+//! can make this server connect to.
 //!
-//! The heartbeat task asks the leader for them ([`Members::follow`]): regularly, and when a client names an unknown address,
-//! because a DataServer may have joined or moved a moment ago. Addresses are compared as text, so no name of a client is resolved.
+//! The heartbeat task fetches the list from the leader regularly ([`Members::follow`]). It also does so when a client
+//! names an unknown address, because a DataServer may just have joined or moved. Addresses are compared as text, so
+//! host names supplied by clients are never resolved.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -14,18 +16,20 @@ use minfs_security::old_clients::address_for_old_clients;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The longest and the shortest time between two questions. Clients that name unknown addresses cause no more than that.
+/// The longest and the shortest interval between refreshes of the list. The minimum limits the load that clients can
+/// cause by naming unknown addresses.
 const INTERVAL: Duration = Duration::from_secs(30);
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a write waits for the leader's answer.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 
-/// Clones share the addresses. By default every address counts as a member: the cluster is open.
+/// The set of DataServer addresses, shared between clones. The default value is for an unsecured cluster, and contains
+/// every address.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Members {
     shared: Option<Arc<Shared>>,
-    /// Whether the ports for old clients count, too.
+    /// Whether the DataServers' separate ports for old clients also count as member addresses.
     with_old_ports: bool,
 }
 
@@ -38,16 +42,16 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Known {
     addresses: HashSet<String>,
-    /// The ports for old clients, of all addresses.
+    /// The address of each DataServer's port for old clients.
     old_ports: HashSet<String>,
-    /// The same for the old DataServers, which have no such port.
+    /// The entries of `old_ports` to exclude, because they belong to old DataServers, which have no such port.
     missing_ports: Vec<String>,
-    /// When the last question began that has ended.
+    /// The start time of the last completed refresh.
     asked: Option<Instant>,
 }
 
 impl Members {
-    /// Those of a secured cluster. There are none until the leader has answered.
+    /// Creates the set for a secured cluster. It is empty until the leader has answered.
     pub fn of_secured_cluster() -> Members {
         Members {
             shared: Some(Arc::default()),
@@ -55,7 +59,7 @@ impl Members {
         }
     }
 
-    /// The same for the port of old clients.
+    /// Returns a view of this set that also contains the DataServers' ports for old clients.
     pub fn for_old_clients(&self) -> Members {
         Members {
             shared: self.shared.clone(),
@@ -76,7 +80,7 @@ impl Members {
             || self.with_old_ports && known.old_ports.contains(&addr) && !known.missing_ports.contains(&addr)
     }
 
-    /// Waits for a new answer of the leader, unless all `addresses` are known.
+    /// If any of `addresses` is unknown, triggers a refresh from the leader and waits for it.
     pub async fn look_up(&self, addresses: &[impl AsRef<str>]) {
         let is_known = || addresses.iter().all(|addr| self.contains(addr.as_ref()));
         let Some(shared) = self.shared.as_ref().filter(|_| !is_known()) else {
@@ -88,7 +92,7 @@ impl Members {
         drop(timeout(MAX_WAIT, known.wait_for(|known| known.asked >= now)).await);
     }
 
-    /// Records where the DataServers are that know no encryption.
+    /// Records the addresses of the old DataServers, which do not support TLS.
     pub fn set_old_data_servers(&self, addresses: &[String]) {
         if let Some(shared) = &self.shared {
             let ports = addresses.iter().map(|addr| address_for_old_clients(addr));

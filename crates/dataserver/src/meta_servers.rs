@@ -1,9 +1,10 @@
-//! The addresses of the MetaServers, stored in `<data dir>/metaservers`, one per line.
+//! Stores the MetaServers' addresses in `<data dir>/metaservers`, one per line.
 //!
-//! MetaServers are added and removed while a DataServer runs. After a restart, none of those in `--metaserver` may be left.
+//! MetaServers can be added and removed while a DataServer runs. By its next restart, all servers named in
+//! `--metaserver` may be gone.
 //!
-//! Invariant: the stored addresses count only while they include all of `--metaserver`. An operator who names a new address
-//! decides where this DataServer reports, for example after a restore.
+//! Invariant: the stored addresses are used only if they include every address in `--metaserver`. So by naming a new
+//! address, an operator can redirect this DataServer, for example after a restore.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -19,11 +20,11 @@ use super::block_store::BlockStore;
 
 const FILE: &str = "metaservers";
 
-/// The time between two looks at the addresses that the client knows, and the pause after a failure.
+/// How often to check whether the client has learned new addresses, and how long to pause after a failure.
 const INTERVAL: Duration = Duration::from_millis(250);
 const AFTER_FAILURE: Duration = Duration::from_secs(5);
 
-/// The `given` addresses, and then those that were stored in `dir`.
+/// Returns the `given` addresses, followed by the addresses stored in `dir` if those still apply.
 pub(super) fn recall(dir: &Path, given: &[String]) -> Vec<String> {
     // Without the file, the given addresses are all that is known.
     let text = std::fs::read_to_string(dir.join(FILE)).unwrap_or_default();
@@ -44,8 +45,8 @@ fn united(given: &[String], more: impl Iterator<Item = String>) -> Vec<String> {
     all
 }
 
-/// Stores the members whenever the client has learned a new address. `problem` is `None` while the MetaServers accept this
-/// DataServer. Does nothing without `given` addresses: etcd knows the members then.
+/// Stores the MetaServers' addresses whenever the client learns a new one. `problem` is `None` while the MetaServers
+/// accept this DataServer. Does nothing if `given` is empty, because the addresses then come from etcd.
 pub(super) async fn remember(
     client: &Client,
     given: Vec<String>,
@@ -58,7 +59,7 @@ pub(super) async fn remember(
     let mut known = 0;
     loop {
         sleep(INTERVAL).await;
-        // The client's list only grows.
+        // The client's list only grows, so comparing lengths detects new addresses.
         let count = client.addresses().len();
         if count == known || problem.borrow().is_some() || store.disk().failure().is_some() {
             continue;

@@ -1,4 +1,5 @@
-//! What a DataServer shows for monitoring: its metrics, and whether its disk works and the cluster accepts its heartbeats.
+//! Provides a DataServer's metrics and its readiness check. It is ready if its disk works and the cluster accepts its
+//! heartbeats.
 
 use futures::future::BoxFuture;
 use minfs_daemon::calls::Calls;
@@ -12,9 +13,9 @@ use tokio::sync::watch;
 use super::block_store::BlockStore;
 use super::orders::Orders;
 
-/// What the monitoring of a DataServer asks.
+/// The sources of a DataServer's metrics and readiness.
 pub(super) struct Monitor {
-    /// Why the last heartbeat was not accepted. `None`: it was.
+    /// Why the last heartbeat failed, or `None` if it was accepted.
     pub problem: watch::Receiver<Option<String>>,
     pub scrub: watch::Receiver<super::scrubber::Position>,
     pub store: BlockStore,

@@ -1,7 +1,8 @@
-//! POSIX ACLs, as Linux has them in extended attributes: see acl(5). The kernel enforces them, and the mount inherits them.
+//! POSIX ACLs, in the format in which Linux stores them in extended attributes (see acl(5)). The kernel enforces ACLs.
+//! The mount applies a directory's default ACL to new files.
 //!
-//! Invariant: the mode decides the entries of the owner, the mask and the others, whatever is stored. So a `chmod` through any door
-//! changes the ACL, too.
+//! Invariant: the ACL entries for the owner, the mask and "other" are always derived from the file's mode, regardless
+//! of the stored values. So changing the mode through any interface also changes the ACL.
 
 pub(crate) use minfs_client::proto::modes::ACCESS_ACL as ACCESS;
 use minfs_client::{Kind, Node};
@@ -17,16 +18,18 @@ const GROUP: u8 = 0x08;
 const MASK: u8 = 0x10;
 const OTHERS: u8 = 0x20;
 
-/// Entries of eight bytes, little-endian: two for the tag, two for the permissions, and four for the id.
+/// A parsed ACL. Each entry is eight little-endian bytes: two for the tag, two for the permissions, and four for the
+/// user or group id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Acl {
     entries: Vec<[u8; 8]>,
-    /// The entries that the mode shows: those of the owner, of the group class, and of the others.
+    /// The indices of the three entries that correspond to the mode bits: owner, group class and other.
     classes: [usize; 3],
 }
 
 impl Acl {
-    /// `None`: it is no ACL. Other doors can store any bytes under these names.
+    /// Returns `None` if `bytes` is not a valid ACL. That can happen because clients other than mounts can store
+    /// arbitrary bytes in the ACL attributes.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Acl> {
         let (entries, rest) = bytes.strip_prefix(&VERSION)?.as_chunks::<8>();
         let is_known = |entry: &[u8; 8]| {
@@ -56,7 +59,7 @@ impl Acl {
         })
     }
 
-    /// The attribute `name` of `node`, as programs see it.
+    /// Returns the ACL in the extended attribute `name` of `node`. An access ACL is adjusted to match the node's mode.
     pub(crate) fn of(node: &Node, name: &str) -> Option<Acl> {
         let acl = Acl::parse(node.extended.get(name)?)?;
         Some(if name == ACCESS {
@@ -70,14 +73,14 @@ impl Acl {
         [&VERSION, self.entries.as_flattened()].concat()
     }
 
-    /// The nine bits of the mode that goes with it.
+    /// Returns the nine permission bits that correspond to this ACL.
     pub(crate) fn mode(&self) -> u32 {
         self.classes
             .iter()
             .fold(0, |mode, n| mode << 3 | u32::from(self.entries[*n][2]))
     }
 
-    /// Whether it says more than that mode.
+    /// Returns whether the ACL contains entries that the mode bits cannot express.
     pub(crate) fn is_extended(&self) -> bool {
         self.entries.len() > 3
     }
@@ -90,7 +93,8 @@ impl Acl {
     }
 }
 
-/// Gives a new `node` the default ACL of its `directory`. Without one, the `umask` counts.
+/// Applies the default ACL of `directory` to the new `node`. If the directory has no default ACL, applies `umask`
+/// instead.
 pub(crate) fn inherit(node: &mut Node, directory: &Node, umask: u32) {
     match Acl::of(directory, DEFAULT) {
         _ if node.kind() == Kind::Symlink => (),

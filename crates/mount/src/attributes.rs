@@ -1,4 +1,4 @@
-//! Attributes and times: those of the cluster as the kernel's, and back.
+//! Converts attributes and timestamps between the cluster's representation and the kernel's.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -11,7 +11,8 @@ use minfs_client::{Kind, Moment, Node};
 
 pub(crate) const SETGID: u32 = 0o2000;
 
-/// Programs choose their buffers by it. It is the kernel's usual read-ahead.
+/// The `st_blksize` that `stat` reports, from which programs choose their buffer size. It equals the kernel's usual
+/// read-ahead.
 const IO_BYTES: u32 = 128 << 10;
 
 const NS_PER_MS: i128 = 1_000_000;
@@ -35,12 +36,13 @@ pub(crate) fn local_time(time: Time) -> SystemTime {
     time_of(time.ms) + Duration::from_nanos(time.ns.into())
 }
 
-/// Gives `node` the times of a write.
+/// Sets the mtime and ctime of `node`, as a write does.
 pub(crate) fn set_written(node: &mut Node, time: Time) {
     (node.mtime_ms, node.mtime_ns, node.ctime) = (time.ms, time.ns, Some(time));
 }
 
-/// Gives `node` the times and the mode that `patch` gives it.
+/// Applies the side effects of the write `patch` to `node`: new times, no file capabilities, and if requested no setuid
+/// bit.
 pub(crate) fn set_patched(node: &mut Node, patch: &Patch) {
     set_written(node, patch.time);
     node.extended.remove(CAPABILITY);
@@ -49,7 +51,8 @@ pub(crate) fn set_patched(node: &mut Node, patch: &Patch) {
     }
 }
 
-/// Call it before the mtime is set. Without an atime of its own, a node shows that.
+/// Preserves the visible atime. Call this before changing the mtime, because a node without a stored atime reports its
+/// mtime as its atime.
 pub(crate) fn keep_atime(node: &mut Node) {
     node.atime.get_or_insert(Time {
         ms: node.mtime_ms,
@@ -69,7 +72,7 @@ pub(crate) fn file_type(node: &Node) -> FileType {
     }
 }
 
-/// What `stat` shows of `node`, which the kernel knows as `number`.
+/// Converts `node` into the attributes that `stat` reports. `number` is the kernel's inode number.
 pub(crate) fn attr_of(number: u64, node: &Node) -> FileAttr {
     let mtime = local_time(Time {
         ms: node.mtime_ms,
@@ -77,7 +80,8 @@ pub(crate) fn attr_of(number: u64, node: &Node) -> FileAttr {
     });
     let changed = time_of(Moment::of_change(node.version).unix_ms());
     let (size, changed) = match node.kind() {
-        // The size of a directory in the cluster is that of all below it. `du` would count it twice.
+        // The cluster reports a directory's size as the total size of its subtree. With that size, `du` would count the
+        // files twice.
         Kind::Directory => (4096, changed.max(mtime)),
         Kind::Symlink => (unescape(&node.link_to).len() as u64, changed),
         Kind::File => (node.size, changed),

@@ -1,4 +1,4 @@
-//! The one map from errors to the numbers that programs get, and the one place where reads wait for servers.
+//! Maps client errors to errno values, and retries reads while the servers are unavailable.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use minfs_client::files::TransferError;
 
 pub(crate) type Result<T, E = Errno> = std::result::Result<T, E>;
 
-/// The pause before servers are asked again. The client has tried all of them by then.
+/// The delay before a failed read is retried. Each attempt already tries every server.
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
 
-/// The number for `error`. Logs what the number does not explain.
+/// Returns the errno for `error`. Logs a warning if the errno alone would not explain the cause, as with `EIO`.
 pub(crate) fn errno(error: impl Into<TransferError>) -> Errno {
     let error = error.into();
     let errno = error.reason().map_or(Errno::EIO, of_reason);
@@ -38,17 +38,18 @@ fn of_reason(reason: Reason) -> Errno {
         Reason::NoSpace | Reason::AttributesTooLarge | Reason::LimitReached => Errno::ENOSPC,
         Reason::FormatNotRaised => Errno::EROFS,
         Reason::StaleHandle => Errno::ESTALE,
-        // Only an extended attribute is a condition that reaches a program.
+        // The only failed precondition that is passed on to a program is a missing extended attribute.
         Reason::ConditionFailed => Errno::ENODATA,
         Reason::TooManyNames => Errno::EMLINK,
         Reason::NotSupported | Reason::ObjectLocked => Errno::EPERM,
-        // Then `mv` and file managers copy the directory by themselves.
+        // On `EXDEV`, `mv` and file managers fall back to copying the directory.
         Reason::NeedsCopy => Errno::EXDEV,
         _ => Errno::EIO,
     }
 }
 
-/// For a request about an inode. With `ESTALE` the kernel looks the path up again.
+/// Turns `ENOENT` into `ESTALE`, for requests that address an inode instead of a name. `ESTALE` makes the kernel look
+/// the path up again.
 pub(crate) fn gone(errno: Errno) -> Errno {
     match errno {
         Errno::ENOENT => Errno::ESTALE,
@@ -56,7 +57,7 @@ pub(crate) fn gone(errno: Errno) -> Errno {
     }
 }
 
-/// Repeats a read until servers answer it.
+/// Retries `read` until it succeeds or fails with a permanent error.
 pub(crate) async fn patiently<T, E, F>(read: impl Fn() -> F) -> Result<T>
 where
     E: Into<TransferError>,

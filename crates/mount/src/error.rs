@@ -1,28 +1,29 @@
-//! Why a mount does not start, or does not end well.
+//! The error type of this crate.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why a mount does not start, or does not end well. Each message says what to do.
+/// An error from mounting or unmounting. The messages tell the user how to fix the problem.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The kernel's FUSE device is missing, or may not be used.
+    /// `/dev/fuse` is missing, or this process lacks permission to open it.
     #[error(
         "cannot open /dev/fuse: {0}: run `modprobe fuse`, and let this user read and write it; a container needs \
          `--device /dev/fuse --cap-add SYS_ADMIN`"
     )]
     Device(#[source] io::Error),
-    /// The process may not mount, and the program that does so for users is missing.
+    /// The process lacks the privilege to mount, and the helper for unprivileged users, `fusermount3`, is not
+    /// installed.
     #[error("fusermount3 is missing: install the package fuse3, or mount as root")]
     NoFusermount,
-    /// Only root may let other users in.
+    /// `allow_other` was requested, but `/etc/fuse.conf` permits that option only for root.
     #[error("--allow-other needs the line `user_allow_other` in /etc/fuse.conf: add it, or mount as root")]
     AllowOther,
-    /// The mount point is missing, or is no directory.
+    /// The mount point does not exist or is not a directory.
     #[error("the mount point {} is not a directory: create it with `mkdir -p`", .0.display())]
     NoMountPoint(PathBuf),
-    /// A MinFS mount is there, or the remains of a FUSE mount whose process has ended.
+    /// The mount point is occupied by another MinFS mount, or by a stale FUSE mount whose process has exited.
     #[error("{0} is mounted already: run `fusermount3 -u {0}`, or choose another directory")]
     Busy(String),
     /// The path is not a directory in the cluster.
@@ -34,12 +35,12 @@ pub enum Error {
     /// The cluster refused a request or did not answer.
     #[error(transparent)]
     Cluster(#[from] minfs_client::Error),
-    /// The kernel or fusermount3 refused.
+    /// The kernel or `fusermount3` reported an error.
     #[error("{}: {source}", directory.display())]
     Kernel {
         /// The mount point.
         directory: PathBuf,
-        /// Its error.
+        /// The underlying error.
         source: io::Error,
     },
     /// Writes were lost, and no `fsync` has reported that.

@@ -1,8 +1,10 @@
-//! Finds an inode by its number, for the file handles of NFS and of `open_by_handle_at`.
+//! Finds an inode by its number alone, as the file handles of NFS and `open_by_handle_at` require.
 //!
-//! The cluster finds a directory by its inode, but no file. So the mount remembers where it has seen those that the kernel has forgotten.
+//! The cluster can find a directory by its inode number, but for a file it also needs the parent directory and the
+//! name. So when the kernel forgets an inode, the mount remembers its last parent and name.
 //!
-//! Invariant: a number leads only to what this mount has given out, or to a directory below its root. So a guessed handle cannot leave that.
+//! Invariant: a number resolves only to an inode that this mount has given to the kernel, or to a directory below the
+//! mount's root. So a guessed handle cannot escape from the mounted tree.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,10 +20,11 @@ use crate::fs::Fs;
 use crate::inodes::{Address, Place, ROOT};
 use crate::long_names::local_name;
 
-/// So many forgotten inodes are remembered at least, and twice as many at most.
+/// The size of each of the two generations of forgotten inodes. So the mount remembers between this many and twice as
+/// many.
 const REMEMBERED: usize = 100_000;
 
-/// The last places of forgotten inodes.
+/// The last known parent and name of inodes that the kernel has forgotten.
 #[derive(Debug, Default)]
 pub(crate) struct Forgotten {
     newer: HashMap<u64, Place>,
@@ -42,7 +45,7 @@ impl Forgotten {
 }
 
 impl Fs {
-    /// The lookup of `.` in an inode, or of `..` if `wants_parent`.
+    /// Looks up the inode `number` itself (the name `.`), or its parent (`..`) if `wants_parent` is set.
     pub(crate) async fn lookup_by_number(
         self: &Arc<Self>,
         number: u64,
@@ -68,7 +71,8 @@ impl Fs {
                 _ => (),
             }
         }
-        // Another client may have moved it, so the servers tell the way.
+        // Another client may have moved the directory, so ask the servers for each of its ancestors up to the mount's
+        // root.
         let (mut way, mut inode) = (Vec::new(), self.inode_of(number));
         while inode != root.inode {
             if !(1..ID_LIMIT).contains(&inode) || way.len() > MAX_DEPTH as usize {

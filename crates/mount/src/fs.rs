@@ -1,7 +1,7 @@
 //! The state of one mount, which all requests share.
 //!
-//! Invariant: no mutex is held across an `await`. Where two are held, the table of files comes first, then a file, then the small
-//! files or the losses, then the leases or the inodes.
+//! Invariant: none of these mutexes is held across an `await`. To avoid deadlocks, lock them in this order: `files`,
+//! the state of one file, `small_files` or `losses`, and finally `leases` or `inodes`.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,13 +32,13 @@ pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// So many open files are looked at in the background at once.
+/// The maximum number of open files that are polled for changes concurrently.
 const FOLLOWERS: usize = 32;
 
-/// Files and directories share these numbers, because `getattr` may name either.
+/// The next file handle. Files and directories use one counter, because `getattr` can pass a handle of either kind.
 static NEXT_HANDLE: AtomicU64 = AtomicU64::new(1);
 
-/// What programs have open, by the kernel's file handle.
+/// A table of open files or open directories, keyed by the FUSE file handle.
 pub(crate) struct Handles<T> {
     open: Mutex<HashMap<u64, Arc<T>>>,
 }
@@ -72,23 +72,23 @@ impl<T> Handles<T> {
 }
 
 pub(crate) struct Fs {
-    /// At the moment of the mounted tree.
+    /// The client for file content. It reads at the point in time that is mounted.
     pub(crate) transfers: Files,
     /// The path of the mounted directory in the cluster.
     pub(crate) path: String,
-    /// See [`OWN_PAST`](crate::past::OWN_PAST).
+    /// Whether `.past` hides other directories that once had the same path. See [`OWN_PAST`](crate::past::OWN_PAST).
     pub(crate) has_own_past: bool,
     pub(crate) kubelet_limit: Option<KubeletLimit>,
     root: Address,
     pub(crate) sessions: Sessions,
     inodes: Mutex<Inodes>,
     losses: Mutex<Losses>,
-    /// The files that are open or have buffered writes, by the kernel's number.
+    /// The files that are open or have buffered writes, keyed by the kernel's inode number.
     pub(crate) files: Mutex<HashMap<u64, Arc<File>>>,
     pub(crate) open_files: Handles<OpenFile>,
     pub(crate) listings: Handles<Listing>,
     pub(crate) links: Mutex<Links>,
-    /// One permit for each byte.
+    /// This semaphore and the next two are memory budgets, with one permit per byte.
     pub(crate) write_buffer: Arc<Semaphore>,
     pub(crate) read_ahead: Arc<Semaphore>,
     pub(crate) known_bytes: Arc<Semaphore>,
@@ -101,7 +101,7 @@ pub(crate) struct Fs {
 }
 
 impl Fs {
-    /// `root`: the mounted directory.
+    /// Creates the state for a mount of the cluster directory `root`.
     pub(crate) fn new(transfers: Files, options: &Options, root: Address) -> Self {
         let eighth = usize::try_from(options.cache_bytes)
             .unwrap_or(usize::MAX)
@@ -172,17 +172,17 @@ impl Fs {
         what
     }
 
-    /// The place of an inode, then that of its directory, and so on, as far as they are known.
+    /// Returns the parent and name of an inode and of each of its known ancestors, innermost first.
     pub(crate) fn places_up_from(&self, number: u64) -> Vec<Place> {
         let inodes = self.inodes();
         let place_of = |number| inodes.last_place(number);
-        // Renames of other clients can leave a circle here.
+        // Limit the depth, because renames by other clients can leave a cycle in this table.
         std::iter::successors(place_of(number), |place| place_of(place.parent))
             .take(MAX_DEPTH as usize)
             .collect()
     }
 
-    /// The address of what can be changed.
+    /// Returns the address of an inode that may be changed. Fails with `EROFS` for anything in the history.
     pub(crate) fn present(&self, number: u64) -> Result<Address> {
         match self.what(number) {
             What::Real(address) if address.is_present() => Ok(address),
@@ -190,12 +190,13 @@ impl Fs {
         }
     }
 
-    /// The inode that the kernel knows by this number. Of what is in `.past`, it is none.
+    /// Converts the kernel's inode number into the cluster's. For an entry in `.past`, the result matches no real
+    /// inode.
     pub(crate) fn inode_of(&self, number: u64) -> u64 {
         if number == ROOT { self.root.inode } else { number }
     }
 
-    /// The other way round.
+    /// Converts the cluster's inode number into the kernel's.
     pub(crate) fn number_of(&self, inode: u64) -> u64 {
         if inode == self.root.inode { ROOT } else { inode }
     }

@@ -1,9 +1,10 @@
-//! The inodes that the kernel knows, each with the place where it was seen last.
+//! The table of inodes that the kernel knows, each with its last known parent and name.
 //!
-//! The kernel's number of a present file is its inode in the cluster; only the root is 1. All that is below `.past` has a number
-//! from 2^63 on, which no inode has.
+//! The kernel uses the cluster's inode numbers, except that the mount's root is 1. Everything below `.past` gets a
+//! number of 2^63 or more, which no real inode has.
 //!
-//! Invariant: a present directory needs no entry here, because the cluster finds it by its inode alone.
+//! Invariant: a directory outside the history works without an entry in this table, because the cluster can find it by
+//! its inode number alone.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -20,16 +21,17 @@ use crate::exports::Forgotten;
 /// The kernel's number of the mounted directory.
 pub(crate) const ROOT: u64 = 1;
 
-/// Beyond so many entries, the kernel is asked to forget the oldest quarter. By itself it does so only when memory is short.
+/// When the table exceeds this size, the kernel is asked to forget the oldest quarter. On its own, the kernel forgets
+/// inodes only under memory pressure.
 const MAX_INODES: usize = 1 << 16;
 
-/// A name in a directory. `parent` is a number of the kernel.
+/// A name in a directory. `parent` is the kernel's inode number of the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Place {
     pub(crate) parent: u64,
-    /// As the cluster has it.
+    /// The name as it is stored in the cluster: escaped, and shortened if necessary.
     pub(crate) name: Arc<str>,
-    /// The local name, if `name` is shortened.
+    /// The full name that programs see, if `name` had to be shortened.
     pub(crate) whole: Option<Arc<OsStr>>,
 }
 
@@ -37,12 +39,12 @@ pub(crate) struct Place {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tree {
     pub(crate) moment: Moment,
-    /// 0: the mounted tree.
+    /// Distinguishes the trees below `.past`. The mounted tree has the id 0.
     pub(crate) id: u64,
 }
 
 impl Tree {
-    /// The kernel's number of an inode in it.
+    /// Returns the kernel's number for `inode` in this tree.
     pub(crate) fn number(self, inode: u64) -> u64 {
         match self.id {
             0 => inode,
@@ -51,14 +53,14 @@ impl Tree {
     }
 }
 
-/// A number for something that has no inode of its own. It is the same each time.
+/// Derives a synthetic inode number from `key`, for entries in `.past`. The same key always gives the same number.
 pub(crate) fn number_of(key: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
     hasher.finish() | ID_LIMIT
 }
 
-/// Where the cluster has a file, link or directory.
+/// Identifies a file, symbolic link or directory in requests to the cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Address {
     pub(crate) tree: Tree,
@@ -75,7 +77,7 @@ impl Address {
         Self { tree, inode, target }
     }
 
-    /// A name in this directory.
+    /// Returns the request target for the entry `name` in this directory.
     pub(crate) fn child(&self, name: &str) -> Target {
         Target {
             directory: self.inode,
@@ -83,10 +85,10 @@ impl Address {
         }
     }
 
-    /// The address of `node`, which has this name in this directory.
+    /// Returns the address of `node`, which is the entry `name` in this directory.
     pub(crate) fn of_child(&self, name: &str, node: &Node) -> Address {
         let mut address = Address::of_directory(self.tree, node.inode);
-        // A directory of the past may have been renamed since.
+        // A directory in the history is addressed by name, like a file, because it may have been renamed since.
         if node.kind() != Kind::Directory || !self.is_present() {
             address.target = self.child(name);
         }
@@ -118,11 +120,11 @@ pub(crate) enum What {
 pub(crate) struct Inode {
     pub(crate) what: What,
     pub(crate) place: Place,
-    /// As they were seen last.
+    /// The last known attributes.
     pub(crate) attr: FileAttr,
-    /// This mount has removed a name of it.
+    /// Whether this mount has removed one of the inode's names.
     pub(crate) was_removed: bool,
-    /// The version whose pages the kernel may have, while the file is not open.
+    /// For a closed file, the version whose pages may still be in the kernel's page cache.
     pub(crate) pages: Option<u64>,
     lookups: u64,
     used: u64,
@@ -133,7 +135,8 @@ pub(crate) struct Inodes {
     by_number: HashMap<u64, Inode>,
     by_place: HashMap<Place, u64>,
     forgotten: Forgotten,
-    /// See [`Self::expect_forget`].
+    /// For each inode, the number of expected `FORGET` messages that match no counted lookup. See
+    /// [`Self::expect_forget`].
     uncounted: HashMap<u64, u64>,
     clock: u64,
 }
@@ -151,13 +154,13 @@ impl Inodes {
         self.by_place.get(place).copied()
     }
 
-    /// Where an inode was seen last, also if the kernel has forgotten it.
+    /// Returns the last known parent and name of an inode, even if the kernel has forgotten the inode.
     pub(crate) fn last_place(&self, number: u64) -> Option<Place> {
         let known = self.by_number.get(&number).map(|inode| &inode.place);
         known.or_else(|| self.forgotten.get(number)).cloned()
     }
 
-    /// Counts a lookup that the kernel gets.
+    /// Records an inode that is being returned to the kernel, and increments its lookup count.
     pub(crate) fn remember(&mut self, place: Place, what: What, attr: FileAttr) {
         let number = attr.ino.0;
         let (lookups, pages) = self
@@ -177,9 +180,11 @@ impl Inodes {
         self.by_number.insert(number, inode);
     }
 
-    /// The kernel is about to forget a lookup that it has never taken.
+    /// Records that the kernel will send one `FORGET` that must be ignored. That happens for a `READDIRPLUS` entry
+    /// without attributes, for which no lookup was counted.
     pub(crate) fn expect_forget(&mut self, number: u64) {
-        // A program that is killed during a listing leaves some behind. To drop them all costs a lookup after `ESTALE` at worst.
+        // Entries leak when a program is killed during a listing. Clearing the map is safe: at worst the kernel gets
+        // `ESTALE` and repeats a lookup.
         if self.uncounted.len() >= MAX_INODES {
             self.uncounted.clear();
         }
@@ -217,14 +222,14 @@ impl Inodes {
         Some(inode)
     }
 
-    /// The name is gone. Returns what had it.
+    /// Records that the name `place` was removed. Returns the inode that had this name.
     pub(crate) fn unlink(&mut self, place: &Place) -> Option<u64> {
         let number = self.by_place.remove(place)?;
         self.get(number)?.was_removed = true;
         Some(number)
     }
 
-    /// Gives an inode whose name is gone another one. Returns its address.
+    /// Gives a new name to an inode whose old name was removed. Returns the inode's new address.
     pub(crate) fn relink(&mut self, number: u64, place: Place, target: Target) -> Option<Address> {
         let inode = self.by_number.get_mut(&number)?;
         let What::Real(address) = &mut inode.what else {
@@ -238,7 +243,8 @@ impl Inodes {
         Some(address.clone())
     }
 
-    /// The inodes that the kernel should forget. Directories of the mounted tree are dropped here at once.
+    /// Returns the oldest inodes, which the kernel should be asked to forget. Directories of the mounted tree are
+    /// removed from the table immediately.
     pub(crate) fn surplus(&mut self) -> Vec<(u64, Inode)> {
         if self.len() <= MAX_INODES {
             return Vec::new();
@@ -255,7 +261,7 @@ impl Inodes {
             let Some(inode) = self.by_number.get_mut(&number) else {
                 continue;
             };
-            // If it is in use and stays, others are next.
+            // The kernel keeps an inode that is in use. Mark it as recent, so that the next call picks other inodes.
             inode.used = self.clock;
             surplus.push((number, inode.clone()));
             if inode.attr.kind == FileType::Directory && number < ID_LIMIT {

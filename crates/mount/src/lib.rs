@@ -1,24 +1,41 @@
 //! Mounts a MinFS cluster as a POSIX file system, through FUSE.
 //!
+//! The command `minfs mount` calls [`mount`], and keeps the returned [`Mounted`] until the directory is unmounted. To
+//! follow a system call through this crate, begin in `kernel/mod.rs`, which has one method for each FUSE request.
+//!
 //! ```text
 //! kernel → kernel, requests → names, metadata, listing, past, space → Client ┬→ MetaServers
 //!                           → file (buffers, read-ahead, locks) → Session    ┘
 //!                                                               → Files → DataServers
 //! ```
 //!
-//! Names and attributes are cached under leases. Without one, only `write` is buffered.
+//! The mount caches the names and attributes in a directory only while it holds a lease on that directory. Without a
+//! lease, it asks the servers each time, and buffers only the data of `write` calls.
 //!
-//! - `mount_point`: attaches the file system
-//! - `kernel`: translates requests. `requests`, `processes`: run and interrupt them. `notices`: what the kernel is told
-//! - `fs`: the shared state. `inodes`: what the kernel knows. `sessions`: the session and its pins
-//! - `names`, `metadata`, `listing`, `space`: directories, attributes and `statfs`
-//! - `xattrs`, `acl`: extended attributes and ACLs. `exports`: file handles for NFS
-//! - `leases`: their cache, and the changes that return before they are committed
-//! - `long_names`: names that are too long when they are escaped
-//! - `past`: the directory `.past`
-//! - `file`: open files. `losses`: lost writes, until `fsync` reports them
-//! - `attributes`, `owners`, `errno`: the cluster's attributes and errors as the kernel's
-//! - `metrics`, `error`
+//! # Terms
+//!
+//! - The *session* is the MetaServers' record of this mount. It holds the mount's locks, leases and pins. A *pin* keeps
+//!   an open file alive after its last name is deleted.
+//! - A `number` is the inode number that the kernel uses, and an `inode` is the one that the cluster uses. The two
+//!   differ only for the mount's root and inside `.past`.
+//! - A `Node` contains the attributes of a file, directory or symbolic link, in the cluster's form.
+//! - A *notice* is a FUSE notification: a message to the kernel that is not a reply to a request.
+//!
+//! # Modules
+//!
+//! - `mount_point` attaches the file system to a directory.
+//! - `kernel` translates FUSE requests. `requests` and `processes` run and interrupt them, and `notices` sends
+//!   notifications.
+//! - `fs` holds the shared state, `inodes` tracks the inodes that the kernel knows, and `sessions` maintains the
+//!   session and its pins.
+//! - `names`, `metadata`, `listing` and `space` implement operations on names, attributes, listings and `statfs`.
+//! - `xattrs` and `acl` implement extended attributes and ACLs. `exports` resolves NFS file handles.
+//! - `leases` holds the metadata cache, and queues the changes that return to the program before they are committed.
+//! - `long_names` shortens names that exceed the cluster's limit once they are escaped.
+//! - `past` serves the history through the virtual directory `.past`.
+//! - `file` implements open files. `losses` remembers lost writes until `fsync` reports them.
+//! - `attributes`, `owners` and `errno` convert the cluster's attributes and errors for the kernel.
+//! - `metrics` and `error` define the metrics and the public error type.
 
 mod acl;
 mod attributes;
@@ -67,32 +84,39 @@ use self::mount_point::refused;
 pub use self::mount_point::{Existing, Stored, run_child_if_called};
 use self::requests::Requests;
 
-/// How often old writes are committed, and surplus inodes dropped.
+/// The interval of the background tasks that commit old buffered writes and evict surplus inodes.
 const TICK: Duration = Duration::from_millis(100);
 
-/// How long the end of a mount waits for the servers to close its session. They end a silent one by themselves.
+/// How long an unmount waits for the servers to close the session. Giving up is safe, because the servers expire a
+/// session that is not renewed.
 const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
-/// What is mounted, and how. The moment is that of the client: a mount of the past is read-only.
+/// The options of [`mount`]. The client that is passed to `mount` determines which point in time is shown. A mount of a
+/// past moment is always read-only.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The directory in the cluster. Default: `/`.
     pub path: String,
     /// Refuse all changes. Default: false.
     pub read_only: bool,
-    /// Let other users than the mounting one in. Default: false.
+    /// Allow access by users other than the one who mounted the file system. Default: false.
     pub allow_other: bool,
-    /// The most memory for read-ahead, in bytes. Default: 128 MiB.
+    /// The memory limit for read-ahead and other cached file content, in bytes. Default: 128 MiB.
     pub cache_bytes: u64,
     /// Cache names and attributes. Default: true.
     pub read_leases: bool,
-    /// Let changes return before they are committed. That needs read leases. Default: true.
+    /// Let small changes return to the program before the servers have committed them. Requires `read_leases`. Default:
+    /// true.
     pub write_leases: bool,
-    /// For the kernel: `dev`, `nodev`, `suid`, `nosuid`, `exec`, `noexec`, `sync`, `async`, `dirsync`, `noatime`, `nodiratime`,
-    /// `relatime`. Default: none, which means `nodev` and `nosuid`.
-    /// With `map_root`, what root owns is shown as the mounting user's.
-    /// With `own_past`, `.past` shows no other directory that had the same path.
-    /// With `for_kubelet`, `stat` and `statfs` outside containers fail with `EHOSTDOWN` after 5 s without an answer.
+    /// Mount flags, as for `mount -o`. Default: none, which implies `nodev` and `nosuid`.
+    ///
+    /// The standard flags are `dev`, `nodev`, `suid`, `nosuid`, `exec`, `noexec`, `sync`, `async`, `dirsync`,
+    /// `noatime`, `nodiratime` and `relatime`. MinFS adds these flags:
+    ///
+    /// - `map_root` shows files that root owns as owned by the mounting user.
+    /// - `own_past` keeps `.past` from showing a different directory that once had the same path.
+    /// - `for_kubelet` makes `stat` and `statfs` fail with `EHOSTDOWN` if the servers do not answer within 5 s. It
+    ///   affects only callers outside containers.
     pub mount_options: Vec<String>,
 }
 
@@ -110,14 +134,16 @@ impl Default for Options {
     }
 }
 
-/// A file system that is mounted. It is served by the runtime that has called [`mount`], so no task of that runtime may use the
-/// mount point with a call that blocks. If it is dropped, it is unmounted, and buffered writes may be lost.
+/// A mounted file system. Dropping this value unmounts it, and may lose buffered writes.
+///
+/// The Tokio runtime that called [`mount`] serves the file system. Tasks of that runtime must not make blocking calls
+/// on the mount point, or they can deadlock.
 pub struct Mounted {
     fs: Arc<Fs>,
     directory: PathBuf,
     is_writable: bool,
     unmounter: Option<SessionUnmounter>,
-    /// The end of the kernel's requests.
+    /// Receives the result of the thread that reads the kernel's requests, when that thread exits.
     served: Option<oneshot::Receiver<io::Result<()>>>,
     upkeep: JoinSet<()>,
     /// The session that is still to be closed.
@@ -130,10 +156,10 @@ impl std::fmt::Debug for Mounted {
     }
 }
 
-/// Mounts the cluster of `files` at `directory`. Returns when programs can use it.
+/// Mounts the cluster that `files` is connected to at `directory`. Returns once programs can use the mount.
 ///
 /// # Errors
-/// Each variant of [`Error`] but [`Error::LostWrites`].
+/// Can fail with any variant of [`Error`] except [`Error::LostWrites`].
 pub fn mount(
     files: Files,
     directory: &Path,
@@ -176,7 +202,7 @@ pub fn mount(
     })
 }
 
-/// What `minfs mounts` shows.
+/// Returns the description of this mount that `minfs mounts` prints.
 fn description(path: &str, directory: &Path) -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let mut text = format!("{path} on {}:{}", host.trim(), directory.display());
@@ -224,7 +250,8 @@ impl Mounted {
         self.unmounter = Some(session.unmount_callable());
         let (tell, served) = oneshot::channel();
         self.served = Some(served);
-        // Not a task: a file that stays open keeps it running, and the runtime would wait for that.
+        // Use a plain thread instead of a blocking task. The loop runs as long as any file stays open, and the runtime
+        // would wait for a blocking task at shutdown.
         let thread = std::thread::Builder::new()
             .name("mount".to_owned())
             .spawn(move || {
@@ -240,7 +267,7 @@ impl Mounted {
         thread.map(drop).map_err(refused)
     }
 
-    /// Its metrics and its readiness, for [`minfs_daemon::monitoring::serve`].
+    /// Returns the source of this mount's metrics and readiness, to pass to [`minfs_daemon::monitoring::serve`].
     pub fn monitored(&self) -> Box<dyn Monitored> {
         Box::new(Monitor {
             fs: self.fs.clone(),
@@ -248,11 +275,12 @@ impl Mounted {
         })
     }
 
-    /// Waits until somebody unmounts it. Then stores the buffered writes and closes the session. It can be cancelled, and be
-    /// followed by [`Self::unmount`].
+    /// Waits until the file system is unmounted from outside, then commits the buffered writes and closes the session.
+    /// It is safe to cancel this future and then call [`Self::unmount`].
     ///
     /// # Errors
-    /// [`Error::LostWrites`], [`Error::Kernel`].
+    /// Fails with [`Error::LostWrites`] if writes were lost and no `fsync` reported that, or with [`Error::Kernel`] if
+    /// the FUSE connection failed.
     pub async fn wait(&mut self) -> Result<(), Error> {
         let served = match &mut self.served {
             Some(served) => served.await.unwrap_or(Ok(())),
@@ -263,11 +291,12 @@ impl Mounted {
         served.map_err(|error| refused(&self.directory, error))
     }
 
-    /// Unmounts it, also if it is in use. Stores the buffered writes and closes the session. While the servers are away, that waits
-    /// without a limit.
+    /// Unmounts the file system even if it is in use, commits the buffered writes and closes the session. If the
+    /// servers are unreachable, the commit waits for them without a time limit.
     ///
     /// # Errors
-    /// [`Error::LostWrites`], [`Error::Kernel`].
+    /// Fails with [`Error::LostWrites`] if writes were lost and no `fsync` reported that, or with [`Error::Kernel`] if
+    /// the unmount was refused.
     pub async fn unmount(mut self) -> Result<(), Error> {
         let mut unmounter = self.unmounter.take();
         let unmounted = spawn_blocking(move || unmounter.as_mut().map_or(Ok(()), SessionUnmounter::unmount));

@@ -1,6 +1,8 @@
-//! Lists a directory page by page. Each page goes on behind the last name, so names that come and go move no others.
+//! Lists a directory page by page. Each page continues after the last name of the previous page, so concurrent
+//! creations and deletions never cause other names to be skipped or repeated.
 //!
-//! An offset counts the entries since the beginning. The last ones are kept for `seekdir`; before them the listing begins again.
+//! A directory offset is the number of entries from the start. The most recent entries are kept for `seekdir`. Seeking
+//! further back restarts the listing.
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
@@ -17,10 +19,10 @@ use crate::fs::Fs;
 use crate::inodes::{ROOT, What};
 use crate::long_names::local_name;
 
-/// The names of one request to the servers.
+/// The number of entries that one request fetches from the servers.
 pub(crate) const PAGE: usize = 1000;
 
-/// The most entries that are kept before the offset.
+/// The maximum number of already listed entries that are kept for `seekdir`.
 const KEPT: u64 = 4096;
 
 #[derive(Clone)]
@@ -48,17 +50,17 @@ impl Entry {
     }
 }
 
-/// One `open` of a directory.
+/// The state of one open directory handle.
 pub(crate) struct Listing {
     window: Arc<Mutex<Window>>,
-    /// The time of [`Losses`](crate::losses::Losses) at its last `fsync`.
+    /// The logical clock of [`Losses`](crate::losses::Losses) at the last `fsync` of this handle.
     pub(crate) synced: AtomicU64,
 }
 
 /// Consecutive entries of a directory.
 #[derive(Default)]
 pub(crate) struct Window {
-    /// The offset of the first one.
+    /// The directory offset of the first element of `entries`.
     start: u64,
     entries: VecDeque<Entry>,
     /// The last name that the servers gave.
@@ -79,7 +81,7 @@ impl Window {
 }
 
 impl Fs {
-    /// Returns the handle.
+    /// Opens a directory, and returns its handle.
     pub(crate) async fn open_directory(self: &Arc<Self>, number: u64) -> u64 {
         let (window, synced) = (Arc::default(), self.losses().now().into());
         if number == ROOT {
@@ -88,7 +90,7 @@ impl Fs {
         self.listings.add(Listing { window, synced })
     }
 
-    /// A window that has `offset`, unless the directory ends before it.
+    /// Returns a window of entries that includes `offset`, unless the directory has fewer entries.
     pub(crate) async fn list(
         self: &Arc<Self>,
         number: u64,

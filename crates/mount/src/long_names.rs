@@ -1,7 +1,8 @@
-//! Names of up to 255 bytes that are too long for the cluster, because bytes that are not UTF-8 take three bytes there.
+//! Supports names that are valid on Linux (up to 255 bytes) but too long for the cluster once escaped. Escaping turns
+//! each byte that is not valid UTF-8 into three bytes.
 //!
-//! The cluster gets the beginning of such a name and a digest. An extended attribute of the file has the whole name for listings. It
-//! is set before the file gets the name.
+//! The cluster stores such a name as a prefix plus a hash. An extended attribute of the file contains the full name for
+//! listings. The attribute is set before the file gets the name.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -27,14 +28,14 @@ impl Place {
         }
     }
 
-    /// The name for the kernel.
+    /// Returns the full, unescaped name, as the kernel knows it.
     pub(crate) fn local_name(&self) -> Box<OsStr> {
         self.whole
             .as_deref()
             .map_or_else(|| unescape(&self.name).into(), Box::from)
     }
 
-    /// The extended attribute that a file with this name needs.
+    /// Returns the extended attribute that stores the full name, or `None` if the name was not shortened.
     pub(crate) fn attribute(&self) -> Option<(String, Vec<u8>)> {
         let whole = self.whole.as_ref()?.as_bytes().to_vec();
         Some((whole_name_attribute(&self.name)?, whole))

@@ -1,10 +1,13 @@
-//! Remembers lost writes until a program has asked for them. A plain state machine, after the `errseq` of Linux.
+//! Remembers lost writes until they have been reported to a program. This is a state machine without I/O, modelled on
+//! `errseq` in Linux.
 //!
-//! A loss counts for its file and for each directory above it. Each descriptor keeps a time of [`Losses::now`].
+//! A loss is recorded for the file and for each directory above it. Each descriptor stores a value of the logical clock
+//! [`Losses::now`], which tells which losses are new to it.
 //!
-//! Invariant: a loss fails one `fsync` of each descriptor that is opened before an `fsync` of the same inode has reported it.
-//! An `fsync` by another account than the file's owner counts only for that account.
-//! `write` and `close` report a loss, too, but that does not count: shells ignore `close`.
+//! Invariant: a loss stays pending on an inode until an `fsync` of that inode reports it. Every descriptor that was
+//! opened before that report gets the error from one `fsync`. An `fsync` by a user other than the file's owner clears
+//! the error only for that user. `write` and `close` also report a loss, but do not clear it, because shells ignore
+//! errors from `close`.
 
 use std::collections::HashMap;
 
@@ -13,22 +16,24 @@ use fuser::Errno;
 use crate::fs::Fs;
 use crate::inodes::ROOT;
 
-/// Stands for every inode. Any `fsync` vouches for the whole queue, so the first one after its loss fails.
+/// A pseudo inode number that matches every inode. A successful `fsync` of any file promises that all queued changes
+/// are durable, so the first `fsync` after the queue is lost must fail.
 pub(crate) const ANY: u64 = 0;
 
-/// With so many inodes, the older half is forgotten. Each loss renews the directories above it, so the root keeps the newest.
+/// When losses are recorded for this many inodes, the older half is forgotten. Each loss also updates its ancestor
+/// directories, so the root always keeps the newest loss.
 const MAX_INODES: usize = 1 << 18;
 
-/// An account, if it is known.
+/// A local user id, or `None` if it is unknown.
 pub(crate) type Uid = Option<u32>;
 
 #[derive(Clone)]
 struct Loss {
     errno: Errno,
     at: u64,
-    /// Of the file that has lost the writes.
+    /// The owner of the file whose writes were lost.
     owner: Uid,
-    /// When the first `fsync` of this inode by each account reported it.
+    /// The users to whom an `fsync` of this inode has reported the loss, each with the time of the first report.
     seen: Vec<(Uid, u64)>,
 }
 
@@ -39,12 +44,13 @@ impl Loss {
     }
 }
 
-/// By the kernel's numbers.
+/// The lost writes of one mount, keyed by the kernel's inode numbers.
 #[derive(Default)]
 pub(crate) struct Losses {
     clock: u64,
     last: HashMap<u64, Loss>,
-    /// What has lost writes that no `fsync` has reported, with the directories whose `fsync` would.
+    /// The inodes with a loss that no `fsync` has reported yet, each with the directories whose `fsync` would also
+    /// report it.
     unreported: HashMap<u64, Vec<u64>>,
 }
 
@@ -77,7 +83,8 @@ impl Losses {
             .extend(numbers.into_iter().map(|number| (*number, loss.clone())));
     }
 
-    /// An inode is below other directories now. `new` gives those that were not above it.
+    /// Copies the pending loss of a moved inode to its new ancestors. `new` returns the directories that were not its
+    /// ancestors before.
     fn moved(&mut self, number: u64, new: impl FnOnce() -> Vec<u64>) {
         if let Some(loss) = self
             .last
@@ -92,7 +99,7 @@ impl Losses {
         }
     }
 
-    /// The loss of a file after `time`, for `write` and `close`.
+    /// Returns the error if the file has lost writes after `time`, without clearing it. Used by `write` and `close`.
     pub(crate) fn since(&self, number: u64, time: u64) -> Option<Errno> {
         self.last
             .get(&number)
@@ -100,7 +107,8 @@ impl Losses {
             .map(|loss| loss.errno)
     }
 
-    /// An `fsync` by a descriptor that was opened, or synced last, at `time`.
+    /// Returns the error that an `fsync` must report, and marks it as seen by `uid`. `time` is when the descriptor was
+    /// opened or last synced.
     pub(crate) fn sync(&mut self, number: u64, uid: Uid, time: u64) -> Option<Errno> {
         let loss = self.last.get_mut(&number)?;
         if loss.seen_by(uid).is_none() {
@@ -112,7 +120,8 @@ impl Losses {
         (loss.seen_by(uid) > Some(time)).then_some(loss.errno)
     }
 
-    /// Whether an `fsync` must report the loss of a queue, whatever it syncs.
+    /// Returns whether the session's queue was lost, which the next `fsync` of any file must report. Marks that loss as
+    /// reported.
     pub(crate) fn sync_any(&mut self) -> bool {
         self.sync(ANY, None, self.clock).is_some()
     }
@@ -134,7 +143,8 @@ impl Losses {
 }
 
 impl Fs {
-    /// Records that an inode has lost writes or changes. `also`: where else that counts.
+    /// Records that an inode has lost writes or queued changes. The loss is also recorded for its ancestors, and for
+    /// the inode `also`.
     pub(crate) fn lose(&self, losses: &mut Losses, number: u64, errno: Errno, also: Option<u64>) {
         let owner = self
             .inodes()
@@ -151,7 +161,8 @@ impl Fs {
         parents.filter(|it| *it != ROOT).chain([ROOT]).collect()
     }
 
-    /// Call it before the table of inodes learns that `number` is in `parent`.
+    /// Copies a pending loss to the inode's new ancestors when it moves into `parent`. Must be called before the inode
+    /// table is updated.
     pub(crate) fn carry_loss(&self, number: u64, parent: u64) {
         self.losses().moved(number, || {
             let (old, mut new) = (self.above(number), self.above(parent));

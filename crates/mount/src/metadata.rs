@@ -29,9 +29,10 @@ pub(crate) struct Changes {
 }
 
 impl Fs {
-    /// The kernel names a `handle` before it reads from its pages. `stat` names none.
+    /// Returns an inode's attributes. The kernel passes a `handle` when it revalidates before a cached read, and none
+    /// for `stat`.
     pub(crate) async fn getattr(self: &Arc<Self>, number: u64, handle: Option<u64>) -> Result<FileAttr> {
-        // Its pages must not be read after a lock is lost.
+        // Fail if the descriptor has lost its lock, so that the program cannot keep reading from the page cache.
         let open = handle.and_then(|handle| self.open_files.get(handle).ok());
         open.iter().try_for_each(|open| open.check())?;
         let (occasion, asked) = (handle.map_or(Occasion::Stat, |_| Occasion::Read), Instant::now());
@@ -42,9 +43,10 @@ impl Fs {
                 Ok(Some(attr))
             }
             (None, What::Real(address)) => match (self.stat(&address).await, self.open_file(number)) {
-                // It was opened meanwhile.
+                // The file was opened while the attributes were being fetched.
                 (Ok(node), Some(file)) => file.attr_beside(self, &node, asked).await.map(Some),
-                // So the root shows its inode in the cluster, too.
+                // Use the node's inode instead of `number`, so that the mount's root reports its real inode number
+                // instead of 1.
                 (node, _) => node.map(|node| Some(attr_of(address.tree.number(node.inode), &node))),
             },
             (None, What::Past(_) | What::Link(_)) => Ok(None),
@@ -55,7 +57,7 @@ impl Fs {
                 Ok(attr)
             }
             (Ok(None), Some(inode)) => Ok(inode.attr),
-            // A program still has a directory, a FIFO or a path open.
+            // The inode was deleted, but a program still has it open as a directory, as a FIFO or with `O_PATH`.
             (Err(Errno::ESTALE), Some(inode)) if inode.was_removed => Ok(FileAttr {
                 nlink: 0,
                 ..inode.attr
@@ -84,11 +86,12 @@ impl Fs {
             );
         let AttributeChange { mode, uid, gid, .. } = changes.attributes;
         let seen = self.inodes().get(number).map(|inode| u32::from(inode.attr.perm));
-        // Each writer may take the setuid bit away.
+        // Let the servers verify the owner, unless the change only clears the setuid bit, which any writer may do.
         if uid.or(gid).is_some() || mode.is_some() && mode != seen.map(without_setuid) {
             changes.expected.owner = by.expected_owner(self, number)?;
         }
-        // The kernel adds this mode to a `chown` or a truncation.
+        // On `chown` and truncation, the kernel adds its cached mode without the setuid bit. That mode may be stale, so
+        // derive the new mode from the current one.
         if (uid.or(gid).is_some() || size.is_some())
             && mode.is_some()
             && mode == seen.map(without_setuid)
@@ -102,7 +105,7 @@ impl Fs {
             self.set_inode_from(pid, number, change).await?;
         } else if !only_truncates {
             let set = self.set_inode(pid, number, changes).await;
-            // It has another owner by now.
+            // A failed precondition means that another client has changed the file's owner.
             set.map_err(|errno| {
                 if errno == Errno::ENODATA {
                     Errno::EPERM
@@ -120,7 +123,7 @@ impl Fs {
         }
     }
 
-    /// The attributes as they are now. What is part of `.past` has none.
+    /// Returns an inode's current attributes. They are empty for the virtual `.past` directory and its links.
     pub(crate) async fn node(&self, number: u64) -> Result<Node> {
         if let Some(file) = self.open_file(number) {
             file.refresh(self, Duration::ZERO).await?;
@@ -132,7 +135,8 @@ impl Fs {
         }
     }
 
-    /// Carries out a change that follows from the present mode, if there is one. So it undoes no `chmod` of another client.
+    /// Applies the change that `change` computes from the current attributes, if it returns one. Retries if the mode
+    /// changes concurrently, so that another client's `chmod` is never undone.
     pub(crate) async fn set_inode_from(
         self: &Arc<Self>,
         pid: u32,
@@ -157,7 +161,8 @@ impl Fs {
 
     pub(crate) async fn set_inode(self: &Arc<Self>, pid: u32, number: u64, changes: Changes) -> Result<()> {
         let address = self.present(number)?;
-        // A later commit would undo the times. During a truncation, the kernel writes no pages.
+        // Flush pending writes first, because committing them later would overwrite the new mtime. Skip mapped pages
+        // during a truncation, when the kernel does not write pages back.
         if let Some(file) = self
             .open_file(number)
             .filter(|_| changes.mtime.is_some() && changes.size.is_none())

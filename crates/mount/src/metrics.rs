@@ -1,4 +1,4 @@
-//! What a mount says about itself at `/metrics` and `/ready`.
+//! The metrics and the readiness check that a mount serves at `/metrics` and `/ready`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -29,7 +29,7 @@ pub(crate) struct Metrics {
 #[derive(Default)]
 struct Operation {
     durations: Durations,
-    /// By their numbers.
+    /// The number of failed requests for each errno.
     errors: BTreeMap<i32, u64>,
 }
 

@@ -1,4 +1,8 @@
-//! Attaches a file system to a directory, and names what is missing for that. All of it blocks.
+//! Attaches the file system to a directory, and turns failures into errors that name the missing prerequisite. All
+//! functions here block.
+//!
+//! `mount` calls `config` and then `attach`. The submodule `existing` handles mounts of other processes, `watchdog`
+//! cleans up after a killed mount, and `children` starts the helper processes for both.
 
 mod children;
 mod existing;
@@ -26,7 +30,7 @@ const OPPOSITES: [(&str, &str); 4] = [
     ("sync", "async"),
 ];
 
-/// The options for the kernel.
+/// Converts `options` into the FUSE mount configuration.
 pub(crate) fn config(options: &Options) -> Result<Config, Error> {
     let mut flags = vec![
         MountOption::FSName(format!("minfs:{}", options.path)),
@@ -46,14 +50,14 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
             "sync" => MountOption::Sync,
             "async" => MountOption::Async,
             "noatime" => MountOption::NoAtime,
-            // These need nothing of the kernel.
+            // These options need no additional kernel flag.
             "dirsync" | "default_permissions" | "nodiratime" | "relatime" | OWN_PAST | FOR_KUBELET => {
                 continue;
             }
             _ if mapped_by(option).is_some() => continue,
             _ => return Err(Error::Option(option.clone())),
         };
-        // fuser refuses opposites. As in mount(8), the later one counts.
+        // fuser rejects contradictory options such as `dev,nodev`. As in mount(8), the last one wins.
         let is_opposite = |later: &String| {
             OPPOSITES.contains(&(option.as_str(), later.as_str()))
                 || OPPOSITES.contains(&(later.as_str(), option.as_str()))
@@ -97,7 +101,7 @@ pub(crate) fn refused(directory: &Path, source: io::Error) -> Error {
     Error::Kernel { directory, source }
 }
 
-/// Returns the device of a directory that can take a mount.
+/// Checks that `directory` can be used as a mount point, and returns its device number.
 fn check(directory: &Path) -> Result<u64, Error> {
     let busy = || Error::Busy(directory.display().to_string());
     let there = match fs::metadata(directory) {

@@ -1,4 +1,4 @@
-//! Looks names up, and changes them.
+//! Operations on directory entries: lookup, create, link, remove and rename.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -23,10 +23,10 @@ use crate::past::PAST;
 
 const STICKY: u16 = 0o1000;
 
-/// Where a file without a name counts for rights and quotas, in its directory.
+/// The placeholder name under which an `O_TMPFILE` is checked against the rights and quotas of its directory.
 const UNNAMED: &str = "#unnamed";
 
-/// What a new name stands for. `mode` has the type and the permissions, as in `stat`.
+/// Builds the attributes of a new inode. `mode` contains the file type and the permissions, like `st_mode`.
 pub(crate) fn new_node(mode: u32, owner: Owner) -> Node {
     use rustix::fs::FileType as Type;
     let (kind, special) = match Type::from_raw_mode(mode) {
@@ -92,7 +92,7 @@ impl Fs {
         self.found(&parent, place, &node, asked).await
     }
 
-    /// The answer to a lookup that has arrived at `asked`, and has found `node`.
+    /// Registers `node` as the result of a lookup that arrived at `asked`, and returns the attributes for the reply.
     pub(crate) async fn found(
         self: &Arc<Self>,
         parent: &Address,
@@ -100,7 +100,7 @@ impl Fs {
         node: &Node,
         asked: Instant,
     ) -> Result<FileAttr> {
-        // That may lack buffered writes, or be older than their commit.
+        // Prefer the state of an open file, because `node` may lack buffered or recently committed writes.
         let shown = match self.open_file(parent.tree.number(node.inode)) {
             Some(file) => {
                 file.move_to(parent.of_child(&place.name, node));
@@ -112,7 +112,7 @@ impl Fs {
         Ok(shown.unwrap_or(attr))
     }
 
-    /// Counts the lookup of `node` that the kernel gets next.
+    /// Adds `node` to the inode table and increments its lookup count. The caller must then send it to the kernel.
     pub(crate) fn enter(&self, parent: &Address, place: Place, node: &Node) -> FileAttr {
         let address = parent.of_child(&place.name, node);
         let attr = attr_of(parent.tree.number(node.inode), node);
@@ -121,7 +121,7 @@ impl Fs {
         attr
     }
 
-    /// Gives a new `node` its times, and what it inherits from its directory.
+    /// Sets the timestamps of a new `node`, and applies its directory's default ACL and setgid bit.
     async fn inherit(&self, parent: &Address, node: &mut Node, umask: u32) -> Result<Time> {
         let above = self.stat(parent).await?;
         acl::inherit(node, &above, umask);
@@ -193,7 +193,8 @@ impl Fs {
             .await
         {
             Ok(Outcome::Created(created)) => (created.inode, Some(0)),
-            // The servers are older, or their format is. Programs then make a file with a name.
+            // The servers, or the cluster's format, are too old for unnamed files. On `EOPNOTSUPP`, programs fall back
+            // to a named temporary file.
             Ok(_) | Err(Errno::EINVAL | Errno::EROFS) => return Err(Errno::EOPNOTSUPP),
             Err(errno) => return Err(errno),
         };
@@ -201,7 +202,7 @@ impl Fs {
             attr_of(node.inode, &node),
             What::Real(parent.of_child(UNNAMED, &node)),
         );
-        // No file has this name.
+        // Register the inode under the name "/", which cannot collide with a real name.
         self.inodes()
             .remember(Place::new(directory, "/".as_ref()), what, attr);
         Ok((attr, self.open_created(node.inode, node, flags)?))
@@ -221,13 +222,14 @@ impl Fs {
                 Err(Errno::EEXIST) if !has(flags, OFlags::EXCL) => (),
                 Err(errno) => return Err(errno),
             }
-            // Another client has created it since the kernel's lookup.
+            // Another client has created the file since the kernel looked it up. Open that file instead.
             let attr = match self.lookup(place.clone()).await {
                 Err(Errno::ENOENT) => continue,
                 attr => attr?,
             };
             let is_allowed = node.uid == 0 || node.uid == attr.uid && attr.perm & 0o6600 == 0o600;
-            // The kernel checks no permission of a file that it takes for new. With `ESTALE` it begins again, but only once.
+            // The kernel skips permission checks for a file that it believes to be new, so open the file only if access
+            // is certainly allowed. Otherwise `ESTALE` makes the kernel restart the `open`, though only once.
             let opened = match attr.kind == FileType::RegularFile && is_allowed {
                 true => self.open_existing(pid, attr.ino.0, flags).await,
                 false => Err(Errno::ESTALE),
@@ -268,7 +270,7 @@ impl Fs {
         Ok(attr)
     }
 
-    /// Removes an empty directory if `is_directory`, and otherwise anything else.
+    /// Implements `rmdir` if `is_directory` is set, and `unlink` otherwise.
     pub(crate) async fn remove(self: &Arc<Self>, pid: u32, place: Place, is_directory: bool) -> Result<()> {
         let seen = self.inodes().at(&place);
         let is_sticky = self.is_sticky(place.parent).await?;
@@ -346,7 +348,8 @@ impl Fs {
             self.leases.before_moving_directory();
         }
         match self.change(pid, (rename, expected), now(), effect).await {
-            // The kernel has checked the kinds, so a name has changed since. It looks both up again.
+            // The kernel has already checked the file types, so another client must have replaced one of the entries.
+            // `ESTALE` makes the kernel look both names up again.
             Err(Errno::EISDIR | Errno::ENOTDIR) => return Err(Errno::ESTALE),
             changed => changed?,
         };
@@ -367,7 +370,8 @@ impl Fs {
         if let Some((number, (attribute, _))) = moved.zip(outdated) {
             let mut changes = Changes::default();
             changes.attributes.remove_extended.push(attribute);
-            // The rename has happened, and the attribute does no harm. Another link may need it.
+            // Remove the attribute that stored the old long name, unless another hard link may need it. Ignore errors:
+            // the rename has succeeded, and a leftover attribute is harmless.
             if self
                 .inodes()
                 .get(number)
@@ -379,9 +383,10 @@ impl Fs {
         Ok(())
     }
 
-    /// There, the kernel allows a change because of the file's owner.
+    /// Returns whether `directory` has the sticky bit. In such a directory, the kernel's permission check depends on
+    /// who owns the file.
     async fn is_sticky(&self, directory: u64) -> Result<bool> {
-        // The kernel has just asked for them, to check the permissions.
+        // The stored attributes are fresh, because the kernel has just requested them for its permission check.
         let known = self.inodes().get(directory).map(|inode| inode.attr);
         let attr = match known {
             Some(attr) => attr,
@@ -390,7 +395,8 @@ impl Fs {
         Ok(attr.perm & STICKY != 0)
     }
 
-    /// What the kernel's checks rely on. To move a directory, a program needs a permission of that, too.
+    /// Returns the preconditions that the servers must verify for the kernel's permission checks of a rename to remain
+    /// valid. A moved directory must be the same inode, because moving it needs permission on that directory itself.
     async fn expected_of_rename(&self, from: &Place, to: &Place, replace: Replace) -> Result<Expected> {
         let sticky = (
             self.is_sticky(from.parent).await?,
@@ -413,7 +419,8 @@ impl Fs {
         })
     }
 
-    /// Lets an inode get the name `place`, if that is a shortened one.
+    /// If `place` is a shortened long name, stores the full name in an extended attribute of the inode that is about to
+    /// get it.
     async fn prepare_for(self: &Arc<Self>, pid: u32, number: Option<u64>, place: &Place) -> Result<()> {
         let Some(attribute) = place.attribute() else {
             return Ok(());
@@ -423,7 +430,8 @@ impl Fs {
         self.set_inode(pid, number.ok_or(Errno::ESTALE)?, changes).await
     }
 
-    /// The kernel has their attributes under the lease of a directory that they have left.
+    /// Invalidates the kernel's attributes of renamed or deleted inodes. They were cached under the lease of the old
+    /// directory, which does not cover them any more.
     fn left_their_leases(&self, numbers: [Option<u64>; 2]) {
         numbers
             .into_iter()
@@ -431,7 +439,8 @@ impl Fs {
             .for_each(|number| self.notices.drop_attributes(number));
     }
 
-    /// A name that is about to change. Buffered writes of its file come first, as the program has ordered them.
+    /// Prepares to remove or rename `place`. First commits or queues the file's buffered writes, to preserve the order
+    /// of the program's calls.
     async fn to_change(self: &Arc<Self>, place: &Place) -> Result<Name> {
         let parent = self.present(place.parent)?;
         let seen = self.inodes().at(place);

@@ -1,4 +1,5 @@
-//! Tells the kernel to drop what it keeps. Most of that can wait for requests to this mount, so it happens on other threads.
+//! Sends FUSE notifications that invalidate the kernel's caches. Most notifications can block until this mount has
+//! answered other requests, so they run on the blocking thread pool.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -19,7 +20,8 @@ const PRUNE: u32 = 9;
 #[derive(Default)]
 pub(crate) struct Notices {
     kernel: Mutex<Option<Arc<(Notifier, File)>>>,
-    /// The kernel can expire a name without detaching it.
+    /// Whether the kernel supports `FUSE_HAS_EXPIRE_ONLY`, which marks a cached name for revalidation without detaching
+    /// it.
     pub(crate) expires: AtomicBool,
 }
 
@@ -30,7 +32,7 @@ impl Notices {
         Ok(())
     }
 
-    /// Closes the device. As long as it is open, the kernel waits for answers.
+    /// Closes this copy of the FUSE device. While any copy is open, the kernel keeps waiting for replies.
     pub(crate) fn disconnect(&self) {
         *locked(&self.kernel) = None;
     }
@@ -44,9 +46,13 @@ impl Notices {
         }
     }
 
-    /// Drops the pages of a file if `drops`; the kernel first writes those that `mmap` has changed. Then stores its `last` byte,
-    /// which raises the kernel's size. `guard` is held until that has ended. `resizing` is held as long as the kernel may ignore a
-    /// size: without a byte that is only at the beginning, although the rest waits for pages that are being read.
+    /// Updates the kernel's page cache of a file. If `drops` is set, invalidates all pages; the kernel first writes
+    /// back those dirtied through `mmap`. If `last` is given, then stores that byte at its offset, which raises the
+    /// kernel's file size.
+    ///
+    /// `guard` is held until all notifications have finished. `resizing` is held while the kernel may ignore reported
+    /// sizes. If no byte is stored, that is only at the start, even though the invalidation may go on waiting for pages
+    /// that are being read.
     pub(crate) async fn show(
         &self,
         number: u64,
@@ -63,23 +69,23 @@ impl Notices {
                 return Ok(());
             };
             notifier.store(number, offset, &[byte])?;
-            // The byte may be overwritten by now.
+            // Invalidate the stored byte again. It only served to raise the size, and may already be stale.
             notifier.inval_inode(number, offset as i64, 1)
         })
         .await;
     }
 
-    /// Drops the pages that have these bytes.
+    /// Invalidates the pages that overlap `range`.
     pub(crate) async fn drop_range(&self, number: u64, range: std::ops::Range<u64>) {
         let (offset, length) = (range.start, range.end - range.start);
         self.send(move |notifier, _| notifier.inval_inode(INodeNo(number), offset as i64, length as i64))
             .await;
     }
 
-    /// Makes the kernel ask for the attributes of an inode again. That never waits.
+    /// Invalidates the kernel's cached attributes of an inode. This notification never blocks.
     pub(crate) fn drop_attributes(&self, number: u64) {
         if let Some(kernel) = &*locked(&self.kernel) {
-            // It fails if the kernel has forgotten the inode.
+            // Ignore the error that occurs if the kernel has already forgotten the inode.
             let _ = kernel.0.inval_inode(INodeNo(number), -1, 0);
         }
     }
@@ -88,13 +94,13 @@ impl Notices {
         self.expires.load(Ordering::Relaxed)
     }
 
-    /// Makes it look these names up again.
+    /// Makes the kernel look these names up again before their next use.
     pub(crate) async fn expire_names(&self, names: Vec<Place>) {
         self.send(move |notifier, _| {
             let each = names
                 .iter()
                 .map(|place| notifier.expire_entry(INodeNo(place.parent), &place.local_name()));
-            // All are sent, also behind one that the kernel has forgotten.
+            // Collect first, so that an error for an already forgotten name does not stop the remaining notifications.
             Vec::from_iter(each).into_iter().collect()
         })
         .await;
@@ -106,7 +112,8 @@ impl Notices {
             if prune(device, inodes.iter().map(|(number, _)| *number)).is_ok() {
                 return Ok(());
             }
-            // This also hits names in use. A working directory would lose its path, and a mount on it would be detached.
+            // On older kernels, invalidate the names instead. That also affects names in use, so skip real directories:
+            // a working directory would lose its path, and a file system mounted there would be detached.
             let may_go = |(number, inode): &&(u64, Inode)| {
                 inode.attr.kind != FileType::Directory || *number >= ID_LIMIT
             };
@@ -119,7 +126,7 @@ impl Notices {
     }
 }
 
-/// Sends `fuse_out_header`, `fuse_notify_prune_out` and the numbers.
+/// Writes a prune notification: `fuse_out_header`, `fuse_notify_prune_out`, and then the inode numbers.
 fn prune(mut device: &File, numbers: impl ExactSizeIterator<Item = u64>) -> io::Result<()> {
     let count = numbers.len() as u32;
     let words = [32 + 8 * count, PRUNE, 0, 0, count, 0, 0, 0].into_iter();

@@ -1,7 +1,8 @@
-//! The option `map_root`: the account that has mounted is shown as the owner of what root owns. Nothing else is stored.
-//! Root mounts the lines of `/etc/fstab`, so there `map_root=UID` names the account.
+//! Implements the option `map_root`, which shows files owned by root as owned by the mounting user. The stored owners
+//! do not change. Entries in `/etc/fstab` are mounted by root, so they name the user with `map_root=UID`.
 //!
-//! The administrator of a cluster has the id 0, and the kernel judges by ids. The servers still judge by the mount's rights.
+//! The option exists because files of the cluster's administrator have uid 0, and the kernel checks permissions by uid.
+//! The servers still enforce the rights of the mount's cluster user.
 
 use fuser::FileAttr;
 use rustix::process::{getegid, geteuid};
@@ -10,7 +11,7 @@ use crate::Options;
 
 const MAP_ROOT: &str = "map_root";
 
-/// The owners that this option asks for. `None`: it is no valid `map_root`.
+/// Parses a `map_root` or `map_root=UID` option. Returns `None` for any other text.
 pub(crate) fn mapped_by(option: &str) -> Option<Owners> {
     match option.strip_prefix(MAP_ROOT)? {
         "" if geteuid().is_root() => Some(Owners(0, 0)),
@@ -25,7 +26,7 @@ pub(crate) fn mapped_by(option: &str) -> Option<Owners> {
     }
 }
 
-/// The user and the group that are shown for 0.
+/// The uid and gid that are shown in place of uid 0 and gid 0.
 pub(crate) struct Owners(u32, u32);
 
 impl Owners {
@@ -34,7 +35,7 @@ impl Owners {
         last.unwrap_or(Self(0, 0))
     }
 
-    /// What the kernel gets.
+    /// Returns `attr` with root's uid and gid replaced, ready to be sent to the kernel.
     pub(crate) fn shown(&self, attr: FileAttr) -> FileAttr {
         FileAttr {
             uid: if attr.uid == 0 { self.0 } else { attr.uid },

@@ -1,7 +1,8 @@
-//! `.past`: in each directory, the same directory at earlier moments. It lists the snapshots, and opens any past time.
+//! Implements the virtual directory `.past`, which shows its parent directory at earlier times. Listing it shows the
+//! snapshots, and any past time can be looked up as a name.
 //!
-//! A distance such as `10m-ago` is a link to a fixed time. The link stays the same while that time is in use, so that `cp -r` copies
-//! one moment.
+//! A relative time such as `10m-ago` is a symbolic link to an absolute time. The link keeps its target while that time
+//! is being accessed, so that `cp -r` copies one consistent state.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant, SystemTime};
@@ -20,21 +21,22 @@ use crate::listing::Entry;
 
 pub(crate) const PAST: &str = ".past";
 
-/// With this option, `.past` never shows another directory that had the path of the mounted one.
+/// The mount option that keeps `.past` from showing a different directory that once had the mounted directory's path.
 pub(crate) const OWN_PAST: &str = "own_past";
 
-/// A link moves on when its moment was not used for this time.
+/// A link such as `10m-ago` gets a new target after its current target has not been accessed for this long.
 const IN_USE: Duration = Duration::from_secs(10);
 
-/// The most links that stay the same.
+/// The maximum number of relative-time links whose targets are held fixed.
 const MAX_LINKS: usize = 64;
 
-/// The links that are in use, by their names: the time of each in Unix milliseconds, and its last use.
+/// Maps each relative-time link in use to its target time, in Unix milliseconds, and to its last access.
 #[derive(Default)]
 pub(crate) struct Links(HashMap<String, (i64, Instant)>);
 
 impl Links {
-    /// The time of the link `name`. Whole minutes are exact in the past, so a distance of whole minutes leads to one.
+    /// Returns the target time of the link `name`. If `distance` is a whole number of minutes, the time is rounded down
+    /// to a full minute, because the history keeps exact states for full minutes.
     fn time(&mut self, name: &str, distance: Duration, now_ms: i64) -> i64 {
         self.0.retain(|_, (_, used)| used.elapsed() < IN_USE);
         let distance = i64::try_from(distance.as_millis()).unwrap_or(i64::MAX);
@@ -52,7 +54,8 @@ impl Links {
     }
 }
 
-/// The tree that a name in `.past` opens. The kernel lets a directory have only one place, so no two names share numbers.
+/// Returns the tree for one entry of `.past`. Each entry gets its own inode numbers, because the kernel does not allow
+/// a directory to appear under two paths.
 fn tree_at(place: &Place, moment: Moment) -> Tree {
     let id = number_of((place, moment));
     Tree { moment, id }
@@ -62,7 +65,8 @@ fn tree_at(place: &Place, moment: Moment) -> Tree {
 pub(crate) async fn root_address(client: &Client, path: &str, inode: u64) -> Address {
     let moment = client.moment();
     let mut root = Address::of_directory(Tree { moment, id: 0 }, inode);
-    // The past of a name lasts longer than the way to it from the inode. But the name may be a link.
+    // In the history, prefer the path: a directory can be found by its name for longer than by its inode. Check first
+    // that the path is not a symbolic link.
     if !root.is_present() && client.stat_link(path).await.is_ok_and(|it| it.inode == inode) {
         root.target = path.into();
     }
@@ -70,7 +74,7 @@ pub(crate) async fn root_address(client: &Client, path: &str, inode: u64) -> Add
 }
 
 impl Fs {
-    /// Keeps the links to the moment of `tree` as they are.
+    /// Records an access to `tree`, so that relative-time links to it keep their target.
     pub(crate) fn note_use(&self, tree: Tree) {
         if tree.id != 0 {
             let mut links = locked(&self.links);
@@ -106,7 +110,7 @@ impl Fs {
                 let now = chrono::Local::now();
                 let meant_at = |now| parse_time(&place.name, now).ok().flatten();
                 let time = meant_at(now);
-                // `yesterday` is another time at each lookup, as a distance is.
+                // A name such as `yesterday` means a different time at each lookup, so treat it like `10m-ago`.
                 let moving = time.filter(|_| time != meant_at(now - Duration::from_millis(1)));
                 let moving = moving.and_then(|time| (now - time).to_std().ok());
                 if let Some(distance) = parse_distance(distance).ok().flatten().or(moving) {
@@ -143,8 +147,8 @@ impl Fs {
         Ok(attr)
     }
 
-    /// What `directory` was at `moment`, under any name. If it is younger: the directory that had its path then. `past` is the
-    /// kernel's number of its `.past`.
+    /// Finds `directory` as it was at `moment`, even under another name. If it did not exist yet, returns the directory
+    /// that had its path at that time. `past` is the kernel's inode number of its `.past`.
     async fn directory_at(&self, directory: u64, past: u64, moment: Moment) -> Result<(Target, Node)> {
         let client = self.client(moment);
         let mut target = Address::of_directory(Tree { moment, id: 0 }, directory).target;
@@ -157,7 +161,8 @@ impl Fs {
                 {
                     return Err(Errno::ENOENT);
                 }
-                // A name on the way may have been a link out of the mounted directory.
+                // Stay inside the mounted directory: at that time, a path component may have been a symbolic link that
+                // led out of it.
                 match patiently(|| client.directory_below(&self.path, &path)).await {
                     Err(Errno::ENOTDIR) => return Err(Errno::ENOENT),
                     node => node?,
@@ -170,7 +175,7 @@ impl Fs {
             .ok_or(Errno::ENOENT)
     }
 
-    /// The path in the cluster of the directory that has `number`.
+    /// Returns the cluster path of the parent directory of the inode `number`.
     fn path_above(&self, number: u64) -> Option<String> {
         let places = self.places_up_from(number);
         places.last().filter(|place| place.parent == ROOT)?;
@@ -180,7 +185,7 @@ impl Fs {
         Some(if path.is_empty() { "/".to_owned() } else { path })
     }
 
-    /// The snapshots that have `directory`. `past` is the kernel's number of its `.past`.
+    /// Lists the snapshots that contain `directory`. `past` is the kernel's inode number of its `.past`.
     pub(crate) async fn list_past(&self, directory: u64, past: u64) -> Result<Vec<Entry>> {
         let client = self.client(Moment::PRESENT);
         let mut snapshots = patiently(|| client.snapshots()).await?.snapshots;

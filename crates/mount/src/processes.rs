@@ -1,7 +1,9 @@
-//! What `/proc` says about the process of a request: whether it has its answer, and when it gives up waiting.
+//! Inspects the calling process through `/proc`: its identity, whether it has received a reply, and whether it should
+//! stop waiting.
 //!
-//! The kernel reports every signal as an interrupt. But few programs expect `EINTR` from a file because a child has ended or a timer
-//! has fired. So only signals that ask a program to end count. A change that is given up is withdrawn, but may have happened.
+//! The kernel reports every signal as a FUSE interrupt. But few programs expect `EINTR` from file I/O just because a
+//! child exited or a timer fired. So only signals that ask a program to terminate abort a request. An aborted change is
+//! withdrawn, but may already have taken effect.
 
 use std::fs::read_to_string;
 use std::sync::Mutex;
@@ -15,14 +17,16 @@ use crate::fs::locked;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// A process that handles its signal gets `EINTR` after this time. Usually the answer comes earlier.
+/// A process that has a handler for the terminating signal gets `EINTR` after this delay. Usually the request completes
+/// before that.
 const HANDLED: Duration = Duration::from_secs(1);
 
-/// The time for a process that exits: no signal reaches that any more. Also for one in another pid namespace: its signal is
-/// unknown, and may be SIGKILL.
+/// How long a request keeps waiting if the caller's signals cannot be observed. That applies to an exiting process,
+/// which receives no more signals. It also applies to an interrupted process in another pid namespace, whose signal is
+/// unknown and may be SIGKILL.
 const UNREACHABLE: Duration = Duration::from_secs(5);
 
-/// `PF_EXITING`
+/// The kernel's task flag `PF_EXITING`, as shown in `/proc/PID/stat`.
 const EXITING: u64 = 4;
 
 fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
@@ -32,16 +36,17 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
         .map(str::trim)
 }
 
-/// The process of a thread.
+/// Returns the id of the process that `thread` belongs to.
 pub(crate) fn process_of(thread: u32) -> Option<u32> {
     let status = read_to_string(format!("/proc/{thread}/status")).ok()?;
     field(&status, "Tgid:")?.parse().ok()
 }
 
-/// The user and group with which a thread uses files. `None`: it cannot be seen, or is in another user namespace, where an id-mapped
-/// mount may give it other numbers.
+/// Returns a thread's file system uid and gid. Returns `None` if the thread is not visible in `/proc`, or is in another
+/// user namespace, where an id-mapped mount may give it different ids.
 pub(crate) fn account_of(thread: u32) -> Option<(u32, u32)> {
-    // The owner of its directory in /proc would be wrong: that is root for a daemon that has dropped its privileges.
+    // Read `status` instead of using the owner of `/proc/PID`, which remains root for a daemon that has dropped its
+    // privileges.
     let status = read_to_string(format!("/proc/{thread}/status")).ok()?;
     let last_number = |name| {
         let numbers = status.lines().find_map(|line| line.strip_prefix(name))?;
@@ -58,11 +63,13 @@ fn shares_namespace(thread: u32, other: &str, kind: &str) -> Option<bool> {
     Some(namespace(&thread.to_string())? == namespace(other)?)
 }
 
-/// The mount option with which programs outside containers do not wait for servers that are away.
+/// The mount option that makes `stat` and `statfs` time out for programs outside containers while the servers are
+/// unreachable.
 pub(crate) const FOR_KUBELET: &str = "for_kubelet";
 
-/// Ends the waits of a kubelet. It looks at each `subPath` of a pod before it unmounts it, so no such pod could end while the servers
-/// are away. It takes `EHOSTDOWN` for a broken mount, and unmounts it.
+/// Limits how long the kubelet waits for the servers. The kubelet calls `stat` on each `subPath` of a pod before
+/// unmounting it, so without a limit such a pod could not terminate during an outage. The kubelet treats `EHOSTDOWN` as
+/// a broken mount, and proceeds to unmount.
 #[derive(Default)]
 pub(crate) struct KubeletLimit {
     last_reached: Mutex<Option<Instant>>,
@@ -71,13 +78,14 @@ pub(crate) struct KubeletLimit {
 impl KubeletLimit {
     const FIRST: Duration = Duration::from_secs(5);
 
-    /// Completes when the thread `pid` has waited long enough, which is never if it is in a container.
+    /// Completes when the request of the thread `pid` should time out. Never completes for a thread in a container.
     pub(crate) async fn reached(&self, pid: u32) {
         sleep(INTERVAL).await;
         if shares_namespace(pid, "1", "mnt") != Some(true) {
             return std::future::pending().await;
         }
-        // A pod can have many of them, and each takes several calls.
+        // Wait the full time only once per outage, because a pod can have many `subPath` mounts, and each needs several
+        // calls.
         if locked(&self.last_reached).is_none_or(|at| at.elapsed() > Self::FIRST) {
             sleep(Self::FIRST).await;
         }
@@ -85,7 +93,7 @@ impl KubeletLimit {
     }
 }
 
-/// Whether a thread has `CAP_CHOWN` or `CAP_FOWNER`, or may have.
+/// Returns whether a thread has `CAP_CHOWN` or `CAP_FOWNER`. Also returns true if its capabilities cannot be read.
 pub(crate) fn is_capable(thread: u32) -> bool {
     let status = read_to_string(format!("/proc/{thread}/status")).unwrap_or_default();
     let capabilities = field(&status, "CapEff:").and_then(|bits| u64::from_str_radix(bits, 16).ok());
@@ -96,10 +104,11 @@ pub(crate) fn is_umount(thread: u32) -> bool {
     read_to_string(format!("/proc/{thread}/comm")).is_ok_and(|name| name == "umount\n")
 }
 
-/// Waits until these threads have taken the answers that they were sent. A thread that was woken, and has not run yet, would put
-/// its answer into the kernel's cache behind a notice.
+/// Waits until `threads` have processed the replies that were sent to them. A thread that was woken but has not run yet
+/// would otherwise put its reply into the kernel's cache after our invalidation.
 pub(crate) async fn have_run(threads: Vec<u32>) {
-    /// Nanoseconds on a processor. A thread that cannot be seen gets some time instead.
+    /// The CPU time, in nanoseconds, after which a thread is assumed to have processed its reply. For a thread that is
+    /// not visible in `/proc`, the mount waits for `UNSEEN` instead.
     const ENOUGH: u64 = 100_000;
     const UNSEEN: Duration = Duration::from_millis(20);
     let read = |thread, name| read_to_string(format!("/proc/{thread}/{name}")).ok();
@@ -127,12 +136,13 @@ pub(crate) async fn have_run(threads: Vec<u32>) {
     }
 }
 
-/// Waits until the thread `pid` should not wait any longer.
+/// Completes when the request of the thread `pid` should be aborted, because the process is terminating.
 pub(crate) async fn gives_up(pid: u32, is_interrupted: impl Fn() -> bool) {
     let began = Instant::now();
     loop {
         sleep(INTERVAL).await;
-        // `stat` blocks while its process is in `exec`, which may wait for this mount.
+        // Use a blocking thread: reading `/proc/PID/stat` blocks while the process is in `exec`, which may itself be
+        // waiting for this mount.
         let seen = spawn_blocking(move || {
             let read = |name| read_to_string(format!("/proc/{pid}/{name}")).ok();
             Some(patience(&read("status")?, &read("stat")?))
@@ -145,7 +155,8 @@ pub(crate) async fn gives_up(pid: u32, is_interrupted: impl Fn() -> bool) {
     }
 }
 
-/// How long a thread waits, by its files in `/proc`. `None`: without a limit.
+/// Returns how long a thread's request may keep waiting, based on its `status` and `stat` files in `/proc`. `None`
+/// means no limit.
 fn patience(status: &str, stat: &str) -> Option<Duration> {
     let mask = |name| field(status, name).and_then(|mask| u64::from_str_radix(mask, 16).ok());
     let pending = (mask("SigPnd:")? | mask("ShdPnd:")?) & !mask("SigBlk:")?;

@@ -1,7 +1,8 @@
-//! Runs the kernel's requests. Each begins on the thread that has received it, so what needs no server is answered at once. One that
-//! must wait goes on as a task, and can be interrupted.
+//! Runs FUSE requests. Each request is first polled on the thread that received it, so a request that needs no server
+//! is answered immediately. A request that must wait continues as a task, and can be interrupted.
 //!
-//! Invariant: the work of a request may be dropped at each `await`. What must go on in any case runs in [`Requests::start`].
+//! Invariant: a request's future may be dropped at any `await`. Work that must always finish is passed to
+//! [`Requests::start`].
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -18,10 +19,11 @@ use crate::errno::Result;
 use crate::fs::{Fs, locked};
 use crate::processes::{gives_up, is_umount};
 
-/// The kernel does not interrupt this request of a process that is dying.
+/// The name of the request that `close` causes. It needs special handling, because the kernel sends no interrupt for it
+/// when the process is exiting.
 pub(crate) const FLUSH: &str = "flush";
 
-/// Whether the process of a request has got a signal.
+/// Records whether the process that made a request has received a signal.
 #[derive(Default)]
 pub(crate) struct Interrupt {
     is_set: AtomicBool,
@@ -34,17 +36,19 @@ impl Interrupt {
     }
 }
 
-/// What the work of a request gets.
+/// The context that is passed to a request handler.
 pub(crate) struct Call {
     pub(crate) fs: Arc<Fs>,
-    /// The calling thread. 0: the kernel itself, or a process of another namespace.
+    /// The id of the calling thread, or 0 if the caller is the kernel or is in another pid namespace.
     pub(crate) pid: u32,
     pub(crate) interrupt: Arc<Interrupt>,
 }
 
 impl Call {
-    /// The answer to `statfs`. If umount(8) gets one, it takes the type for `fuse` and skips our helper, which reports losses.
-    /// Without one, it looks the type up.
+    /// Passes a `statfs` result through, but fails if the caller is umount(8).
+    ///
+    /// From a successful `statfs`, umount(8) concludes that the type is plain `fuse`, and skips the MinFS helper that
+    /// reports lost writes. After an error, it looks up the exact type instead.
     pub(crate) fn unless_unmounting<T>(&self, space: Result<T>) -> Result<T> {
         match is_umount(self.pid) {
             true => Err(Errno::ENOSYS),
@@ -53,7 +57,7 @@ impl Call {
     }
 }
 
-/// An answer that can be an error.
+/// A FUSE reply type that can carry an error.
 pub(crate) trait Reply: Send + 'static {
     fn fail(self, errno: Errno);
 }
@@ -86,7 +90,7 @@ impl Requests {
         }
     }
 
-    /// Runs `work` to its end. Its first steps come before those of later requests.
+    /// Runs `work` to completion. It is polled once immediately, so it starts before any later request does.
     pub(crate) fn start(&self, work: impl Future<Output = ()> + Send + 'static) {
         let _runtime = self.runtime.enter();
         let mut work = AssertUnwindSafe(work).catch_unwind().boxed();

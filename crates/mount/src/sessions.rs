@@ -1,7 +1,8 @@
-//! Keeps a session open, and opens the next one when it ends. Pins the open files in it.
+//! Keeps the mount's session open, and opens a new one when it ends. Also pins open files, so that they survive
+//! deletion.
 //!
-//! Invariant: before a new session is used, all that has lost a lock is marked. So a program that believes in a lost lock changes
-//! nothing.
+//! Invariant: every descriptor and process that lost a lock with the old session is marked before the new session is
+//! used. So a program that wrongly believes that it still holds a lock cannot change anything.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -19,13 +20,14 @@ use crate::file::OpenFile;
 use crate::fs::{Fs, locked};
 use crate::processes::process_of;
 
-/// A file that is open for so long is pinned. Most files are closed earlier, and cost no change.
+/// A file is pinned once it has been open for this long. Most files are closed sooner, which saves a request to the
+/// servers.
 const PIN_AFTER: Duration = Duration::from_secs(1);
 
-/// The most time between the lookup of a file and its `open`.
+/// The longest time that is assumed to pass between the lookup of a file and its `open`.
 const OPEN_WITHIN: Duration = Duration::from_secs(1);
 
-/// A new cluster raises its format within this time.
+/// How long to wait for a newly started cluster to raise its data format to a version that supports sessions.
 const RAISED_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Default)]
@@ -33,14 +35,14 @@ enum Link {
     #[default]
     Opening,
     Open(Session),
-    /// Changes fail with this number.
+    /// There is no session, and changes fail with this errno.
     Refused(Errno),
 }
 
 #[derive(Default)]
 pub(crate) struct Sessions {
     link: watch::Sender<Link>,
-    /// The processes that have lost a lock, until they close its file.
+    /// The processes that lost a lock with an earlier session. Their changes fail until they close the locked file.
     lost_locks: Mutex<Vec<(u32, Weak<OpenFile>)>>,
 }
 
@@ -53,7 +55,7 @@ impl Sessions {
         }
     }
 
-    /// Waits for the session in which the thread `pid` may change something.
+    /// Waits for an open session, for a change by the thread `pid`. Fails with `EIO` if that process has lost a lock.
     pub(crate) async fn of(&self, pid: u32) -> Result<Session> {
         let mut link = self.link.subscribe();
         loop {
@@ -74,7 +76,7 @@ impl Sessions {
         !lost.is_empty() && process_of(thread).is_some_and(|pid| lost.iter().any(|(loser, _)| *loser == pid))
     }
 
-    /// Carries out a change for the thread `pid`.
+    /// Sends a change on behalf of the thread `pid`, and waits for its outcome.
     pub(crate) async fn change(
         &self,
         pid: u32,
@@ -88,7 +90,7 @@ impl Sessions {
                 .change_if(expected, operation.clone(), time)
                 .await
             {
-                // It has neither happened nor returned, so the next session may have it.
+                // The change was neither applied nor reported as done, so it is safe to retry in the next session.
                 Err(error) if error.reason() == Some(Reason::SessionEnded) => (),
                 outcome => return outcome.map_err(errno),
             }
@@ -138,7 +140,7 @@ impl Fs {
         opened.map(drop)
     }
 
-    /// Never ends.
+    /// Maintains the session, and replaces it whenever it ends. Never returns.
     pub(crate) async fn keep_session(self: Arc<Self>, description: String) {
         loop {
             let link = self.sessions.link.borrow().clone();
@@ -166,7 +168,8 @@ impl Fs {
         }
     }
 
-    /// Pins the files that stay open, and then lets the servers drop the other deleted files. Never ends.
+    /// Regularly pins the files that stay open, and then tells the servers that they need not keep other deleted files
+    /// for this mount. Never returns.
     async fn keep_pins(&self, session: &Session) {
         loop {
             if let Some(opened_before) = Instant::now().checked_sub(PIN_AFTER) {

@@ -1,4 +1,5 @@
-//! `statfs`: the nearest quota, within the space of the DataServers.
+//! Implements `statfs`. It reports the nearest quota, with the free space capped by what the DataServers can still
+//! store.
 
 use std::sync::Arc;
 
@@ -11,16 +12,17 @@ use crate::inodes::ROOT;
 
 const UNIT: u64 = 4096;
 
-/// The unit of `GetClusterInfo`.
+/// The unit in which `GetClusterInfo` reports capacities, in bytes.
 const MB: u64 = 1 << 20;
 
-/// What is shown without a quota of files. Programs take 0 for a full disk.
+/// The number of free inodes to report if no quota limits the file count. Programs would take 0 to mean that the disk
+/// is full.
 const FILES: u64 = 1 << 32;
 
-/// Only a session learns the replication factor.
+/// The replication factor to assume while there is no session, which is the only source of the real value.
 const DEFAULT_REPLICAS: u32 = 3;
 
-/// In all, and free.
+/// The result of `statfs`. Each pair contains the total and the free amount.
 pub(crate) struct Space {
     bytes: (u64, u64),
     files: (u64, u64),
@@ -60,7 +62,8 @@ impl Fs {
             .iter()
             .filter_map(|it| Some(with(it.quota?.files?, it.files + it.version_files)));
         let used_files = above.last().map_or(0, |top| top.files);
-        // A quota further up may have less room left.
+        // Report the total of the nearest quota, but the smallest free amount, because an outer quota may have less
+        // left.
         let nearest = |(all, free): (u64, u64), (_, further): (u64, u64)| (all, free.min(further));
         Ok(Space {
             bytes: bytes.chain([(all, free)]).reduce(nearest).unwrap_or_default(),
@@ -68,7 +71,7 @@ impl Fs {
         })
     }
 
-    /// The inode and the directories above it, as far as the user may see them.
+    /// Returns the attributes of the inode `number` and its ancestors, skipping those that the user may not read.
     async fn directories_up_from(&self, number: u64) -> Vec<Node> {
         let parents = self.places_up_from(number).into_iter().map(|place| place.parent);
         let mut nodes = Vec::new();

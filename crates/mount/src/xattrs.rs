@@ -17,14 +17,14 @@ use crate::fs::Fs;
 use crate::metadata::Changes;
 use crate::processes::is_capable;
 
-/// `ls -l` asks each file for it, until it hears that the file system has no labels.
+/// The SELinux label attribute. `ls -l` requests it for every file, until it gets `EOPNOTSUPP` once.
 const LABEL: &str = "security.selinux";
 
-/// An attribute that exists while the mount has neither a buffered write nor a loss to report. The kernel checks no permission for a
-/// name in `system.`, so reading it never waits for a server.
+/// A virtual attribute that exists only while the mount has no uncommitted writes and no unreported losses. The kernel
+/// skips permission checks for `system.` attributes, so reading it never waits for a server.
 pub(crate) const ALL_STORED: &str = "system.minfs.all_stored";
 
-/// The process that sets an attribute. Its account is `None` if it cannot be found out.
+/// The process that changes an attribute. `uid` and `gid` are `None` if they cannot be determined.
 #[derive(Clone, Copy)]
 pub(crate) struct Setter {
     pub(crate) pid: u32,
@@ -33,11 +33,12 @@ pub(crate) struct Setter {
 }
 
 impl Setter {
-    /// The owner that the file must still have when a change of its mode, group or ACL takes effect. `None`: any.
+    /// Returns the owner that the file must still have when a change of its mode, group or ACL is applied, or `None` if
+    /// the owner does not matter.
     pub(crate) fn expected_owner(self, fs: &Fs, number: u64) -> Result<Option<u32>> {
         let seen = fs.inodes().get(number).map(|inode| inode.attr);
         match seen.filter(|_| self.uid != Some(0)) {
-            // The kernel has judged by an older owner.
+            // The caller does not own the file, so the kernel must have allowed the change based on a stale owner.
             Some(seen)
                 if self.uid.is_some_and(|uid| uid != fs.owners.shown(seen).uid) && !is_capable(self.pid) =>
             {
@@ -47,7 +48,8 @@ impl Setter {
         }
     }
 
-    /// For a change of the content that is no `write`. The kernel may not know of a setuid bit that another machine has set.
+    /// Clears the file's setuid bit for a content change other than `write`, unless the caller is root. The kernel may
+    /// not know that another machine has set the bit.
     pub(crate) async fn drop_setuid(self, fs: &Arc<Fs>, file: &File) -> Result<()> {
         match self.uid {
             Some(0) => Ok(()),
@@ -64,7 +66,8 @@ impl Setter {
         };
         match self.uid {
             Some(uid) => uid == 0 || self.gid == Some(group) || is_member(),
-            // On a directory the bit gives a program no privilege, and the `fsGroup` of a pod relies on it.
+            // For an unknown caller, keep setgid only on directories. There it grants no privilege, and the `fsGroup`
+            // of a Kubernetes pod relies on it.
             None => node.kind() == Kind::Directory,
         }
     }
@@ -74,7 +77,8 @@ fn is_acl(name: &str) -> bool {
     [ACCESS, DEFAULT].contains(&name)
 }
 
-/// Whether programs see this extended attribute. Those of S3 are in no namespace of Linux.
+/// Returns whether programs can see this extended attribute. The S3 gateway's attributes are hidden, because their
+/// names are in no Linux namespace.
 fn is_shown(name: &str) -> bool {
     is_acl(name)
         || ["user.", "trusted.", "security."]
@@ -94,7 +98,8 @@ impl Fs {
         if !is_shown(name) {
             return Err(Errno::EOPNOTSUPP);
         }
-        // The kernel asks for it before each write through its pages, to remove it.
+        // The kernel reads the capability attribute before every cached write, in order to remove it. Answer that from
+        // memory.
         let node = match self.open_file(number).filter(|_| name == CAPABILITY) {
             Some(file) => file.node(),
             None => self.node(number).await?,
@@ -106,7 +111,7 @@ impl Fs {
         })
     }
 
-    /// The names, each with a zero behind it.
+    /// Returns the names of the visible extended attributes, each terminated by a NUL byte.
     pub(crate) async fn listxattr(&self, number: u64, is_root: bool) -> Result<Vec<u8>> {
         let node = self.node(number).await?;
         let names = node.extended.keys().filter(|name| {
@@ -117,7 +122,7 @@ impl Fs {
             .collect())
     }
 
-    /// Without a `value`, it removes the attribute.
+    /// Sets an extended attribute, or removes it if `value` is `None`.
     pub(crate) async fn setxattr(
         self: &Arc<Self>,
         by: Setter,
@@ -138,7 +143,7 @@ impl Fs {
         let mut changes = Changes::default();
         if !flags.is_empty() {
             let must_exist = flags.contains(XattrFlags::XATTR_REPLACE);
-            // The servers check it, too, but not before their format is raised.
+            // Check the flags here too, because the servers check them only once the cluster's format is recent enough.
             match self.node(number).await?.extended.contains_key(&name) {
                 true if flags.contains(XattrFlags::XATTR_CREATE) => return Err(Errno::EEXIST),
                 false if must_exist => return Err(Errno::ENODATA),
@@ -152,7 +157,8 @@ impl Fs {
         self.set_inode(by.pid, number, changes).await
     }
 
-    /// `cp -a` gives each file an ACL that only repeats a mode. That is a `chmod`, which can be queued.
+    /// Sets or removes an ACL. `cp -a` gives every file an ACL that only repeats its mode. Such an ACL is turned into a
+    /// plain `chmod`, which can be queued.
     async fn set_acl(
         self: &Arc<Self>,
         by: Setter,

@@ -13,7 +13,8 @@ use super::packs::{Change, Content};
 use super::write::check_room;
 use super::{BlockStore, Inner, ReadError, copy, on_thread};
 
-/// The number of small blocks that are stored together. More than this have several flushes.
+/// The maximum number of small blocks in one job for the pack writer. A larger request is split, and may need several
+/// flushes.
 const GROUP: usize = 256;
 
 /// The bytes that are copied at a time when a block is truncated. A small block fits into one step.
@@ -63,8 +64,8 @@ impl BlockStore {
         (at, put.await)
     }
 
-    /// Removes the bytes of a block behind the first `length`. Does nothing if it has no more, or is missing or damaged. A full disk
-    /// does not prevent it: it uses the reserve.
+    /// Truncates a block to `length` bytes. Does nothing if the block is already that short, is missing or is damaged.
+    /// This also works on a full disk, because it may use the reserved space.
     ///
     /// # Errors
     /// Those of the operating system.

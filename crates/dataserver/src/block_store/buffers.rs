@@ -1,19 +1,20 @@
-//! The buffers through which large blocks pass. They are reused, because a new one must be filled with zeros, and its pages are
-//! often new to the process. They are aligned, so `O_DIRECT` can write them as they are.
+//! A pool of buffers for transferring large blocks. Reuse saves zeroing new memory and faulting its pages in. The
+//! buffers are aligned, so they can be written with `O_DIRECT` without a copy.
 //!
-//! Invariant: a buffer shows its former content until it is overwritten. So whoever takes one must fill all of it, or drop it.
+//! Invariant: a reused buffer still contains its previous data. So the caller must either overwrite all of it or drop
+//! it.
 
 use std::ops::{Deref, DerefMut, Range};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
-/// The most buffers that wait for their next use. Those in use count against the limits of their requests.
+/// The maximum number of idle buffers in the pool. Buffers in use count towards the memory limits of their requests.
 const MAX_IDLE: usize = 64;
 
 static IDLE: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
-/// Room for bytes on their way between a disk and a socket.
+/// A buffer for data that moves between the disk and a socket.
 pub(crate) struct Buffer {
     memory: Vec<u8>,
     /// The part of `memory` that is used.
@@ -21,13 +22,14 @@ pub(crate) struct Buffer {
 }
 
 impl Buffer {
-    /// The size of a reused buffer. So much stays in the processor's cache between its checksum and its copy.
+    /// The size of a pooled buffer. It is small enough to stay in the CPU cache between computing its checksum and
+    /// copying it.
     pub const SIZE: usize = 256 << 10;
 
-    /// A reused buffer begins at a multiple of this. It is enough for the sectors of all usual disks.
+    /// The memory alignment of a pooled buffer. It satisfies `O_DIRECT` for all common sector sizes.
     pub const ALIGNMENT: usize = 4096;
 
-    /// Room for `length` bytes.
+    /// Returns a buffer of `length` bytes, from the pool if the length is suitable.
     pub fn of(length: usize) -> Buffer {
         if !(Self::SIZE / 2..=Self::SIZE).contains(&length) {
             let (memory, room) = (vec![0; length], 0..length);
@@ -40,7 +42,7 @@ impl Buffer {
         Buffer { memory, room }
     }
 
-    /// The buffer is free again when the result and all its slices are dropped.
+    /// Converts the buffer into `Bytes`. It returns to the pool when the result and all its slices have been dropped.
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }

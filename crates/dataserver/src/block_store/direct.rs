@@ -1,7 +1,8 @@
-//! Appends to a file with `O_DIRECT`. New pages of the page cache cost more CPU time than a copy, and a [`Buffer`] needs no copy.
+//! Appends to a file with `O_DIRECT`. That saves CPU time: allocating page cache pages costs more than copying into an
+//! aligned buffer, and data in a [`Buffer`] needs no copy at all.
 //!
-//! Invariant: the file gets the same bytes as with plain writes. Those are used where a file system refuses `O_DIRECT`, and
-//! while [`WRITERS`] has no permit.
+//! Invariant: the file ends up with the same bytes as with ordinary writes. Ordinary writes are the fallback if the
+//! file system rejects `O_DIRECT`, or if [`WRITERS`] has no free permit.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, Write};
@@ -13,16 +14,16 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::buffers::Buffer;
 use super::write::write_all;
 
-/// The buffers of one write. Smaller writes would cost a hard disk too many seeks.
+/// The number of buffers that are collected for one write. Smaller writes would cause too many seeks on a hard disk.
 const BUFFERS: usize = 4;
 
-/// Limits the memory of the bytes that wait for their write.
+/// Limits the number of concurrent `O_DIRECT` writers, and so the memory of their buffers.
 static WRITERS: Semaphore = Semaphore::const_new(32);
 
-/// The bytes behind the last write.
+/// An `O_DIRECT` writer, with the data that it has not written to the file yet.
 pub(super) struct Direct {
     full: Vec<Bytes>,
-    /// The buffer behind them, and how much of it is filled.
+    /// The partly filled buffer that follows `full`, and the number of bytes in it.
     begun: Option<(Buffer, usize)>,
     _permit: SemaphorePermit<'static>,
 }
@@ -34,7 +35,7 @@ impl std::fmt::Debug for Direct {
 }
 
 impl Direct {
-    /// For an empty file. `None`: use plain writes.
+    /// Switches an empty file to `O_DIRECT`. Returns `None` if the caller must use ordinary writes.
     pub fn begin(file: &File) -> Option<Direct> {
         let direct = Direct {
             full: Vec::new(),
@@ -65,7 +66,7 @@ impl Direct {
         Ok(())
     }
 
-    /// Writes the rest. Plain writes can follow.
+    /// Writes the remaining data and turns `O_DIRECT` off, so that ordinary writes can follow.
     pub fn end(mut self, file: &File) -> io::Result<()> {
         let (buffer, filled) = self.begun.take().unwrap_or_else(|| (Buffer::of(0), 0));
         let mut rest = buffer.freeze().slice(..filled);
@@ -79,7 +80,7 @@ impl Direct {
         let mut pieces = std::mem::take(&mut self.full);
         let slices = Vec::from_iter(pieces.iter().map(|piece| IoSlice::new(piece)));
         let mut written = match file.write_vectored(&slices) {
-            // Some file systems take the flag, and refuse the write.
+            // Some file systems accept `O_DIRECT`, but then reject the write. Fall back to ordinary writes below.
             Err(e) if matches!(e.kind(), ErrorKind::InvalidInput | ErrorKind::Interrupted) => 0,
             written => written?,
         };

@@ -1,14 +1,15 @@
-//! Whether the disk under the data directory works.
+//! Detects failures of the disk that holds the data directory.
 //!
-//! The store runs every write through [`Disk::write`] or [`Disk::flush`], and [`Disk::watch`] probes the disk regularly, so
-//! that an idle DataServer notices a failure, too. The disk has failed when
+//! The store runs every write through [`Disk::write`] or [`Disk::flush`]. In addition, [`Disk::watch`] probes the disk
+//! regularly, so that an idle DataServer notices a failure too. The disk counts as failed in these cases:
 //!
-//! - a write or a flush fails, except for lack of space, memory or file descriptors;
-//! - the file with the DataServer's id cannot be read. A block that cannot be read is only a damaged block;
-//! - the path of the data directory leads to another directory, for example after `umount -l`;
-//! - it flushes nothing for [`HANG`] while a write waits.
+//! - A write or flush fails for a reason other than a lack of space, memory or file descriptors.
+//! - The file with the DataServer's id cannot be read. A read error in one block only marks that block as damaged.
+//! - The data directory's path leads to a different directory, for example after `umount -l`.
+//! - A write is waiting, and no flush completes for [`HANG`].
 //!
-//! Invariant: a failed disk takes no block and deletes none. It works again when a probe succeeds some time after the last error.
+//! Invariant: no block is written to or deleted from a failed disk. The disk counts as healthy again when a probe
+//! succeeds after a waiting period without errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -32,12 +33,12 @@ use super::layout::Layout;
 /// The file in the data directory that a probe writes.
 pub(super) const PROBE: &str = "probe";
 
-/// A disk that flushes nothing for this long has failed.
+/// The disk counts as failed if a write is waiting and no flush completes for this long.
 const HANG: Duration = Duration::from_secs(10);
-/// The time between two probes of a failed disk, and between two looks at a probe that has not ended.
+/// The interval for probing a failed disk, and for checking on a probe that has not finished.
 const TICK: Duration = Duration::from_secs(1);
-/// How long a disk stays failed after its last error. The time doubles with each failure that no probe shows, because the next
-/// block will probably fail again.
+/// The bounds of the time for which a disk counts as failed after its last error. The time doubles whenever a real
+/// write fails although probes succeed, because the next write will probably fail too.
 const MIN_PROBATION: Duration = Duration::from_secs(2);
 const MAX_PROBATION: Duration = Duration::from_secs(600);
 
@@ -56,7 +57,7 @@ pub(crate) struct Disk {
     dir: PathBuf,
     /// The device and the inode of the directory that was opened.
     opened: (u64, u64),
-    /// Told when the report changes.
+    /// The block index, whose watchers are notified when the disk's health changes the block report.
     blocks: Arc<Blocks>,
     state: Mutex<State>,
     probe_now: Notify,
@@ -67,9 +68,10 @@ struct State {
     failure: Option<DiskFailure>,
     last_error: Instant,
     probation: Duration,
-    /// Blocks that could not be deleted. They are not reported, so that the leader can finish its repair.
+    /// The blocks that could not be deleted because the disk failed. They are omitted from reports, so that the leader
+    /// can finish its repair.
     given_up: BTreeSet<u64>,
-    /// The writes under way and their beginnings, the oldest first.
+    /// The start times of the running writes, oldest first.
     running: BTreeMap<u64, Instant>,
     next_write: u64,
     last_flush: Instant,
@@ -78,7 +80,7 @@ struct State {
 }
 
 impl State {
-    /// For how long a write has waited while nothing was flushed.
+    /// Returns how long the oldest running write has waited without any flush completing.
     fn stalled_for(&self) -> Duration {
         let oldest = self.running.values().next();
         oldest.map_or(Duration::ZERO, |began| (*began).max(self.last_flush).elapsed())
@@ -107,11 +109,11 @@ impl Disk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it is held.
+        // Poisoning can be ignored, because no code panics while it holds this mutex.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `None`: the disk works.
+    /// Returns the current failure, or `None` if the disk is healthy.
     pub fn failure(&self) -> Option<DiskFailure> {
         self.state().failure.clone()
     }
@@ -138,7 +140,7 @@ impl Disk {
         state.abandoned && state.stalled_for() >= SILENCE
     }
 
-    /// Returns when the disk is stalled. The caller stops waiting for it.
+    /// Completes once the disk is stalled, so that the caller can stop waiting for its write.
     pub async fn until_hanging(&self) {
         while !self.is_hanging() {
             sleep(INTERVAL).await;
@@ -161,7 +163,8 @@ impl Disk {
         })
     }
 
-    /// The same for a write that ends with a flush. It only succeeds in the directory that was opened.
+    /// Runs a write that ends with a flush, and records its failure. Also fails if the data directory has been
+    /// unmounted or replaced.
     pub fn flush(&self, flush: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.write(|| {
             self.check_directory()?;
@@ -190,7 +193,8 @@ impl Disk {
         state.abandoned = false;
     }
 
-    /// Checks that paths below the data directory lead to this DataServer's files. A missing file means nothing otherwise.
+    /// Checks that the data directory's path still leads to the directory that was opened. If it does not, a missing
+    /// file is no evidence that a block is lost.
     pub(super) fn check_directory(&self) -> io::Result<()> {
         let error = match identity(&self.dir) {
             Ok(now) if now == self.opened => return Ok(()),
@@ -205,7 +209,7 @@ impl Disk {
         Err(error)
     }
 
-    /// Checks that the disk can read at all. Tells a failed disk from a damaged block.
+    /// Checks that the disk can be read at all, to distinguish a failed disk from a single damaged block.
     pub(super) fn check_readable(&self) -> io::Result<()> {
         self.check_directory()?;
         let path = self.dir.join("id");
@@ -222,7 +226,7 @@ impl Disk {
         }
     }
 
-    /// Records an error. A disk that cannot read stays so until a probe reads it.
+    /// Marks the disk as failed. Once it is marked unreadable, only a successful probe marks it readable again.
     pub(super) fn fail(&self, why: String, readable: bool) {
         let mut state = self.state();
         let since = std::mem::replace(&mut state.last_error, Instant::now());
@@ -253,7 +257,8 @@ impl Disk {
         }
     }
 
-    /// The blocks that the leader can count on, and the failure that this is true for.
+    /// Returns the full list of blocks to report to the leader, and the disk failure that was taken into account, if
+    /// any.
     pub fn report(&self) -> (Inventory, Option<DiskFailure>) {
         let mut inventory = self.blocks.index().inventory();
         let state = self.state();
@@ -265,7 +270,8 @@ impl Disk {
         (inventory, state.failure.clone())
     }
 
-    /// The changes since the last call, and one page of the full list from `list_from` on. The `doomed` blocks count as gone.
+    /// Returns the blocks that changed since the last call. With `list_from`, adds one page of the full list, starting
+    /// at that id. The `doomed` blocks, which are about to be deleted, are reported as gone.
     pub fn take_changes(
         &self,
         list_from: Option<u64>,
@@ -284,7 +290,7 @@ impl Disk {
             Some(_) | None => {
                 let mut index = self.blocks.index();
                 let changes = index.take_changes(list_from, &(&hidden | doomed));
-                // Their deletes may fail.
+                // Report the doomed blocks again next time, in case their deletion fails.
                 index.report_again(doomed.iter().copied());
                 changes
             }
@@ -292,12 +298,12 @@ impl Disk {
         (changes, failure)
     }
 
-    /// The leader may not have got these changes.
+    /// Includes `changes` in the next report again, because the leader may not have received them.
     pub fn report_again(&self, changes: &BlockChanges) {
         let named = [&changes.good, &changes.corrupt, &changes.gone]
             .into_iter()
             .flatten();
-        // It asks for the page again.
+        // Skip the blocks of the listed page, because the leader requests that page again.
         let is_changed = |block: &u64| changes.page.as_ref().is_none_or(|page| !page.contains(block));
         self.blocks
             .index()
@@ -309,13 +315,13 @@ impl Disk {
         loop {
             let (done, mut ended) = oneshot::channel::<()>();
             let disk = self.clone();
-            // Not in the pool of threads: all of them may wait for the disk.
+            // Use a dedicated thread, because all threads of the blocking pool may be stuck on the disk.
             let probe = std::thread::Builder::new().name("probe".to_owned());
             drop(probe.spawn(move || {
                 disk.timed(|| disk.probe());
                 drop(done);
             }));
-            // Ticks are counted, because a process that was paused has not watched its disk meanwhile.
+            // Count ticks instead of elapsed time, so that a pause of this process is not mistaken for a hanging disk.
             let mut watched = Duration::ZERO;
             while timeout(TICK, &mut ended).await.is_err() {
                 watched += TICK;
@@ -332,7 +338,7 @@ impl Disk {
         }
     }
 
-    /// Reads, writes and flushes, and records the result.
+    /// Tests the disk with a read, a write and a flush, and records the result.
     fn probe(&self) {
         let is_readable = self.check_readable().is_ok();
         if is_readable
@@ -365,7 +371,7 @@ impl Disk {
         fs::metadata(&temporary).map_err(|e| durable::with_path(&temporary, &e))?;
         let path = self.dir.join(PROBE);
         let write = || {
-            // It is overwritten in place, which needs no space on most file systems.
+            // Overwrite the probe file in place. On most file systems that works even if the disk is full.
             let mut options = File::options();
             let file = options.create(true).truncate(false).write(true).open(&path)?;
             file.write_all_at(&rand::random::<u64>().to_le_bytes(), 0)?;
@@ -382,7 +388,7 @@ fn identity(dir: &Path) -> io::Result<(u64, u64)> {
     Ok((found.dev(), found.ino()))
 }
 
-/// Whether an error is the fault of the disk, and not a lack of something.
+/// Returns whether `error` indicates a faulty disk, as opposed to an exhausted resource.
 fn is_failure(error: &io::Error) -> bool {
     const LACKS: [Errno; 6] = [
         Errno::NOSPC,
@@ -397,7 +403,7 @@ fn is_failure(error: &io::Error) -> bool {
 
 /// Makes the next read of a file come from the disk. After a failed flush, Linux keeps pages that the disk does not have.
 pub(super) fn drop_cache(file: &File) {
-    // A file system that cannot do it has no such cache.
+    // Ignore errors: a file system that does not support this advice has no such cache.
     #[cfg(target_os = "linux")]
     let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }

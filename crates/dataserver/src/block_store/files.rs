@@ -1,4 +1,4 @@
-//! Blocks that have a file of their own: changes the file and the index entry together.
+//! Manages the blocks that are stored as separate files, and keeps each file consistent with its index entry.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,7 +16,7 @@ use super::packs::{Change, PackFile, Place};
 use super::{Inner, is_closed_error};
 
 impl Inner {
-    /// Adds the block files to the index at the start. The index has the packed blocks already.
+    /// Adds the block files to the index at startup. The packed blocks must already be in the index.
     pub(super) fn list(self: &Arc<Self>) -> io::Result<()> {
         let mut twice = Vec::new();
         let mut short = Vec::new();
@@ -25,7 +25,7 @@ impl Inner {
             |block, kind, entry| {
                 let known = index.get(block);
                 match (kind, known) {
-                    // A crash prevented the removal of the file.
+                    // The block was moved into a pack, and a crash prevented the removal of its old file.
                     (_, Some(State::Packed(_))) => index.replaced.push(block),
                     (Kind::Good, _) => {
                         index.set(block, Some(State::File(None)));
@@ -51,7 +51,7 @@ impl Inner {
             }
             self.remove_replaced()?;
         }
-        // The file was truncated. The reader detects and reports it.
+        // These files are too short to be valid. Checking their footers quarantines them.
         for block in short {
             let _ = self.check_footer(block);
         }
@@ -85,7 +85,8 @@ impl Inner {
         flushed
     }
 
-    /// Removes a new block whose name may not be durable. It must not be reported, nor pass for stored at the next attempt.
+    /// Removes a new block whose directory entry could not be flushed. The block must not be reported, and a retry must
+    /// not find it already stored.
     fn retract(&self, block: BlockId) {
         let _lock = self.lock(block);
         self.set_file(block, None);
@@ -102,7 +103,7 @@ impl Inner {
             if let Some(changed) = set {
                 return Ok(changed);
             }
-            // The file must be durable before the packed block is gone.
+            // The file must be durable before the copy in the pack is deleted.
             durable::sync_dir(folder)?;
             let removal = Change::Remove {
                 only: None,
@@ -112,8 +113,8 @@ impl Inner {
         }
     }
 
-    /// Removes the old files of blocks that are in a pack now. Call this before such a block is deleted. Otherwise the next
-    /// start finds the old file.
+    /// Removes the leftover files of blocks that were moved into a pack. Call this before deleting such a block, or the
+    /// old file would bring it back at the next startup.
     pub(super) fn remove_replaced(&self) -> io::Result<()> {
         loop {
             let Some(block) = self.index().replaced.pop() else {
@@ -147,10 +148,10 @@ impl Inner {
         })
     }
 
-    /// Updates the index if the file of a block is gone. Returns whether that has removed the block.
+    /// Updates the index if a block's file has disappeared. Returns whether the block was removed from the index.
     pub(super) fn mark_missing(&self, block: BlockId) -> bool {
         let _lock = self.lock(block);
-        // Under the lock, because a delete removes the file before it updates the index.
+        // Check the index under the lock, because a concurrent deletion removes the file before it updates the index.
         let was_known = self.index().get(block).is_some();
         let there = |kind| self.layout.file(block, kind).try_exists();
         match (there(Kind::Good), there(Kind::Corrupt)) {
@@ -200,10 +201,10 @@ impl Inner {
         let marked =
             kept.and_then(|()| futures::executor::block_on(self.packs.commit(vec![(block, removal)])));
         match marked {
-            // A new block came first.
+            // The block was rewritten in the meantime, so discard the quarantined copy.
             Ok(()) if matches!(self.index().get(block), Some(State::Packed(_))) => _ = remove(&path),
             Ok(()) => (),
-            // The next start finds the damage again.
+            // The quarantine could not be stored on disk. The damage will be detected again after a restart.
             Err(e) => {
                 log::error!("block {block} is only marked as damaged until the next start: {e}");
                 self.index().set(block, Some(State::Corrupt));

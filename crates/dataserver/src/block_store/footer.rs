@@ -33,7 +33,7 @@ const MAGIC: [u8; 8] = *b"MinFSblk";
 const TRAILER: usize = 36;
 const COVERED: usize = 24;
 
-/// The minimum size of a block file: that of an empty block.
+/// The size of the file of an empty block, which is the smallest valid block file.
 pub(super) const SMALLEST_FILE: u64 = TRAILER as u64;
 
 /// The damage of a block file.
@@ -45,7 +45,7 @@ pub enum Damage {
     /// Another version of this program wrote the file.
     #[error("its format has version {0}, this server reads {VERSION}")]
     Version(u32),
-    /// The footer was changed.
+    /// The footer does not match its checksum.
     #[error("its footer's checksum is {found:#010x} instead of {expected:#010x}")]
     Footer {
         /// The checksum of the current content.
@@ -53,7 +53,7 @@ pub enum Damage {
         /// The checksum when it was written.
         expected: u32,
     },
-    /// The file contains another block than its name says.
+    /// The block id in the footer differs from the id in the file's name.
     #[error("it contains block {0}")]
     OtherBlock(BlockId),
     /// The file is shorter or longer than its footer says.
@@ -64,7 +64,7 @@ pub enum Damage {
         /// The size that follows from the footer.
         expected: u64,
     },
-    /// The data were changed.
+    /// A chunk of the data does not match its checksum.
     #[error("the checksum of the {CHUNK} bytes at {offset} is {found:#010x} instead of {expected:#010x}")]
     Data {
         /// The position of the chunk, in bytes.
@@ -77,7 +77,7 @@ pub enum Damage {
     /// The disk reports a read error.
     #[error("the disk cannot read it: {0}")]
     Unreadable(String),
-    /// The head of its record in a pack was changed.
+    /// The header of the block's record in a pack is corrupt.
     #[error("its record at {offset} of pack {pack} is damaged")]
     Record {
         /// The number of the pack.
@@ -232,7 +232,8 @@ impl Checksums {
     }
 }
 
-/// Verifies the chunks that cover `range`, which are `data`. Returns what each of them has of `range`.
+/// Verifies `data`, which contains the whole chunks that overlap `range`. Returns the part of each chunk that lies
+/// inside `range`.
 pub(super) fn verified(mut data: Bytes, range: &Range<u64>, checksums: &[u32]) -> Result<Vec<Bytes>, Damage> {
     let mut pieces = Vec::with_capacity(data.len().div_ceil(CHUNK));
     while !data.is_empty() {
@@ -264,7 +265,7 @@ pub(super) fn file_size(length: u64) -> u64 {
     length + (chunks(length) * 4 + TRAILER) as u64
 }
 
-/// [`read_part`] or [`read_cached_part`].
+/// A function that reads part of a file: either [`read_part`] or [`read_cached_part`].
 pub(super) type ReadPart = fn(&File, u64, usize, u64) -> Result<Vec<u8>, Fault>;
 
 /// Like [`read_part`], but it fails unless the bytes are in the page cache.
@@ -276,16 +277,17 @@ pub(super) fn read_cached_part(file: &File, at: u64, length: usize, _size: u64) 
     }
 }
 
-/// Fills `data` from position `at` on if that needs no disk. Returns whether it did.
+/// Fills `data` from the file offset `at`, using only the page cache. Returns `false` if that would need disk I/O.
 pub(crate) fn read_cached(file: &File, data: &mut [u8], at: u64) -> bool {
     let length = data.len();
     let read = preadv2(file, &mut [IoSliceMut::new(data)], at, ReadWriteFlags::NOWAIT);
     read.is_ok_and(|read| read == length)
 }
 
-/// Reads `length` bytes from position `at`. A file that ends earlier is damaged: it had `size` bytes.
+/// Reads `length` bytes at the offset `at`. A file that ends too early is reported as damaged, with `size` as its
+/// expected size.
 pub(super) fn read_part(file: &File, at: u64, length: usize, size: u64) -> Result<Vec<u8>, Fault> {
-    // The memory is not filled with zeros first: with large blocks that takes time.
+    // Read into uninitialized capacity, because zeroing large buffers is slow.
     let mut bytes = Vec::with_capacity(length);
     while bytes.len() < length {
         let from = at + bytes.len() as u64;

@@ -1,7 +1,8 @@
-//! The list of all blocks, in memory. The block reports are made from it.
+//! The in-memory index of all blocks on this disk. It also tracks the changes for the block reports, which
+//! `heartbeat.rs` explains.
 //!
-//! Invariant: only the committer of the packs changes the entry of a packed block. Everybody else calls
-//! [`Index::set_file`], which refuses that.
+//! Invariant: only the thread that writes the packs (the committer) changes the entry of a packed block. Other code
+//! calls [`Index::set_file`], which leaves such entries alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
@@ -17,7 +18,7 @@ use tokio::sync::watch;
 use super::packs::{PackFile, Place};
 use super::sorted::SortedMap;
 
-/// A hash of the size and modification time of a file. They change when another program writes to it.
+/// A hash of a file's size and modification time, used to detect writes by other programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp(NonZeroU64);
 
@@ -32,8 +33,8 @@ impl Stamp {
 /// The state of one block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// The block has a good file of its own. The stamp is that of the file when its footer was last verified; `None`
-    /// if it was not verified yet.
+    /// The block is intact, and is stored as a separate file. The value is the file's fingerprint when its footer was
+    /// last verified, or `None` if it has not been verified yet.
     File(Option<Stamp>),
     /// The block is good, and in a pack.
     Packed(Place),
@@ -41,21 +42,21 @@ pub(super) enum State {
     Corrupt,
 }
 
-// A DataServer may have tens of millions of blocks.
+// Keep the entries small, because a DataServer may store tens of millions of blocks.
 const _: () = assert!(size_of::<State>() == 16);
 
-/// What is known of one pack.
+/// An open pack and its space accounting.
 #[derive(Debug)]
 pub(super) struct Pack {
     pub file: Arc<PackFile>,
     /// The position after the last flushed record.
     pub end: u32,
-    /// The bytes of records with blocks that exist.
+    /// The total size of the records of live blocks, in bytes.
     pub live: u32,
-    /// The bytes of tombstones that were needed when this was last checked.
+    /// The total size of the tombstones that compaction last found to be still needed, in bytes.
     pub tombstones: u32,
-    /// A crash has interrupted the compaction of this pack. So it still has old copies of blocks, and no tombstone says that
-    /// they are dead.
+    /// Whether a crash interrupted this pack's compaction. The pack then contains old copies of moved blocks, and no
+    /// tombstone marks those copies as dead.
     pub stale: bool,
 }
 
@@ -77,9 +78,10 @@ impl Pack {
 pub(super) struct Index {
     blocks: SortedMap<State>,
     corrupt: usize,
-    /// Of all blocks, see [`digest_of`].
+    /// The wrapping sum of [`digest_of`] over all blocks. The leader compares it with the digest of its own list.
     digest: u64,
-    /// The blocks that have changed since the last report. Some may be missing: then the digest shows that to the leader.
+    /// The blocks that changed since the last report. The set is bounded. If it overflows, the leader notices the
+    /// mismatching digest and requests the full list.
     unreported: BTreeSet<u64>,
     /// The packs by their number. Every packed block is in one of them.
     pub packs: BTreeMap<u32, Pack>,
@@ -97,7 +99,7 @@ pub struct Inventory {
 }
 
 impl Index {
-    /// Sets the state of a block; `None`: it does not exist. Returns whether the inventory changed.
+    /// Sets the state of a block, or removes the block if `state` is `None`. Returns whether the inventory changed.
     pub fn set(&mut self, block: BlockId, state: Option<State>) -> bool {
         let before = match state {
             Some(state) => self.blocks.insert(block.0, state),
@@ -123,13 +125,14 @@ impl Index {
         old != new
     }
 
-    /// The next report names these blocks.
+    /// Marks `blocks` for inclusion in the next report.
     pub fn report_again(&mut self, blocks: impl IntoIterator<Item = u64>) {
         let room = MAX_BLOCKS.saturating_sub(self.unreported.len());
         self.unreported.extend(blocks.into_iter().take(room));
     }
 
-    /// The changes since the last call, and a page from `list_from` on. The `hidden` blocks count as gone.
+    /// Returns the blocks that changed since the last call. With `list_from`, adds one page of the full list, starting
+    /// at that id. The `hidden` blocks are reported as gone.
     pub fn take_changes(&mut self, list_from: Option<u64>, hidden: &BTreeSet<u64>) -> BlockChanges {
         let mut changes = BlockChanges {
             digest: self.digest,
@@ -167,8 +170,8 @@ impl Index {
         changes
     }
 
-    /// Sets the state of a block that is no packed one. Returns whether the inventory changed; `None`: the block is in a
-    /// pack, and nothing was done.
+    /// Sets the state of a block that is not in a pack, and returns whether the inventory changed. For a packed block,
+    /// does nothing and returns `None`.
     pub fn set_file(&mut self, block: BlockId, state: Option<State>) -> Option<bool> {
         match self.get(block) {
             Some(State::Packed(_)) => None,
@@ -186,7 +189,7 @@ impl Index {
         self.blocks.get(block.0)
     }
 
-    /// The blocks that `chosen` accepts.
+    /// Returns the blocks whose state satisfies the predicate `chosen`.
     pub fn select(&self, chosen: impl Fn(State) -> bool) -> impl Iterator<Item = BlockId> {
         let blocks = self.blocks.iter().filter(move |(_, state)| chosen(*state));
         blocks.map(|(id, _)| BlockId(id))

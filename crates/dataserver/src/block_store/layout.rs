@@ -19,11 +19,12 @@ pub(super) enum Kind {
     Corrupt,
 }
 
-/// A directory in `tmp/` that keeps releases up to 0.2.0 from starting. They know no packs, would report all packed blocks
-/// as missing, and copy them again. At a start they remove all files in `tmp/`. They fail at a directory, and name it.
+/// The name of a marker directory in `tmp/` that keeps releases up to 0.2.0 from starting. Those releases cannot read
+/// packs, so all packed blocks would be reported missing and copied again. At startup they delete every file in `tmp/`,
+/// fail on a directory, and print its name.
 const FOR_FORMER_RELEASES: &str = "this-DataServer-has-packs-and-needs-a-newer-release";
 
-/// What a data directory has.
+/// The names of the files and subdirectories that belong in a data directory.
 pub(super) const ENTRIES: [&str; 13] = [
     "lock",
     "id",
@@ -56,12 +57,12 @@ impl Layout {
         }
     }
 
-    /// Prevents a start of releases without packs.
+    /// Creates the marker that keeps releases without pack support from starting on this directory.
     pub fn exclude_former_releases(&self) -> io::Result<()> {
         durable::create_dir_all(&self.temporary.join(FOR_FORMER_RELEASES))
     }
 
-    /// Allows it again.
+    /// Removes the marker, so that releases without pack support can use this directory again.
     pub fn admit_former_releases(&self) -> io::Result<()> {
         let path = self.temporary.join(FOR_FORMER_RELEASES);
         match std::fs::remove_dir(&path) {

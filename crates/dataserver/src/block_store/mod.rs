@@ -1,27 +1,26 @@
-//! The blocks on this DataServer's disk.
+//! Stores the blocks on this DataServer's disk.
 //!
-//! Small blocks are in packs, many in one file. Larger blocks have a file of their own.
+//! The services, the orders, the scrubber and the heartbeats all use [`BlockStore`], so begin there. Small blocks are
+//! appended to shared files called *packs*. Each larger block is a separate file.
 //!
-//! - `packs`: the packs
-//! - `files`, `layout`, `footer`: block files, their paths, and their format
-//! - `write`: writes a block of any size
-//! - `batch`: writes and reads several blocks at once, and deletes them
-//! - `read`: reads a block and verifies the data before it returns them
-//! - `rescan`: finds changes that other programs made to the files
-//! - `index`, `sorted`: the list of blocks, in memory
-//! - `space`: the free disk space
-//! - `disk`: whether the disk works
+//! - `packs` stores the small blocks.
+//! - `files`, `layout` and `footer` manage the block files, their paths and their format.
+//! - `write` writes one block of any size, and `batch` writes or deletes several blocks at once.
+//! - `read` reads a block, and verifies the data before returning it.
+//! - `rescan` detects changes that other programs made to the files.
+//! - `index` and `sorted` hold the list of blocks in memory.
+//! - `space` measures the free space, and `disk` detects disk failures.
 //!
-//! Functions that are not `async` block, except for [`BlockStore::write`], [`BlockStore::read_cached`] and those that only ask the index.
-//! Asynchronous callers use `spawn_blocking` for them. The service, the orders, the scrubber and the heartbeats use this
-//! module.
+//! Functions that are not `async` may block the thread, so asynchronous callers must use `spawn_blocking`. The
+//! exceptions are [`BlockStore::write`], [`BlockStore::read_cached`] and the functions that only query the index.
 //!
 //! Invariants:
 //!
-//! - A file below `blocks/`, and a record in a pack, is complete and durable before any caller learns of it.
-//! - Data that do not match their checksum are never returned. Only [`BlockReader::into_file`] leaves the check to its caller.
-//! - While no thread holds the lock of a block (`Inner::lock`), the index matches the block files, unless
-//!   another program changed the directory.
+//! - A file below `blocks/`, or a record in a pack, is complete and durable before any caller learns of it.
+//! - Data that does not match its checksum is never returned. Only [`BlockReader::into_file`] leaves the check to its
+//!   caller.
+//! - While no thread holds a block's lock (`Inner::lock`), the index matches the block files, unless another program
+//!   changed the directory.
 
 mod batch;
 mod buffers;
@@ -70,12 +69,12 @@ pub use self::rescan::Rescanned;
 pub use self::space::{Space, space};
 pub use self::write::BlockWriter;
 
-/// The number of locks that all blocks share.
+/// The number of striped locks. A block's id determines which lock protects it.
 const STRIPES: usize = 64;
 
-/// Blocks with fewer bytes than this go into packs. At this size, a pack saves two thirds of the processor time of a file,
-/// and the disk sets the pace. Larger blocks gain less, and cost more when their pack is compacted
-/// (`docs/decisions/0020-packs.md`).
+/// Blocks smaller than this many bytes are stored in packs. At this size, a pack needs a third of the CPU time of a
+/// separate file, and the disk becomes the bottleneck. Larger blocks would gain less, and would make compaction more
+/// expensive (see `docs/decisions/0020-packs.md`).
 pub const PACKED_BELOW: u64 = 256 << 10;
 
 /// The blocks of one data directory. Clones share the state.
@@ -90,7 +89,7 @@ struct Inner {
     layout: Layout,
     /// The disk space to keep free, in bytes.
     reserve: u64,
-    /// See [`PACKED_BELOW`].
+    /// Blocks smaller than this go into packs. Normally [`PACKED_BELOW`].
     packed_below: u64,
     /// The size of a full pack in bytes.
     pack_size: u32,
@@ -99,7 +98,7 @@ struct Inner {
     disk: Arc<Disk>,
     blocks: Arc<Blocks>,
     packs: Packs,
-    /// See [`Inner::lock`].
+    /// The striped block locks, which [`Inner::lock`] chooses from.
     stripes: [Mutex<()>; STRIPES],
     /// The number for the next temporary file name.
     next_temporary: AtomicU64,
@@ -111,18 +110,19 @@ struct Inner {
 }
 
 impl BlockStore {
-    /// Opens a data directory: creates it if it is missing, removes partial files of an earlier crash, and
-    /// lists the blocks. It does not read the data of the blocks, except for those in the newest pack after a crash.
-    /// `reserve` is the disk space to keep free, in bytes; `None`: the default. It is at least the size of a pack.
-    /// On a read-only file system the blocks can be read, and the disk counts as failed.
+    /// Opens a data directory: creates it if necessary, removes partial files left by a crash, and builds the index.
+    /// Block data is not read, except for the newest pack after a crash.
+    ///
+    /// `reserve` is the disk space to keep free, in bytes, or `None` for the default. It is raised to at least the size
+    /// of one pack. On a read-only file system, the blocks can be read, but the disk counts as failed.
     ///
     /// # Errors
-    /// Another process uses the directory, or an error of the operating system, with the file name.
+    /// Fails if another process is using the directory, or with an I/O error that names the file.
     pub fn open(dir: &Path, reserve: Option<u64>) -> io::Result<BlockStore> {
         BlockStore::open_with(dir, reserve, PACKED_BELOW, None)
     }
 
-    /// Opens a data directory with other limits for packs.
+    /// Like `open`, but with a custom size limit for packed blocks and a custom pack size.
     fn open_with(
         dir: &Path,
         reserve: Option<u64>,
@@ -168,7 +168,7 @@ impl BlockStore {
             }),
         };
         store.inner.list()?;
-        // The reader quarantines them.
+        // Reading a damaged block moves it into quarantine.
         for block in damaged {
             let _ = store.read(block);
         }
@@ -180,7 +180,7 @@ impl BlockStore {
         &self.inner.dir
     }
 
-    /// Why the disk takes no blocks. `None`: it works.
+    /// Returns the reason why the disk counts as failed, or `None` if it is healthy.
     pub fn failure(&self) -> Option<String> {
         self.inner.disk.failure().map(|failure| failure.why)
     }
@@ -213,7 +213,7 @@ impl BlockStore {
         self.inner.index().next_good(block)
     }
 
-    /// Notifies about changes of the [`Inventory`], as a growing number.
+    /// Returns a receiver for a counter that increases whenever the [`Inventory`] changes.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.inner.blocks.changes.subscribe()
     }
@@ -223,7 +223,7 @@ impl BlockStore {
         self.inner.flushes.clone()
     }
 
-    /// The disk space. A failed disk is not asked, and has no free space.
+    /// Returns the total and free disk space. For a failed disk, reports no free space without accessing the disk.
     ///
     /// # Errors
     /// Those of the operating system.
@@ -234,7 +234,7 @@ impl BlockStore {
         }
     }
 
-    /// The disk space of a disk that takes nothing.
+    /// Returns the disk's size with zero free space, for reporting an unusable disk.
     pub(crate) fn no_space(&self) -> Space {
         Space {
             total: self.inner.total,
@@ -246,8 +246,8 @@ impl BlockStore {
     /// with this id stays until the new one is complete. Does not wait for the disk.
     ///
     /// # Errors
-    /// [`io::ErrorKind::StorageFull`] when the disk is nearly full, [`io::ErrorKind::ReadOnlyFilesystem`] when it has
-    /// failed, and those of the operating system.
+    /// Fails with [`io::ErrorKind::StorageFull`] if the disk is nearly full, with [`io::ErrorKind::ReadOnlyFilesystem`]
+    /// if it has failed, or with another I/O error.
     pub fn write(&self, block: BlockId, expected: u64) -> io::Result<BlockWriter> {
         BlockWriter::begin(self.inner.clone(), block, expected)
     }
@@ -260,7 +260,8 @@ impl BlockStore {
         self.read_range(block, &WHOLE)
     }
 
-    /// The same for the bytes `range`, as far as the block has them. Only the chunks that cover them are read.
+    /// Opens a block for reading the byte range `range`, clipped to the block's length. Only the chunks that overlap
+    /// the range are read.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -268,13 +269,14 @@ impl BlockStore {
         BlockReader::open(&self.inner, block, range)
     }
 
-    /// Reads a short range into memory if the page cache has it, and does not block. That takes less time than a change of
-    /// threads. `None`: ask [`Self::read_range`].
+    /// Reads a short range from the page cache without blocking, which is faster than switching to another thread. If
+    /// this returns `None`, use [`Self::read_range`].
     pub fn read_cached(&self, block: BlockId, range: &Range<u64>) -> Option<BlockReader> {
         BlockReader::cached(&self.inner, block, range)
     }
 
-    /// Opens the file of a block if that needs no disk, for several reads. `None` also for a block in a pack.
+    /// Opens a block's file for repeated reads from the page cache. Returns `None` if that would need disk I/O, or if
+    /// the block is in a pack.
     pub(crate) fn open_cached(&self, block: BlockId) -> Option<CachedFile> {
         CachedFile::open(&self.inner, block)
     }
@@ -287,8 +289,8 @@ impl BlockStore {
         self.inner.rescan()
     }
 
-    /// Begins to free the space of deleted small blocks. `None`: there is not enough of it to be worth the copies. At
-    /// most one compaction may run at a time.
+    /// Starts to compact one pack, to reclaim the space of deleted small blocks. Returns `None` if no pack contains
+    /// enough dead data. At most one compaction may run at a time.
     ///
     /// # Errors
     /// Those of the operating system.
@@ -299,7 +301,7 @@ impl BlockStore {
         }
     }
 
-    /// The bytes in packs, and how many of them belong to blocks that exist.
+    /// Returns the total size of all packs, and the part of it that live blocks use, in bytes.
     pub fn packed_bytes(&self) -> (u64, u64) {
         let index = self.inner.index();
         let packs = index.packs.values();
@@ -334,7 +336,7 @@ impl Inner {
         space(&self.dir, Some(self.reserve))
     }
 
-    /// The lock is held while the file of a block and its index entry change together.
+    /// Locks a block, so that its file and its index entry can be changed atomically.
     fn lock(&self, block: BlockId) -> MutexGuard<'_, ()> {
         let stripe = &self.stripes[(block.0 % STRIPES as u64) as usize];
         stripe.lock().unwrap_or_else(PoisonError::into_inner)
@@ -356,7 +358,8 @@ fn prepare(dir: &Path, layout: &Layout) -> io::Result<File> {
     Ok(process_lock)
 }
 
-/// The blocks of a data directory that another process may use, and the file or pack of each one.
+/// Lists the blocks of a data directory, each with the path of its file or pack. This works while another process is
+/// using the directory.
 #[cfg(any(test, feature = "testing"))]
 pub(super) fn list(dir: &Path) -> io::Result<std::collections::BTreeMap<u64, PathBuf>> {
     let mut found = std::collections::BTreeMap::new();
@@ -371,7 +374,7 @@ pub(super) fn list(dir: &Path) -> io::Result<std::collections::BTreeMap<u64, Pat
     Ok(found)
 }
 
-/// The same result for somebody else.
+/// Duplicates a result for another caller, because `io::Error` does not implement `Clone`.
 fn copy(result: &io::Result<()>) -> io::Result<()> {
     match result {
         Ok(()) => Ok(()),

@@ -19,7 +19,7 @@ use super::index::{Stamp, State};
 use super::layout::Kind;
 use super::packs::{Content, PackFile, Place};
 
-/// The range of all bytes of any block.
+/// A byte range that selects a whole block, whatever its length.
 pub const WHOLE: Range<u64> = 0..u64::MAX;
 
 /// Why a block cannot be read.
@@ -58,7 +58,7 @@ pub struct BlockReader {
 
 #[derive(Debug)]
 enum Source {
-    /// The rest of what was read and verified at once: from a pack, or from the page cache.
+    /// The remaining data, which was already read and verified, from a pack or from the page cache.
     Memory(VecDeque<Bytes>),
     /// The file, and the bytes that were not read yet.
     File(FileReader, Range<u64>),
@@ -71,7 +71,7 @@ impl BlockReader {
         range: &Range<u64>,
     ) -> Result<BlockReader, ReadError> {
         match Self::open_once(store, block, range) {
-            // It was written again, and moved from its file into a pack or back.
+            // The block was rewritten concurrently, and moved between a file and a pack. Try once more.
             Err(ReadError::Missing(_)) if store.index().get(block).is_some() => {
                 Self::open_once(store, block, range)
             }
@@ -103,7 +103,8 @@ impl BlockReader {
         }
     }
 
-    /// Reads `range` if that needs no disk and nothing is wrong. Otherwise [`Self::open`] waits, or says what is wrong.
+    /// Reads `range` from the page cache. Returns `None` if that would block or if any error occurs. The caller then
+    /// uses [`Self::open`], which reports errors.
     pub(super) fn cached(store: &Inner, block: BlockId, range: &Range<u64>) -> Option<BlockReader> {
         let known = store.index().get(block).filter(|_| !store.is_closed())?;
         match known {
@@ -131,7 +132,8 @@ impl BlockReader {
         self.length
     }
 
-    /// The file of the block and the checksums of its chunks, for a reader who verifies them. `None`: it is in a pack.
+    /// Returns the block's file and its chunk checksums, or `None` if the block is in a pack. The caller becomes
+    /// responsible for verifying the data.
     pub fn into_file(self) -> Option<(File, Vec<u32>)> {
         match self.source {
             Source::Memory(_) => None,
@@ -139,7 +141,8 @@ impl BlockReader {
         }
     }
 
-    /// The checksums of all its chunks. It was opened whole, and nothing was read yet.
+    /// Returns the checksums of all chunks. The reader must have been opened for the whole block, and must not have
+    /// been read from.
     pub fn into_checksums(self) -> Vec<u32> {
         match self.source {
             Source::Memory(pieces) => pieces.iter().map(|piece| crc32c::crc32c(piece)).collect(),
@@ -156,7 +159,7 @@ impl BlockReader {
     /// one piece. An empty result means the end.
     ///
     /// # Errors
-    /// [`ReadError::Damaged`]: none of these pieces is returned, and the block is quarantined.
+    /// Fails with [`ReadError::Damaged`] if any of the pieces is corrupt, which also quarantines the block, or with
     /// [`ReadError::Io`].
     pub fn next(&mut self, limit: usize) -> Result<Vec<Bytes>, ReadError> {
         match &mut self.source {
@@ -169,7 +172,7 @@ impl BlockReader {
     }
 }
 
-/// An open block file that is read only as far as the page cache has it.
+/// An open block file for non-blocking reads, which succeed only if the data is in the page cache.
 #[derive(Debug)]
 pub(crate) struct CachedFile {
     file: File,
@@ -191,7 +194,7 @@ impl CachedFile {
         self.footer.length
     }
 
-    /// The chunks that cover `range`, and the checksums that they must have. Nothing is verified here.
+    /// Returns the chunks that overlap `range`, with their expected checksums. The caller must verify the data.
     pub fn chunks(&self, range: &Range<u64>) -> Option<(Bytes, &[u32])> {
         let Range { start, end } = chunks_of(range, self.footer.length);
         let mut buffer = Buffer::of((end - start) as usize);
@@ -235,7 +238,7 @@ impl FileReader {
         }
     }
 
-    /// Reads the beginning of `rest`, and removes it there.
+    /// Reads about `limit` bytes from the start of the range `rest`, and advances `rest` past them.
     fn next(&self, rest: &mut Range<u64>, limit: usize) -> Result<Vec<Bytes>, ReadError> {
         let (chunk, chunks) = (CHUNK as u64, (limit / CHUNK).max(1) as u64);
         let end = (rest.start / chunk + chunks).saturating_mul(chunk).min(rest.end);
@@ -254,7 +257,8 @@ impl FileReader {
     }
 }
 
-/// A block is not damaged if the whole disk cannot be read. It would be lost in quarantine when the disk comes back.
+/// Reclassifies a read error as a disk error if the whole disk is unreadable. Otherwise an intact block would be
+/// quarantined, and would stay lost after the disk recovers.
 fn blame(store: &Inner, fault: Fault) -> Fault {
     match fault {
         Fault::Damaged(Damage::Unreadable(_)) | Fault::Io(_) => {
@@ -303,7 +307,7 @@ impl Inner {
         read_packed(self, block, place, &pack, &WHOLE)
     }
 
-    /// Where a packed block is.
+    /// Returns the location of a packed block, and its open pack.
     fn packed(&self, block: BlockId) -> Result<(Place, Arc<PackFile>), ReadError> {
         let index = self.index();
         let Some(State::Packed(place)) = index.get(block) else {

@@ -34,7 +34,7 @@ pub struct Rescanned {
 impl Inner {
     pub(super) fn rescan(self: &Arc<Self>) -> io::Result<Rescanned> {
         let mut result = Rescanned::default();
-        // What a failed disk shows is not true.
+        // Skip the rescan on a failed disk, whose directory listings cannot be trusted.
         if self.disk.check_directory().is_err() || self.disk.failure().is_some() {
             return Ok(result);
         }
@@ -51,7 +51,7 @@ impl Inner {
                     (Kind::Corrupt, Some(State::Corrupt)) => true,
                     // Both files exist for a moment while a new block replaces a damaged one.
                     (Kind::Corrupt, Some(State::File(_))) => return Ok(()),
-                    // The pack is right, and the file is about to be removed.
+                    // The copy in the pack takes precedence, and this file is about to be removed.
                     (_, Some(State::Packed(_))) => return Ok(()),
                     (Kind::Good, Some(State::File(stamp))) => match entry.metadata() {
                         Ok(now) => stamp == Some(Stamp::of(&now)),
@@ -101,8 +101,8 @@ impl Inner {
         }
     }
 
-    /// Removes a pack whose file is gone from the index. Returns the number of its blocks. If there are none, compaction is
-    /// removing it.
+    /// Removes a pack from the index after its file has disappeared, and returns the number of lost blocks. An old pack
+    /// without blocks is left alone, because compaction is in the middle of removing it.
     fn forget_pack(&self, number: u32) -> usize {
         let mut index = self.index();
         let blocks = packs::blocks_of(&index, number);

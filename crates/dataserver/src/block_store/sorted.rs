@@ -1,7 +1,7 @@
-//! A sorted map with little memory per entry.
+//! A sorted map that uses little memory per entry.
 //!
-//! The nodes of a `BTreeMap` stay half empty when keys arrive in ascending order, as block ids do. Here, the entries are in
-//! arrays, which are full then.
+//! The nodes of a `BTreeMap` stay half empty when keys are inserted in ascending order, as block ids are. This map
+//! stores its entries in arrays, which fill up completely in that case.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -12,7 +12,7 @@ const MOST: usize = 256;
 /// A map from numbers to small values.
 #[derive(Debug)]
 pub(super) struct SortedMap<V> {
-    /// Each array has the entries from its key to the next key. The first key is 0.
+    /// Each array contains the entries from its map key up to, but excluding, the next map key. The first map key is 0.
     arrays: BTreeMap<u64, Vec<(u64, V)>>,
     length: usize,
 }
@@ -81,7 +81,7 @@ impl<V: Copy> SortedMap<V> {
         self.arrays.values().flatten().copied()
     }
 
-    /// From the lowest key to the highest.
+    /// Returns the range from the lowest key to the highest, or `None` if the map is empty.
     pub fn span(&self) -> Option<RangeInclusive<u64>> {
         let entries = || self.arrays.values().flatten();
         Some(entries().next()?.0..=entries().next_back()?.0)

@@ -5,12 +5,13 @@ use std::path::Path;
 
 use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES};
 
-/// The inodes to keep free. They are more than a MetaServer on the same disk needs, so content fills the disk first.
+/// The number of inodes to keep free. It exceeds what a MetaServer needs, so on a shared disk, block writes stop before
+/// the MetaServer runs out.
 pub(super) const RESERVED_INODES: u64 = 4 * NEEDED_INODES;
 
-/// The default reserve in bytes, or one part in [`DEFAULT_SHARE`] of a small disk.
+/// The default disk space to keep free, in bytes.
 const DEFAULT_RESERVE: u64 = 1 << 30;
-/// See [`DEFAULT_RESERVE`].
+/// On a small disk, the default reserve is limited to `1 / DEFAULT_SHARE` of the disk's size.
 const DEFAULT_SHARE: u64 = 20;
 
 /// The space on a disk, in bytes.
@@ -45,8 +46,8 @@ pub(super) fn reserve(total: u64, given: Option<u64>) -> u64 {
     given.unwrap_or_else(|| DEFAULT_RESERVE.min(total / DEFAULT_SHARE))
 }
 
-/// The size of a full pack in bytes. It is smaller than the default reserve, because compaction uses that, except on a disk
-/// under 160 MiB.
+/// Returns the size at which a pack is full, for a disk of `total` bytes. Compaction copies into the reserved space, so
+/// a pack is smaller than the default reserve, except on disks under 160 MiB.
 pub(super) fn pack_size(total: u64) -> u32 {
     const SMALLEST: u64 = 8 << 20;
     const LARGEST: u64 = 256 << 20;

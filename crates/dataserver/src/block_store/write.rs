@@ -26,7 +26,7 @@ use super::{Inner, on_thread};
 /// The free disk space is checked again after this many bytes, because a block can be longer than announced.
 const SPACE_CHECK_INTERVAL: u64 = 16 << 20;
 
-/// A block that needs longer to become durable is reported in the server's log, because its client waits for it.
+/// A flush that takes longer than this is logged, because the client has to wait for it.
 const SLOW_FLUSH: Duration = Duration::from_secs(1);
 
 /// A writer for one block. Dropping it removes the partial block.
@@ -35,9 +35,9 @@ pub struct BlockWriter {
     store: Arc<Inner>,
     block: BlockId,
     checksums: Checksums,
-    /// The data of a block that may be small.
+    /// The data received so far, as long as the block is small enough for a pack.
     small: Vec<Bytes>,
-    /// The file of a block that is not.
+    /// The temporary file, once the block has become too large for a pack.
     file: Option<TemporaryFile>,
     /// The length at which the free disk space is checked next.
     next_space_check: u64,
@@ -58,7 +58,8 @@ impl TemporaryFile {
             Some(direct) => pieces
                 .iter()
                 .try_for_each(|piece| direct.append(&self.file, piece.clone())),
-            // One large write would take large folios, which are slow to get.
+            // Split large writes. For one large write, the kernel would allocate large folios (groups of pages), which
+            // is slow.
             None if pieces.iter().any(|piece| piece.len() > Buffer::SIZE) => {
                 let mut parts = pieces.iter().flat_map(|piece| piece.chunks(Buffer::SIZE));
                 parts.try_for_each(|part| self.file.write_all(part))
@@ -82,7 +83,7 @@ impl Drop for TemporaryFile {
 
 impl Drop for BlockWriter {
     fn drop(&mut self) {
-        // The removal of the file would wait for the disk, too, and stop a thread that serves connections.
+        // On a stalled disk, deleting the file would block too. Keep that off the threads that serve connections.
         if let Some(file) = self.file.take()
             && self.store.disk.is_stalled()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
@@ -106,7 +107,8 @@ impl BlockWriter {
         })
     }
 
-    /// The block passes the page cache by: for a replica that is read only if another one fails. So the cache keeps what is read.
+    /// Makes this write bypass the page cache. Use it for a replica that is read only if another replica fails, so that
+    /// it does not evict useful data.
     pub fn uncached(mut self) -> BlockWriter {
         self.stays_cached = false;
         self
@@ -120,8 +122,8 @@ impl BlockWriter {
     /// Appends the pieces, and returns the writer. Uses a blocking thread only if the block is not small.
     ///
     /// # Errors
-    /// [`io::ErrorKind::FileTooLarge`] beyond [`MAX_BLOCK`], [`io::ErrorKind::StorageFull`], and those of the
-    /// operating system.
+    /// Fails with [`io::ErrorKind::FileTooLarge`] if the block exceeds [`MAX_BLOCK`], with
+    /// [`io::ErrorKind::StorageFull`] if the disk is nearly full, or with another I/O error.
     pub async fn append(mut self, pieces: Vec<Bytes>) -> io::Result<BlockWriter> {
         let added: usize = pieces.iter().map(Bytes::len).sum();
         let length = self.length() + added as u64;
@@ -170,8 +172,8 @@ impl BlockWriter {
     /// Completes the block. When this function returns, the block survives a power failure.
     ///
     /// # Errors
-    /// Those of the operating system. The old block, if any, is unchanged then, unless only the last step
-    /// failed: making the file name durable. A new block does not exist then.
+    /// Fails with an I/O error. A new block then does not exist. An existing block with this id is unchanged, unless
+    /// only the final flush of the directory failed.
     pub async fn finish(mut self) -> io::Result<()> {
         let begun = Instant::now();
         let (store, block) = (self.store.clone(), self.block);
@@ -236,7 +238,8 @@ impl Inner {
 /// Fails if less than `needed` bytes are free for blocks or shards, or if the disk has failed.
 pub(super) fn check_room(store: &Inner, for_shards: bool, needed: u64) -> io::Result<()> {
     store.disk.check()?;
-    // Shards free more space than they take, so a full disk must take some.
+    // Shards may use half of the reserve. Erasure coding frees more space than it needs, so it must be possible on a
+    // full disk.
     let reserve = if for_shards {
         store.reserve / 2
     } else {

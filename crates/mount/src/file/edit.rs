@@ -1,5 +1,5 @@
-//! Changes of content that bring no bytes: truncation, holes, and blocks of another file. Each waits for the servers, except
-//! the truncation of a small file to zero under a write lease.
+//! Content changes that carry no new data: truncating, punching holes, and copying blocks from another file. Each of
+//! these waits for the servers, except truncating a small file to zero under a write lease.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::errno::Result;
 use crate::fs::Fs;
 use crate::metadata::Changes;
 
-/// The most bytes of one `copy_file_range`. Its answer has 32 bits.
+/// The maximum number of bytes that one `copy_file_range` copies. The count must fit into the 32-bit field of the FUSE
+/// reply.
 const MAX_COPY: u64 = 2 << 30;
 
 /// Bytes that cannot be shared are copied in pieces of this size.
@@ -43,7 +44,8 @@ impl File {
             .unwrap_or(Ok(()))
     }
 
-    /// Refuses an `open` for writing if the user may only read. Otherwise only `close` would tell.
+    /// Fails with `EACCES` if the cluster user may not write this file. Writes are buffered, so without this check at
+    /// `open` the program would learn that only at `close`.
     pub(super) async fn check_right_to_write(&self, fs: &Fs, pid: u32) -> Result<()> {
         let session = fs.sessions.of(pid).await?;
         let options = fs.transfers.client().options();
@@ -52,7 +54,8 @@ impl File {
         if is_open || fs.leases.writing(&session, &file).is_some() {
             return Ok(());
         }
-        // No block has the number 0, so this is refused in any case.
+        // Probe with a write that can never succeed: it expects block number 0, which does not exist. Only the kind of
+        // error matters.
         let write = Write {
             file: Some(file),
             expected: vec![ExpectedBlock::default()],
@@ -75,7 +78,8 @@ impl File {
 }
 
 impl OpenFile {
-    /// New room is a hole. It counts for quotas, but takes no space on DataServers.
+    /// Implements `fallocate`. The added range is a hole: it counts towards quotas, but reserves no space on
+    /// DataServers.
     pub(crate) async fn allocate(&self, fs: &Arc<Fs>, pid: u32, range: Range<u64>, mode: i32) -> Result<()> {
         self.check()?;
         let mode = FallocateFlags::from_bits(mode).ok_or(Errno::EOPNOTSUPP)?;
@@ -94,7 +98,8 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Copies the bytes `range` of `source` to `offset`. Shares whole blocks. Returns how many bytes it has copied.
+    /// Copies `range` of `source` to `offset` in this file, and returns the number of bytes copied. Whole blocks are
+    /// shared instead of copied.
     pub(crate) async fn copy(
         &self,
         fs: &Arc<Fs>,
@@ -122,7 +127,8 @@ impl OpenFile {
             };
             let copied = if may_share && at % block_size == 0 && whole > at {
                 match self.share(fs, pid, to, &source.file, at..whole).await {
-                    // The blocks are not what they seemed to be.
+                    // The servers cannot share these blocks. Retry without the last, partial block, and after that fall
+                    // back to copying bytes.
                     Err(Errno::EINVAL | Errno::EFBIG) => {
                         may_share = std::mem::take(&mut shares_last_block);
                         continue;
@@ -145,7 +151,8 @@ impl OpenFile {
                 .kernel
                 .grow(offset + (at - range.start), Instant::now());
         }
-        // A file of more than one call ends with a call at such an offset.
+        // Detect the final call of a whole-file copy. A large file takes several calls, each starting at a multiple of
+        // `MAX_COPY`.
         let is_whole = offset == range.start && offset.is_multiple_of(MAX_COPY) && at == size && at > offset;
         if is_whole
             && self.file.state().attr(self.file.number).size == size

@@ -1,4 +1,4 @@
-//! The locks that the programs of this mount have in one file.
+//! Records which locks the programs on this mount hold on one file.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use minfs_client::proto::v1::{Lock, LockConflict, LockMode};
 use super::OpenFile;
 use super::ranges::Ranges;
 
-/// The owner, and whether it is one of `flock`.
+/// Identifies a lock holder: the kernel's lock owner id, and `true` for `flock` or `false` for `fcntl`.
 pub(super) type Key = (u64, bool);
 
 pub(super) fn key_of(lock: &Lock) -> Key {
@@ -28,9 +28,10 @@ pub(super) struct Holder {
     exclusive: Ranges,
     pub session: Session,
     pub pid: u32,
-    /// The `open` by which it has locked last.
+    /// The open file through which this owner took its most recent lock.
     pub open: Weak<OpenFile>,
-    /// See [`Fs::take_turn`](crate::fs::Fs::take_turn).
+    /// A token that delays giving back the directory's write lease while these locks are held. See
+    /// [`Fs::take_turn`](crate::fs::Fs::take_turn).
     turn: Option<Arc<()>>,
 }
 
@@ -65,7 +66,7 @@ impl Holder {
     }
 }
 
-/// Each owner that has a lock.
+/// All owners that hold at least one lock on the file.
 #[derive(Default)]
 pub(super) struct Holders(pub HashMap<Key, Holder>);
 
@@ -75,7 +76,7 @@ impl Holders {
         self.0.values().map(Holder::count).sum()
     }
 
-    /// Notes a lock. Returns what its owner had before.
+    /// Records `lock` as held. Returns the owner's previous locks, so that the caller can undo the change.
     pub fn take(
         &mut self,
         lock: &Lock,
@@ -101,13 +102,13 @@ impl Holders {
         before
     }
 
-    /// Gives up the range of an unlock.
+    /// Removes the byte range of the unlock request `lock` from its owner's locks.
     pub fn give_up(&mut self, lock: &Lock) {
         self.0.entry(key_of(lock)).and_modify(|holder| holder.set(lock));
         self.0.retain(|_, holder| holder.count() > 0);
     }
 
-    /// The other owners with locks of the same kind.
+    /// Returns the other owners that hold locks of the same kind (`flock` or `fcntl`) as `lock`.
     pub fn others(&self, lock: &Lock) -> impl Iterator<Item = &Holder> {
         let others = self
             .0
@@ -116,7 +117,7 @@ impl Holders {
         others.map(|(_, holder)| holder)
     }
 
-    /// A lock that is in the way of `lock`.
+    /// Returns the first lock of another owner that conflicts with `lock`.
     pub fn conflict(&self, lock: &Lock) -> Option<LockConflict> {
         let in_the_way = |other: &Holder, mode: LockMode, ranges: &Ranges| {
             let excludes =

@@ -1,5 +1,8 @@
-//! Bytes of an open file that need no server: those of its last small writes, or all of a small file. The kernel drops its pages
-//! at each write and each unlock, and a database reads them again at once.
+//! A small content cache for each open file. It holds the most recent small writes, or the whole content of a small
+//! file.
+//!
+//! The kernel's pages are dropped on writes and unlocks, and a database rereads them immediately. This cache serves
+//! those reads without a request to a server.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,10 +14,11 @@ use super::ranges::within;
 use super::small::SMALL;
 use crate::fs::Fs;
 
-/// The most pieces of one file. Together they have [`SMALL`] bytes at most.
+/// The maximum number of cached ranges of one file. Their total size is limited to [`SMALL`] bytes.
 const MAX_PIECES: usize = 64;
 
-/// Pieces by their offsets. A later one covers an earlier one, so only the oldest may go.
+/// The cached ranges with their file offsets, oldest first. Newer ranges override older ones, so eviction must start
+/// with the oldest, or stale bytes would reappear.
 #[derive(Default)]
 pub(super) struct Known(VecDeque<(u64, Bytes, OwnedSemaphorePermit)>);
 
@@ -37,7 +41,7 @@ impl Known {
         }
     }
 
-    /// The bytes in `range`, the oldest first.
+    /// Returns the cached data that overlaps `range`, oldest first, with its file offsets.
     pub(super) fn bytes_in(&self, range: &Range<u64>) -> Vec<(u64, Bytes)> {
         let pieces = self.0.iter();
         pieces

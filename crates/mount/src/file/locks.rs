@@ -1,10 +1,15 @@
-//! `flock` and `fcntl` locks. Conflicts within this mount are decided here, and all others by the servers. Under a write lease, a
-//! lock is queued if no other session has one in the file. A program that waits asks again and again.
+//! Implements `flock` and `fcntl` locks.
+//!
+//! Conflicts between programs on this mount are decided locally, and the servers decide all other conflicts. Under a
+//! write lease, a lock is granted immediately and sent to the servers later, provided that no other session holds a
+//! lock on the file. A blocking request polls until the lock is free.
 //!
 //! Invariants:
-//! - All writes of a file are committed before one of its locks is given up, also those of mappings.
-//! - After a lock is granted, the kernel shows the present version.
-//! - A lock is noted here before it is asked for. So a `close` gives it up also if its answer was not awaited.
+//!
+//! - All writes to a file, including writes through memory mappings, are committed before a lock on it is released.
+//! - After a lock is granted, the kernel shows the current version of the file.
+//! - A lock is recorded locally before it is requested from the servers. So `close` releases it even if the request was
+//!   interrupted.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
@@ -24,24 +29,27 @@ use crate::fs::{Fs, locked};
 use crate::leases::Writing;
 use crate::requests::Call;
 
-/// The last byte of a lock of the whole file.
+/// The end offset of a lock that covers the whole file.
 pub(crate) const END: u64 = i64::MAX as u64;
 
-/// The longest pause of a program that waits: at first, and after [`LONG_WAIT`]. Each try is a log entry.
+/// The maximum interval between attempts to get a contended lock: `POLL` at first, and `SLOW_POLL` after [`LONG_WAIT`].
+/// Each attempt costs a Raft log entry.
 const POLL: Duration = Duration::from_millis(16);
 const SLOW_POLL: Duration = Duration::from_millis(64);
 const LONG_WAIT: Duration = Duration::from_secs(10);
 
-/// When this mount has had locks of a file for `RUN` without a lease, it leaves the file free for `GAP`. So others do not starve.
+/// After this mount has locked a file back to back for `RUN` without a write lease, it leaves the file unlocked for
+/// `GAP`, so that other mounts do not starve.
 const RUN: Duration = Duration::from_millis(500);
 const GAP: Duration = Duration::from_millis(25);
 
-/// Locks are queued only while a file has fewer, and the mount fewer open files. So they stay below the limits of the servers.
+/// Lock requests are queued only while the file has fewer locks than this, and the mount has fewer open files than
+/// this. That keeps queued locks within the servers' limits.
 const FEW: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Locks {
-    /// Held during each request, so that they go to the servers in the kernel's order.
+    /// Held during each lock request, so that requests reach the servers in the order in which the kernel sent them.
     order: tokio::sync::Mutex<Order>,
     holders: Mutex<Holders>,
     unlocked: Notify,
@@ -49,17 +57,20 @@ pub(super) struct Locks {
 
 #[derive(Default)]
 struct Order {
-    /// Since when the file is locked without a gap, and when its last lock was given up.
+    /// When the current series of back-to-back locks began, and when a lock was last released.
     began: Option<Instant>,
     freed: Option<Instant>,
-    /// A request was interrupted, so the servers may have other locks than `holders`, until all are given up.
+    /// Set after an interrupted request. The servers' record of our locks may then differ from `holders`, until all
+    /// locks are released.
     is_unsure: bool,
-    /// For `fcntl` and for `flock`: the write lease under which the servers were asked, and whether no other session had a lock.
+    /// The cached result of asking the servers for other sessions' locks, one for `fcntl` and one for `flock`: the
+    /// write lease for which the result is valid, and `true` if there were no such locks.
     tested: [Option<(Writing, bool)>; 2],
 }
 
 impl Order {
-    /// Before the first lock of a free file.
+    /// Pauses if this mount has kept the file locked for too long. Called before taking the first lock on an unlocked
+    /// file.
     async fn leave_gap(&mut self) {
         let free_for = self.freed.map_or(GAP, |freed| freed.elapsed());
         if free_for < GAP && self.began.is_some_and(|began| began.elapsed() < RUN) {
@@ -82,7 +93,7 @@ fn unlock_of((owner, flock): Key) -> Lock {
 }
 
 impl File {
-    /// Takes, tests or gives up `lock`. Returns the lock that is in its way.
+    /// Acquires, tests or releases `lock`. Returns the conflicting lock, if there is one.
     async fn ask(
         &self,
         fs: &Fs,
@@ -110,14 +121,15 @@ impl File {
         answer
     }
 
-    /// `None`: the servers must decide.
+    /// Tries to grant `lock` locally under a write lease. Returns `None` if the request must wait for the servers.
     async fn queue_lock(&self, fs: &Fs, session: &Session, order: &mut Order, lock: &Lock) -> Option<()> {
-        // Nothing of a file is queued during one of its commits.
+        // Wait for a running commit of this file, because no operation on the file can be queued during a commit.
         let _gate = self.gate.read().await;
         let (file, tested) = (lock.file.as_ref()?, &mut order.tested[usize::from(lock.flock)]);
         let are_few = locked(&fs.files).len() < FEW && locked(&self.locks.holders).count() < FEW;
         let writing = fs.leases.writing(session, file).filter(|_| are_few)?;
-        // Servers of 0.5.0 count the locks of this session, too. So they are not asked again while it has others.
+        // Servers of version 0.5.0 also report this session's own locks as conflicts. So do not repeat the test while
+        // other programs on this mount hold locks.
         let has_others = locked(&self.locks.holders).others(lock).next().is_some();
         if !tested.is_some_and(|(under, is_alone)| under == writing && (is_alone || has_others)) {
             let mut any = Lock {
@@ -137,7 +149,7 @@ impl File {
         fs.leases.queue_lock(session, writing, lock).then_some(())
     }
 
-    /// Gives up the range of `lock`.
+    /// Commits the file's writes, and then unlocks the byte range of `lock`.
     async fn unlock(self: &Arc<Self>, fs: &Arc<Fs>, order: &mut Order, lock: Lock) -> Result<()> {
         let holder = locked(&self.locks.holders)
             .0
@@ -157,7 +169,7 @@ impl File {
         Ok(())
     }
 
-    /// Gives up all locks of the holders that `is_meant` chooses.
+    /// Releases all locks of the holders for which `is_meant` returns true.
     pub(super) async fn unlock_all(self: &Arc<Self>, fs: &Arc<Fs>, is_meant: impl Fn(Key, &Holder) -> bool) {
         let meant = || {
             let holders = locked(&self.locks.holders);
@@ -172,13 +184,13 @@ impl File {
         }
         let mut order = self.locks.order.lock().await;
         while let Some(key) = meant() {
-            // After an error, the `Unpin` of the file gives it up.
+            // An error can be ignored: the `Unpin` that follows the file's last close also releases the lock.
             let _ = self.unlock(fs, &mut order, unlock_of(key)).await;
             locked(&self.locks.holders).0.remove(&key);
         }
     }
 
-    /// The session has ended. Returns the processes that had locks, each with its `open`.
+    /// Discards all locks because the session has ended. Returns the process id and open file of each former holder.
     pub(crate) fn lose_locks(&self) -> Vec<(u32, Weak<OpenFile>)> {
         let holders = std::mem::take(&mut locked(&self.locks.holders).0).into_values();
         let lost: Vec<_> = holders.map(|holder| (holder.pid, holder.open)).collect();
@@ -189,7 +201,7 @@ impl File {
     }
 }
 
-/// Lets the servers decide. Returns the lock that is in the way.
+/// Sends a lock request to the servers. Returns the conflicting lock, if there is one.
 async fn send(session: &Session, lock: &Lock) -> Result<Option<LockConflict>> {
     loop {
         return match session.change(Operation::Lock(lock.clone()), now()).await {
@@ -203,7 +215,8 @@ async fn send(session: &Session, lock: &Lock) -> Result<Option<LockConflict>> {
 }
 
 impl OpenFile {
-    /// The session for a lock. `None`: nobody can change the file, or hold a lock of it.
+    /// Returns the session in which to request `lock`. Returns `None` if the request succeeds without the servers: for
+    /// a past version of a file, or for a test or shared lock on a read-only mount without a session.
     async fn session_for(&self, call: &Call, lock: &Lock) -> Result<Option<Session>> {
         self.check()?;
         if !self.file.state().address.is_present() {
@@ -216,7 +229,7 @@ impl OpenFile {
         }
     }
 
-    /// The lock that is in the way of `lock`. The process of another mount is 0.
+    /// Implements `F_GETLK`: returns a lock that conflicts with `lock`. Its pid is 0 if the holder is on another mount.
     pub(crate) async fn test_lock(&self, call: &Call, lock: Lock) -> Result<Option<LockConflict>> {
         let session = self.session_for(call, &lock).await?;
         let Some(session) = session.filter(|_| lock.mode() != LockMode::Unlock) else {
@@ -253,9 +266,12 @@ impl OpenFile {
                 .sessions
                 .current()
                 .is_some_and(|session| session.id() == conflict.session);
-            // The kernel reports the last `close` of a file only after it has returned, so that unlock may be on its way.
-            // That is so for `flock` and for `F_OFD_SETLK`, which looks like any lock of `fcntl` here.
-            // Who has a lock of the file does not wait for that: the other one may wait for it, as SQLite does in each commit.
+            // Even a non-blocking request retries briefly. The other mount's kernel reports the last `close` of a file
+            // only after the call has returned, so the unlock may still be in transit. This affects `flock` and
+            // `F_OFD_SETLK`, which FUSE does not distinguish from other `fcntl` locks.
+            //
+            // An owner that already holds a lock on the file does not retry, because the other side may be waiting for
+            // that lock, as SQLite does in every commit.
             let has_lock = locked(&file.locks.holders).0.contains_key(&key_of(&lock));
             let may_end_soon = !is_here && pause < POLL && !has_lock;
             if !waits && !may_end_soon {
@@ -311,7 +327,8 @@ impl OpenFile {
             let before = holders.remove(&key).and(before);
             holders.extend(before.map(|before| (key, before)));
         }
-        // As on Linux, `flock` gives up its shared lock while it waits. Two that convert theirs would wait for each other.
+        // As on a local Linux file system, `flock` releases its shared lock while it waits. Otherwise two processes
+        // that both upgrade to an exclusive lock would deadlock.
         if lock.flock && waits && matches!(answer, Ok(Some(_))) {
             file.unlock(fs, &mut order, unlock_of(key)).await?;
         }

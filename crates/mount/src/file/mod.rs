@@ -1,14 +1,19 @@
-//! Regular files that are open: what is known of their version, and what the kernel may have of it.
+//! Open regular files: their buffered writes, read-ahead and locks, and the coherence of the kernel's page cache.
 //!
-//! - `write`: buffers writes, and commits them in order. `sync`: waits for that. `privileges`: what a write takes away
-//! - `edit`: truncates, punches holes, shares blocks
-//! - `read`: reads with read-ahead, and finds holes. `small`: fetches small files together. `known`: bytes in memory
-//! - `pages`: what the kernel may have. `show`: tells it of other clients' writes
-//! - `locks`: `flock` and `fcntl`. `held_locks`: those of this mount
-//! - `ranges`: sets of ranges, and written bytes
+//! The module `kernel` calls this code for requests on file handles. Begin with `File`, which exists once for each
+//! inode, and `OpenFile`, which exists once for each `open` call.
 //!
-//! Invariant: no question about a file is under way while one of its commits is. So each answer has exactly the commits that have
-//! returned, and any other version is the work of another client.
+//! - `write` buffers writes and commits them in order, and `sync` waits for those commits. `privileges` clears setuid
+//!   bits after a write.
+//! - `edit` truncates, punches holes, and copies by sharing blocks.
+//! - `read` reads with read-ahead, and finds holes. `small` prefetches small files in batches. `known` caches recently
+//!   written bytes.
+//! - `pages` models the kernel's page cache, and `show` updates that cache after writes by other clients.
+//! - `locks` implements `flock` and `fcntl` locks. `held_locks` records the locks that this mount holds.
+//! - `ranges` contains the data structures for byte ranges and dirty bytes.
+//!
+//! Invariant: the mount never queries a file's metadata while a commit of that file is in flight. So each response
+//! reflects exactly this mount's completed commits, and an unexpected version must come from another client.
 
 mod edit;
 mod held_locks;
@@ -50,52 +55,55 @@ use crate::inodes::{Address, What};
 use crate::losses::ANY;
 use crate::processes::process_of;
 
-/// The most files and directories that the log names when a session ends.
+/// The maximum number of paths that are logged when queued changes are lost because the session ended.
 const MAX_NAMED_LOSSES: usize = 1000;
 
-/// Whether the flags of `open` have one of `wanted`.
+/// Returns whether the `open` flags `flags` contain any of the bits in `wanted`.
 pub(crate) fn has(flags: i32, wanted: OFlags) -> bool {
     flags as u32 & wanted.bits() != 0
 }
 
+/// The state of one regular file, shared by all of its open descriptors.
 pub(crate) struct File {
-    /// The kernel's number.
+    /// The kernel's inode number.
     pub(crate) number: u64,
     opened: Instant,
     state: Mutex<State>,
-    /// Questions share it. A commit has it alone.
+    /// Keeps metadata queries and commits from overlapping: a query takes the read lock, and a commit takes the write
+    /// lock.
     gate: RwLock<()>,
-    /// Held while the kernel gets a notice about it.
+    /// Held while a notification about this file is being sent to the kernel.
     showing: Arc<tokio::sync::Mutex<()>>,
-    /// Held by the task that looks at it in the background.
+    /// Held by the background task that polls this file for changes by other clients.
     following: Arc<tokio::sync::Mutex<()>>,
     locks: Locks,
 }
 
 struct State {
     address: Address,
-    /// As it is committed.
+    /// The file's committed attributes, without buffered writes.
     node: Node,
-    /// When `node` was true. `None`: it must be asked for.
+    /// When `node` was last known to be current, or `None` if it must be fetched again.
     as_of: Option<Instant>,
     view: Option<View>,
-    /// The last view of an earlier version that had the kernel's size. See [`OpenFile::former_bytes`].
+    /// The blocks of the last outdated version that was at least as long as the size that the kernel may have cached.
+    /// See [`OpenFile::former_bytes`].
     former: Option<Arc<Opened>>,
     known: Known,
     kernel: KernelView,
     shown_at: Instant,
-    /// `O_TMPFILE` has made it, and it has no name yet. So no other client has it.
+    /// Whether the file was created with `O_TMPFILE` and is not linked yet. No other client can change such a file.
     is_unnamed: bool,
     pending: Pending,
-    /// It was opened to read and write, so a mapping may have changed pages.
+    /// Whether the file was opened with `O_RDWR`, in which case a memory mapping may have dirtied its pages.
     may_be_mapped: bool,
-    /// The session that has pinned it.
+    /// The session that pinned the file to keep it alive after deletion.
     pinned: Option<Session>,
-    /// The session that has asked for a lock last. That pins it, too, if it is granted.
+    /// The session that most recently requested a lock on the file. A granted lock also pins the file.
     has_locked: Option<Session>,
 }
 
-/// Who has written by one `open`.
+/// Which threads have written through one `OpenFile`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Writer {
     None,
@@ -103,18 +111,19 @@ enum Writer {
     Several,
 }
 
-/// One `open` of a file.
+/// The state of one `open` call. Duplicated and inherited descriptors share it.
 pub(crate) struct OpenFile {
     pub(crate) file: Arc<File>,
     read_ahead: Mutex<ReadAhead>,
-    /// The size that its last `read` or lock has found, and when.
+    /// The file size that the last `read` or lock on this descriptor saw, and the time of that call.
     told_size: Mutex<Option<(u64, Instant)>>,
-    /// When a read for the kernel's pages was refused last.
+    /// When a read that fills the page cache was last rejected with `EINTR`.
     refused: Mutex<Option<Instant>>,
     writer: Mutex<Writer>,
-    /// It has lost writes or locks with a session. All its calls fail.
+    /// Set when this descriptor lost writes or locks because the session ended. All later calls on it fail with `EIO`.
     is_lost: AtomicBool,
-    /// The times of [`Losses`](crate::losses::Losses) at its last `write`, and at its last `fsync`.
+    /// The logical clock of [`Losses`](crate::losses::Losses) at this descriptor's last `write` and last `fsync`.
+    /// Earlier losses are not reported again.
     told_write: AtomicU64,
     told_fsync: AtomicU64,
 }
@@ -140,7 +149,7 @@ impl OpenFile {
         }
     }
 
-    /// A program must see no more than this size in what it reads next.
+    /// Records that the program has learned the file's size, so its next reads must not return bytes beyond `size`.
     pub(crate) fn note_size(&self, size: u64) {
         *locked(&self.told_size) = Some((size, Instant::now()));
     }
@@ -159,8 +168,8 @@ impl OpenFile {
         };
     }
 
-    /// Whether the process of `thread` may have written. A child that only closes its copy of a descriptor has not, and need not
-    /// wait for the servers.
+    /// Returns whether the process that `thread` belongs to may have written through this descriptor. A child process
+    /// that only closes an inherited descriptor has not written, so its `close` need not wait for the servers.
     fn may_have_written(&self, thread: u32) -> bool {
         let writer = *locked(&self.writer);
         match writer {
@@ -181,7 +190,8 @@ impl OpenFile {
 }
 
 impl State {
-    /// Takes an answer to a question that was sent at `asked`.
+    /// Adopts the attributes `node` from a query that was sent at the time `asked`, unless newer attributes are already
+    /// known.
     fn accept(&mut self, node: &Node, asked: Instant) {
         if self.as_of > Some(asked) && node.version <= self.node.version {
             return;
@@ -201,7 +211,7 @@ impl State {
         self.kernel.outdate();
     }
 
-    /// As it was seen last, with buffered writes.
+    /// Returns the last known attributes, including the effect of buffered writes.
     fn attr(&self, number: u64) -> FileAttr {
         self.pending.shown_in(attr_of(number, &self.node))
     }
@@ -212,12 +222,13 @@ impl File {
         locked(&self.state)
     }
 
-    /// As it was seen last, without buffered writes.
+    /// Returns the last known attributes, excluding the effect of buffered writes.
     pub(crate) fn node(&self) -> Node {
         self.state().node.clone()
     }
 
-    /// The attributes for a request that has arrived at `asked`, and has found `node`.
+    /// Returns the attributes to send to the kernel, for a request that arrived at `asked` and fetched `node`
+    /// independently of this open file. Refreshes the file's state first if it differs from `node`.
     pub(crate) async fn attr_beside(
         self: &Arc<Self>,
         fs: &Arc<Fs>,
@@ -239,12 +250,14 @@ impl File {
         (state.address, state.is_unnamed) = (address, false);
     }
 
-    /// Asks the cache or the servers, unless the last answer is younger than `max_age`.
+    /// Reloads the file's attributes from the lease cache or the servers, unless they were loaded less than `max_age`
+    /// ago.
     pub(crate) async fn refresh(&self, fs: &Fs, max_age: Duration) -> Result<()> {
         self.refresh_by(fs, max_age, false).await
     }
 
-    /// `may_lag`: see [`Fs::glance`].
+    /// Implements `refresh`. With `may_lag`, the result may miss changes that another mount has queued (see
+    /// [`Fs::glance`]).
     async fn refresh_by(&self, fs: &Fs, max_age: Duration, may_lag: bool) -> Result<()> {
         let address = {
             let mut state = self.state();
@@ -252,7 +265,8 @@ impl File {
             if state.as_of.is_some_and(is_true) {
                 return Ok(());
             }
-            // A commit changes the cache and the state together, so this needs no gate.
+            // A commit updates the lease cache and this state atomically, so reading the cache does not need the `gate`
+            // lock.
             if let Some(node) = fs.leases.node(&state.address) {
                 state.accept(&node, Instant::now());
                 return Ok(());
@@ -268,8 +282,9 @@ impl File {
         let mut state = self.state();
         match answer {
             Ok(node) => state.accept(&node, asked),
-            // Without a pin, the past still has the blocks that were located.
-            // A pinned file that is not found has left the user's rights, or was deleted for ever.
+            // An unpinned file was deleted. It stays readable, because the history still keeps the blocks that were
+            // already located. A pinned file is different: if it is not found, the user has lost access to it or it was
+            // permanently deleted.
             Err(Errno::ESTALE)
                 if state.view.is_some() && state.pinned.as_ref().is_none_or(Session::has_ended) =>
             {
@@ -280,7 +295,8 @@ impl File {
         Ok(())
     }
 
-    /// The change that pins it, if it needs one.
+    /// Returns the operation that pins the file. Returns `None` if the file is already pinned, was opened too recently,
+    /// or is a past version.
     pub(crate) fn pin(&self, session: &Session, opened_before: Instant) -> Option<Operation> {
         let mut state = self.state();
         let is_pinned = state
@@ -305,7 +321,8 @@ impl Fs {
         locked(&self.files).values().cloned().collect()
     }
 
-    /// The state of a regular file. It stays until nothing refers to it.
+    /// Returns the shared state of a regular file, creating it if necessary. The state is kept as long as anything
+    /// refers to it.
     pub(crate) fn file(&self, number: u64) -> Result<Arc<File>> {
         let mut files = locked(&self.files);
         if let Some(file) = files.get(&number) {
@@ -360,7 +377,7 @@ impl Fs {
             return;
         };
         let state = file.state();
-        // The table is locked, so this is queued before a lock of the next open.
+        // The file table is still locked, so this `Unpin` is queued before any file lock that a later `open` requests.
         let mut sessions = state.pinned.iter().chain(&state.has_locked);
         if let Some(session) = sessions.find(|session| !session.has_ended()) {
             let inode = state.address.inode;
@@ -376,7 +393,8 @@ impl Fs {
         }
     }
 
-    /// Returns the handle. The kernel keeps its pages: they are those of the present version.
+    /// Opens a file and returns its handle. Stale pages are invalidated here, so the reply can let the kernel keep its
+    /// page cache.
     pub(crate) async fn open(self: &Arc<Self>, pid: u32, number: u64, flags: i32) -> Result<u64> {
         let file = self.file(number)?;
         if has(flags, OFlags::RWMODE) {
@@ -393,7 +411,7 @@ impl Fs {
         Ok(self.open_files.add(OpenFile::new(self, file, flags, false)))
     }
 
-    /// The same for `node`, which was just created.
+    /// Opens the file `node`, which was just created, and returns its handle.
     pub(crate) fn open_created(&self, number: u64, node: Node, flags: i32) -> Result<u64> {
         let file = self.file(number)?;
         let mut state = file.state();
@@ -408,21 +426,22 @@ impl Fs {
         Ok(self.open_files.add(OpenFile::new(self, file, flags, true)))
     }
 
-    /// One `close` of a descriptor by the thread `pid`, which is the lock owner `owner`.
+    /// Handles the `close` of one descriptor by the thread `pid`. Releases the `fcntl` locks of `owner`, and commits or
+    /// queues buffered writes.
     pub(crate) async fn close(self: &Arc<Self>, open: &OpenFile, pid: u32, owner: u64) -> Result<()> {
         open.file.unlock_all(self, |key, _| key == (owner, false)).await;
         if !open.may_have_written(pid) {
             return open.check();
         }
         open.file.hand_over(self).await;
-        // There may be more descriptors, so the failure stays for the next `close`.
+        // Do not mark the loss as reported: the descriptor may have duplicates, and closing those must fail too.
         let lost = self
             .losses()
             .since(open.file.number, open.told_fsync.load(Ordering::Relaxed));
         open.fail_with(lost)
     }
 
-    /// The last descriptor and the last mapping of an `open` are gone.
+    /// Cleans up after the last descriptor and the last memory mapping of `open` have been closed.
     pub(crate) async fn release(self: Arc<Self>, open: Arc<OpenFile>) {
         open.file.unlock_all(&self, |_, holder| holder.is_of(&open)).await;
         if open.has_written() {
@@ -433,10 +452,11 @@ impl Fs {
         self.retire(number);
     }
 
-    /// The session has ended. Records the loss of what it has queued.
+    /// Records all queued, uncommitted changes as lost. Called when the session has ended.
     pub(crate) fn end_queue(&self) {
         let lost = {
-            // An `fsync` must find either the queue or its loss.
+            // Lock the losses before discarding the queue, so that a concurrent `fsync` sees either the queue or the
+            // record of its loss.
             let (mut losses, lost) = (self.losses(), self.leases.end());
             for number in lost.iter().map(|inode| self.number_of(*inode)) {
                 self.lose(&mut losses, number, Errno::EIO, Some(ANY));
@@ -462,7 +482,8 @@ impl Fs {
         }
     }
 
-    /// Commits what has waited for long, follows open files, and frees what is not used.
+    /// Periodic maintenance: commits old buffered writes, polls open files for changes by other clients, and frees
+    /// unused state.
     pub(crate) fn tend_files(self: &Arc<Self>) {
         for file in self.all_files() {
             file.seal_if_old(self);

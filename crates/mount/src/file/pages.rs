@@ -1,46 +1,77 @@
-//! What the kernel may have of a file, and what it must be told before it hears another size. A plain state machine.
+//! Models the kernel's cached size and pages of one file, to keep them coherent when other clients change the file.
 //!
-//! It follows from the habits of the kernel:
-//! - With an answer, it takes a larger size first, and drops its pages then. Meanwhile programs read zeros behind the old end.
-//! - Only a stored byte gives it a larger size without an answer. Nothing but an answer or a short read gives it a smaller one.
-//! - It ignores the size of these two if anything else happens to the file meanwhile: a notice, a write, or another answer. The rest
-//!   of a short read is zeros then.
+//! This is a state machine without I/O. It decides what to tell the kernel, and the modules `show` and `read` carry
+//! that out.
 //!
-//! Invariant: the kernel has no page of a version that is shorter than its size.
+//! # The problem
+//!
+//! The kernel fills the rest of a file's last page with zeros. If its cached size is ever larger than the version that
+//! a cached page came from, programs read those zeros, which nobody wrote. FUSE cannot update the size and the pages
+//! atomically. The kernel behaves as follows:
+//!
+//! - When a reply carries a larger size, the kernel adopts the size first and drops its pages afterwards.
+//! - The only way to raise the size without a reply is to store data in the page cache (`FUSE_NOTIFY_STORE`).
+//! - Only a reply with attributes, or a short read, lowers the size.
+//! - The kernel ignores the size from a reply or a short read if a notification, a write or another reply touches the
+//!   file at the same time. Such an event is called a *disturbance* here. After an ignored short read, the missing
+//!   bytes read as zeros.
+//!
+//! # Example
+//!
+//! The kernel has cached a file of 100 bytes, and another client appends 50 bytes. Simply replying "150" would briefly
+//! expose 50 zeros from the old page. So the mount first drops the pages and stores byte 149, which raises the size,
+//! and only then replies.
+//!
+//! Next, the other client truncates the file to 40 bytes, and the mount replies "40". If there was a recent
+//! disturbance, the mount cannot know whether the kernel accepted that. So it tracks a range: `size` is 40, and
+//! `ceiling` stays 150. A short read is unsafe until the file has been undisturbed for `SETTLE`. The mount rejects such
+//! a read, holds back writes and notifications, and answers the kernel's retry. Then `ceiling` becomes 40, too.
+//!
+//! # Invariant and trade-off
+//!
+//! The kernel never holds a page from a version of the file that is shorter than the kernel's cached size.
+//!
+//! The kernel does not acknowledge replies, so shrinking a file relies on timing. A read that races with a remote
+//! truncation can fail with `EINTR`, or see zeros on a very busy machine. In return, programs keep the use of the page
+//! cache and of `mmap`.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// The kernel has acted on an answer after this time.
+/// The time within which the kernel is assumed to have processed a reply.
 const SETTLE: Duration = Duration::from_millis(20);
 
-/// A read that cannot end early yet is refused after this time.
+/// The delay before an unsafe short read is rejected. The delay lets the file settle before the kernel retries.
 pub(super) const RETRY: Duration = Duration::from_millis(30);
 
-/// Nothing disturbs the kernel for so long then, unless it has asked again. A second refusal kills a program that maps the page.
+/// How long writes and notifications are held back after a rejected read, unless the kernel retries sooner. The retry
+/// must succeed, because a second failure kills a program that has mapped the page.
 const QUIET: Duration = Duration::from_millis(200);
 
-/// See the module.
+/// What the mount knows about the kernel's cached size and pages of one file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KernelView {
     pub pages: Pages,
-    /// The kernel's size is between these two. They differ while it may have ignored a smaller one.
+    /// The lower bound of the kernel's cached size; `ceiling` is the upper bound. They differ while the kernel may have
+    /// ignored a smaller size.
     pub size: u64,
     ceiling: u64,
-    /// It has read since the last direct write.
+    /// Whether the kernel has filled pages since the last write that bypassed the page cache.
     has_read: bool,
-    /// When it got `size` in an answer, and when anything else happened that makes it ignore a size.
+    /// When `size` was last sent in a reply, and when any other event last occurred that can make the kernel ignore a
+    /// new size.
     answered: Option<Instant>,
     disturbed: Option<Instant>,
-    /// Until then nothing may disturb it, so that it can take a smaller size.
+    /// Writes and notifications must wait until this time, so that the kernel can adopt a smaller size.
     settles_at: Option<Instant>,
-    /// The thread that has truncated the file last, and when it got the answer.
+    /// The thread that last truncated the file, and the time of the reply to that truncation.
     truncated: Option<(u32, Instant)>,
-    /// The calls under way during which it ignores every size.
+    /// The number of running calls, such as writes and truncations, during which the kernel ignores any size that the
+    /// mount reports.
     pub resizing: u32,
 }
 
-/// What the kernel's cache may have.
+/// Whether the kernel may have cached pages of the file, and whether they are up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Pages {
     #[default]
@@ -60,19 +91,19 @@ impl KernelView {
         }
     }
 
-    /// The largest size that it may have.
+    /// Returns the largest file size that the kernel may have cached.
     pub fn ceiling(&self) -> u64 {
         self.ceiling
     }
 
-    /// The content has changed, and not through the kernel's pages.
+    /// Marks the cached pages as stale, after a change of content that bypassed the page cache.
     pub fn outdate(&mut self) {
         if self.pages == Pages::Current {
             self.pages = Pages::Stale;
         }
     }
 
-    /// It is about to fill pages.
+    /// Records that the kernel is about to put data into its page cache.
     pub fn fill(&mut self) {
         self.has_read = true;
         if self.pages == Pages::None {
@@ -84,7 +115,8 @@ impl KernelView {
         self.disturbed = Some(now);
     }
 
-    /// Gives it the smaller `size` in answer to a request that has arrived at `asked`. Returns whether it certainly takes that.
+    /// Records that the smaller `size` is sent in reply to a request that arrived at `asked`. Returns whether the
+    /// kernel is certain to adopt that size.
     fn lower(&mut self, size: u64, asked: Instant, now: Instant) -> bool {
         if size < self.size {
             self.disturbed = self.disturbed.max(self.answered);
@@ -97,18 +129,22 @@ impl KernelView {
         takes
     }
 
-    /// For how long notices and writes must wait.
+    /// Returns the time until which notifications and writes must wait, or `None` if they may proceed.
     pub fn settles_at(&self, now: Instant) -> Option<Instant> {
         self.settles_at.filter(|at| now < *at)
     }
 
-    /// A read for its pages, which has arrived at `asked`, ends early at `end`. Returns whether it may be answered so. If not, one
-    /// that comes after [`RETRY`] finds the file quiet. `is_exact`: the file ends there, and not before the read.
+    /// Returns whether a page cache read that arrived at `asked` may safely get a short reply that stops at `end`. If
+    /// not, writes and notifications are held back, so that a retry after [`RETRY`] can succeed.
+    ///
+    /// `is_exact` is true if `end` is the real end of the file, and false if the file ends before the start of the
+    /// read.
     pub fn cut(&mut self, end: u64, is_exact: bool, asked: Instant, now: Instant) -> bool {
         if end >= self.ceiling {
             return true;
         }
-        // A size in between would void the next short read. Where programs ask for attributes, an answer does it in one step.
+        // An inexact short read would lower the size only part of the way, and make the kernel ignore the next short
+        // read. If programs are requesting attributes anyway, let that reply set the final size in one step.
         let is_asked = self.answered.is_some_and(|at| now < at + 50 * SETTLE);
         let is_safe = (is_exact || !is_asked) && self.lower(end, asked, now);
         match is_safe {
@@ -118,22 +154,24 @@ impl KernelView {
         is_safe
     }
 
-    /// It has written up to `end`.
+    /// Records that the kernel has written up to the offset `end`, which may raise its cached size.
     pub fn grow(&mut self, end: u64, now: Instant) {
         (self.size, self.ceiling) = (self.size.max(end), self.ceiling.max(end));
         self.disturb(now);
     }
 
-    /// It gets the answer to the truncation by `thread`.
+    /// Records the reply to a truncation that `thread` requested.
     pub fn truncate(&mut self, size: u64, thread: u32, now: Instant) {
         self.truncated = Some((thread, now));
-        // Beside the truncation itself, a byte may be about to be stored.
+        // If a call other than this truncation is running, it may be about to store a byte that raises the size again.
+        // Keep the old upper bound in that case.
         let before = if self.resizing > 1 { self.ceiling } else { 0 };
         (self.size, self.ceiling) = (size, size.max(before));
         self.disturb(now);
     }
 
-    /// Until when such a read of `thread` must wait, because the kernel is taking a smaller size.
+    /// Returns until when a short read by `thread` that stops at `end` must be delayed, because the kernel is still
+    /// adopting a smaller size.
     pub fn holds_cut(&self, end: u64, thread: u32, now: Instant) -> Option<Instant> {
         let of_other = self.truncated.filter(|(by, _)| *by != thread || *by == 0);
         let until = of_other
@@ -142,8 +180,11 @@ impl KernelView {
         until.filter(|until| now < *until)
     }
 
-    /// A direct write of `range` is about to return. Returns the offset from which pages must be dropped before that. The kernel drops
-    /// those of `range` before it sends the write, but a reader may have filled them again, or found a smaller size.
+    /// Records a write of `range` that bypasses the page cache. Returns the offset from which pages must be dropped
+    /// before the write returns.
+    ///
+    /// The kernel drops the pages of `range` before it sends the write. But a concurrent reader may have filled them
+    /// again since, or may have seen a smaller size.
     pub fn write_directly(&mut self, range: &Range<u64>, now: Instant) -> Option<u64> {
         let from = self.size.min(range.start);
         self.ceiling = self.ceiling.max(range.end);
@@ -151,26 +192,31 @@ impl KernelView {
         (std::mem::take(&mut self.has_read) && self.pages != Pages::None).then_some(from)
     }
 
-    /// Whether it shows the present version, which has `size` bytes, as far as a notice can make it.
+    /// Returns whether the kernel needs no notification to show the current version, which is `size` bytes long. A
+    /// cached size that is too large is ignored here, because no notification can lower it.
     pub fn shows(&self, size: u64) -> bool {
         self.pages != Pages::Stale && size <= self.size
     }
 
-    /// Whether it may keep attributes with this size.
+    /// Returns whether the kernel is fully up to date for a file of `size` bytes, so that it may cache the attributes.
     pub fn has(&self, size: u64) -> bool {
         self.shows(size) && self.ceiling == size
     }
 
-    /// Whether the last byte of a file of `size` bytes must be stored. `answers`: an answer with that size follows.
+    /// Returns whether the file's last byte must be stored in the page cache to raise the kernel's size to `size`.
+    /// `answers` is true if a reply with that size follows.
     pub fn needs_last_byte(&self, size: u64, answers: bool) -> bool {
         size > self.size && !(answers && size < self.ceiling)
     }
 
-    /// It is about to see the present version, which has `size` bytes. Returns whether its pages must be dropped first. `asked`:
-    /// when the request arrived, if an answer with that size follows.
+    /// Records that the kernel is about to be shown the current version, which is `size` bytes long. Returns whether
+    /// its pages must be dropped first.
+    ///
+    /// If a reply with that size follows, `asked` is the arrival time of the request.
     pub fn show(&mut self, size: u64, asked: Option<Instant>, now: Instant) -> bool {
         if let Some(asked) = asked.filter(|_| size < self.ceiling) {
-            // The kernel drops them itself. After a notice it would keep the old size.
+            // When the size shrinks, the kernel drops the pages by itself. A notification would only make it ignore the
+            // new size.
             if self.lower(size, asked, now) {
                 self.pages = Pages::Current;
             }

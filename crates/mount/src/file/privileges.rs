@@ -1,4 +1,5 @@
-//! Takes setuid, setgid and capabilities from a file whose content changes. The kernel does that only by the attributes that it has.
+//! Removes the setuid and setgid bits and the file capabilities when a file's content changes. The kernel does this
+//! too, but it relies on its cached attributes, which may be stale.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use crate::fs::Fs;
 use crate::metadata::Changes;
 
 impl File {
-    /// Whether there is something to take. `clears_setuid`: the writer has none itself.
+    /// Returns whether a write would have to remove any privileges from the file. `clears_setuid` is true for an
+    /// unprivileged writer.
     pub(crate) fn has_privileges(&self, clears_setuid: bool) -> bool {
         without_privileges(&self.state().node, clears_setuid).is_some()
     }

@@ -1,9 +1,10 @@
-//! Sets of byte ranges, and written bytes.
+//! Data structures for sets of byte ranges and for buffered (dirty) file data.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// A set of bytes, as ranges that neither overlap nor touch: the end of each by its start.
+/// A set of byte offsets, stored as ranges that neither overlap nor touch. The map leads from each range's start to its
+/// end.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ranges(BTreeMap<u64, u64>);
 
@@ -20,7 +21,7 @@ impl Ranges {
         self.0.range(..end).next_back().map(|(start, end)| *start..*end)
     }
 
-    /// The first of its ranges that overlaps `range`.
+    /// Returns the first range in the set that overlaps `range`.
     pub(super) fn overlap(&self, range: &Range<u64>) -> Option<Range<u64>> {
         let next = self
             .0
@@ -68,13 +69,13 @@ impl Ranges {
     }
 }
 
-/// Written bytes by their offsets. They do not overlap, and none crosses the border of a block. So a block that was written in
-/// order is sent without another copy.
+/// Buffered data, keyed by file offset. The buffers do not overlap, and none crosses a block boundary. So a
+/// sequentially written block ends up in one buffer, and can be sent without copying it again.
 #[derive(Debug, Default)]
 pub(super) struct Dirty(pub(super) BTreeMap<u64, Vec<u8>>);
 
 impl Dirty {
-    /// Takes bytes that are within one block.
+    /// Buffers `data` at `offset`. The data must not cross a block boundary.
     pub(super) fn write(&mut self, mut offset: u64, mut data: &[u8], block_size: u64) {
         while !data.is_empty() {
             let next = self
@@ -92,7 +93,8 @@ impl Dirty {
                     bytes.extend_from_slice(behind);
                 }
                 _ => {
-                    // Behind a full block, the next one will probably be filled, too.
+                    // If the previous block was written completely, this one probably will be too, so allocate a whole
+                    // block.
                     let before = block.checked_sub(block_size).and_then(|start| self.0.get(&start));
                     let goes_on = offset == block && before.is_some_and(|it| it.len() as u64 == block_size);
                     let mut bytes =
@@ -105,7 +107,7 @@ impl Dirty {
         }
     }
 
-    /// The offset behind its last byte.
+    /// Returns the offset just past the last buffered byte.
     pub(super) fn end(&self) -> u64 {
         self.0
             .last_key_value()
@@ -113,7 +115,8 @@ impl Dirty {
     }
 }
 
-/// Of `length` bytes at `start`, those in `range`: their offset in the file, and their indices.
+/// Intersects `range` with a buffer of `length` bytes that begins at the file offset `start`. Returns the file offset
+/// of the overlap and its index range in the buffer.
 pub(super) fn within(start: u64, length: usize, range: &Range<u64>) -> Option<(u64, Range<usize>)> {
     let (from, to) = (range.start.max(start), range.end.min(start + length as u64));
     (from < to).then(|| (from, (from - start) as usize..(to - start) as usize))

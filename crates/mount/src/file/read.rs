@@ -1,7 +1,9 @@
-//! Reads a file: its committed version, with the buffered writes on top.
+//! Reads a file: fetches the committed version, and overlays the buffered writes.
 //!
-//! The kernel caches pages. This module only reads ahead: behind reads that follow each other it fetches four times as much as they
-//! have taken in about the last second, up to [`WINDOW`]. So a slow link carries little that nobody reads. All files share one budget. When that is used up, reads fetch only their own bytes.
+//! Caching is left to the kernel, and this module only reads ahead. For a sequential reader, it prefetches four times
+//! the amount that the reader consumed in about the last second, up to [`WINDOW`]. So little of a slow link is wasted
+//! on data that is never read. All files share one memory budget. When the budget is exhausted, a read fetches only the
+//! requested bytes.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -22,30 +24,32 @@ use super::{File, OpenFile};
 use crate::errno::{PAUSE, Result, errno, gone, patiently};
 use crate::fs::{Fs, locked};
 
-/// The most bytes that are fetched ahead of one reader, and the most of one fetch.
+/// The maximum read-ahead for one reader (`WINDOW`), and the maximum size of one prefetch request (`FETCH`), in bytes.
 const WINDOW: u64 = 32 << 20;
 const FETCH: u64 = 4 << 20;
 
-/// Reading ahead begins after so many bytes in a row.
+/// Read-ahead starts after this many bytes have been read sequentially.
 const SEQUENTIAL: u64 = 128 << 10;
 
-/// What is fetched ahead is dropped when its reader pauses for this time.
+/// Prefetched data is discarded when its reader has been idle for this long.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// The kernel has tried twice to read a page within this time after it has asked for the size.
+/// The time after a size query within which the kernel is assumed to have made both of its attempts to read a page.
 const READ_WITHIN: Duration = Duration::from_millis(200);
 
-/// A file is located again when so many ranges were written since.
+/// A file's cached block locations are discarded once this mount has overwritten more than this many separate ranges.
 const MAX_WRITTEN: usize = 1024;
 
-/// The blocks of a file as they were located. They stay true where this mount has not written since.
+/// The cached block locations of a file. They remain valid except for the ranges in `written`, which this mount has
+/// overwritten since.
 pub(super) struct View {
     pub opened: Arc<Opened>,
     written: Ranges,
 }
 
 impl View {
-    /// The view after `patch` was committed to a file of `size` bytes.
+    /// Updates the view after `patch` was committed to a file of `size` bytes. Returns `None` if the blocks must be
+    /// located again.
     pub(super) fn after(mut self, patch: &Patch, size: u64) -> Option<View> {
         match patch.appends {
             true => self.written.insert(size..u64::MAX),
@@ -58,24 +62,24 @@ impl View {
     }
 }
 
-/// Bytes that arrive or have arrived. `None`: the fetch has failed. It ends when it is dropped.
+/// A running or finished prefetch. It yields `None` on failure, and dropping it cancels the transfer.
 type Fetch = Shared<RemoteHandle<Option<Arc<(Vec<Bytes>, OwnedSemaphorePermit)>>>>;
 
 #[derive(Default)]
 pub(super) struct ReadAhead {
-    /// The bytes that were read in a row.
+    /// The range that has been read sequentially so far.
     streak: Range<u64>,
     used: Option<Instant>,
-    /// Its bytes, as they had faded at `used`: by a factor of e in a second.
+    /// The number of recently read bytes, as of the time `used`. The count decays by a factor of e per second.
     recent: f64,
-    /// Consecutive ranges of `of`.
+    /// The prefetches, which cover consecutive ranges of the file version in the field `of`.
     fetches: VecDeque<(Range<u64>, Fetch)>,
     of: Option<Arc<Opened>>,
 }
 
 impl ReadAhead {
     pub(super) fn clear_if_idle(&mut self) {
-        // A reader that waits for a fetch does not pause.
+        // A reader that is waiting for a prefetch does not count as idle.
         if self
             .fetches
             .iter()
@@ -88,7 +92,7 @@ impl ReadAhead {
         }
     }
 
-    /// Notes a read, and fetches ahead. Returns the fetches that have a part of it.
+    /// Records a read of `range` and starts further prefetches. Returns the prefetches that overlap `range`.
     fn advance(&mut self, fs: &Fs, opened: &Arc<Opened>, range: &Range<u64>) -> Vec<(u64, Fetch)> {
         let is_same = self.of.as_ref().is_some_and(|of| Arc::ptr_eq(of, opened));
         let is_fetched = self
@@ -148,21 +152,23 @@ impl ReadAhead {
 
 /// The next step of a read.
 enum Plan {
-    /// For the rest of an append.
+    /// Wait for the second part of an append that the kernel has split.
     Wait,
     Flush,
     Locate,
-    /// The bytes that the file has of the range: those of the view if they are needed, and the buffered ones.
+    /// Read this range, which is clipped to the file's size. The other fields are the committed blocks, if they are
+    /// needed, and the in-memory data to overlay.
     Read(Range<u64>, Option<Arc<Opened>>, Vec<(u64, Bytes)>),
 }
 
 impl File {
-    /// Asks for the version and its blocks.
+    /// Fetches the file's current attributes and block locations from the MetaServers.
     pub(super) async fn locate(&self, fs: &Fs) -> Result<()> {
         self.locate_by(fs, false).await
     }
 
-    /// `may_lag`: see [`Fs::glance`].
+    /// Implements `locate`. With `may_lag`, the result may miss changes that another mount has queued (see
+    /// [`Fs::glance`]).
     pub(super) async fn locate_by(&self, fs: &Fs, may_lag: bool) -> Result<()> {
         let address = self.state().address.clone();
         let transfers = match address.tree.id {
@@ -171,7 +177,7 @@ impl File {
             _ => fs.transfers.with_client(fs.client(address.tree.moment)),
         };
         let mut handle = address.handle();
-        // In the past, a file stays at its place.
+        // A file in the history cannot be renamed, so its directory and name are enough to identify it.
         if !address.is_present() {
             handle.inode = 0;
         }
@@ -247,7 +253,8 @@ impl File {
         }
     }
 
-    /// The first offset from `offset` on that is in a hole, or in none. The end of the file is a hole.
+    /// Implements `SEEK_HOLE` (if `wants_hole`) and `SEEK_DATA`, starting at `offset`. The end of the file counts as a
+    /// hole.
     pub(crate) async fn seek(self: &Arc<Self>, fs: &Arc<Fs>, offset: u64, wants_hole: bool) -> Result<u64> {
         self.write_mapped_pages(fs).await;
         self.flush(fs).await;
@@ -270,7 +277,8 @@ impl File {
         }
     }
 
-    /// The bytes `wanted` of the version that is known, or of a later one, as far as it has them.
+    /// Reads the range `wanted` from the last known version of the file, or from a newer one. The result is short at
+    /// the end of the file.
     pub(super) async fn read(
         self: &Arc<Self>,
         fs: &Arc<Fs>,
@@ -325,8 +333,10 @@ impl File {
 }
 
 impl OpenFile {
-    /// The bytes `wanted`, as far as the file has them. A read that `is_direct` asks for the present version. Before any other one,
-    /// the kernel has asked.
+    /// Serves a FUSE read of the range `wanted`. The result is short at the end of the file.
+    ///
+    /// A direct read (`is_direct`) first checks for a newer version. A page cache read skips that check, because the
+    /// kernel has already revalidated the attributes.
     pub(crate) async fn read(
         &self,
         fs: &Arc<Fs>,
@@ -349,7 +359,7 @@ impl OpenFile {
             let is_safe = {
                 let mut state = file.state();
                 let size = state.pending.size_after(state.node.size);
-                // It has grown meanwhile, and the kernel may know that.
+                // The file grew during the read, and the kernel may already know the new size. Read again.
                 if end < wanted.end.min(state.kernel.size).min(size) {
                     continue;
                 }
@@ -369,14 +379,18 @@ impl OpenFile {
                 chunks.push(rest);
                 return Ok(chunks);
             }
-            // The kernel asks again by itself. Only after a second error does it tell the program, which tries again, too.
+            // The kernel retries a failed page read once. Only a second failure reaches the program, which normally
+            // retries on `EINTR`.
             tokio::time::sleep(RETRY).await;
             return Err(Errno::EINTR);
         }
     }
 
-    /// What the file had in `range` before another client cut it, for a kernel that may keep the larger size. Zeros would be bytes
-    /// that nobody wrote, and a second error kills a program that maps the page. `None` also if the program must see the cut.
+    /// Returns the content of `range` from before another client truncated the file.
+    ///
+    /// This is the fallback when the kernel may still use the old, larger size. A short read would then show zeros that
+    /// nobody wrote, and a second error would kill a program that has mapped the page. Returns `None` if the old
+    /// content is unavailable, or if the program already knows the new size.
     async fn former_bytes(&self, range: Range<u64>) -> Option<Bytes> {
         let knows_cut = |(size, at): (u64, Instant)| size <= range.start && at.elapsed() < READ_WITHIN;
         let former = self.file.state().former.clone();
@@ -384,14 +398,14 @@ impl OpenFile {
         let read = former.read_at(range.start, (range.end - range.start) as usize);
         let rest = tokio::time::timeout(READ_WITHIN * 10, read).await.ok()?.ok()?;
         let kernel = &mut self.file.state().kernel;
-        // The next look at the file drops these pages.
+        // Mark these pages as stale, so that the next revalidation drops them.
         kernel.fill();
         kernel.outdate();
         (range.start + rest.len() as u64 >= range.end.min(kernel.ceiling())).then_some(rest)
     }
 }
 
-/// The bytes of `range`: `committed` from its start on, zeros behind them, and `buffered` on top.
+/// Assembles the content of `range`: starts with `committed`, pads it with zeros, and overlays `buffered`.
 fn joined(range: &Range<u64>, committed: Vec<Bytes>, buffered: Vec<(u64, Bytes)>) -> Vec<Bytes> {
     let length = range.end.saturating_sub(range.start) as usize;
     if buffered.is_empty() && committed.iter().map(Bytes::len).sum::<usize>() == length {

@@ -1,6 +1,8 @@
-//! Shows the kernel what other clients have written. `pages` has the rules.
+//! Updates the kernel's cached size and pages of a file after other clients have written to it. This is called
+//! *showing* a version. The module `pages` explains the rules.
 //!
-//! Invariant: no answer about an open file has a size that has not passed [`File::show`], or that of a truncation.
+//! Invariant: the size in every reply about an open file comes from [`File::show`], except in the reply to a
+//! truncation.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -14,26 +16,28 @@ use super::pages::Pages;
 use crate::errno::Result;
 use crate::fs::Fs;
 
-/// An open file that nobody asks about is looked at so often. `sendfile`, mappings and appends ask for no attributes.
+/// The interval at which an open file is polled for changes while the kernel does not request its attributes. Polling
+/// is needed because `sendfile`, memory mappings and appends never request attributes.
 const FOLLOW: Duration = Duration::from_millis(300);
 
-/// For so long the last byte is waited for, unless the program needs content anyway. DataServers may be away.
+/// The timeout for fetching a file's last byte, so that `stat` and `open` do not hang while DataServers are down. Reads
+/// and locks wait without a timeout, because they need content anyway.
 const LAST_BYTE_WITHIN: Duration = Duration::from_secs(1);
 
-/// Why the kernel gets to see a file.
+/// The event that triggers an update of the kernel's view of a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Occasion {
-    /// It has asked for the attributes, or looked the name up.
+    /// The kernel requested the file's attributes or looked up its name.
     Stat,
-    /// The same before it reads or seeks.
+    /// The kernel requested the attributes in preparation for a read or seek.
     Read,
     /// A lock is granted.
     Lock,
-    /// An `open`, or the timer.
+    /// The file is being opened, or is polled in the background.
     Other,
 }
 
-/// See [`File::resizing`].
+/// A guard that marks a running call during which the kernel may ignore the file sizes that the mount reports.
 pub(crate) struct Resizing<F: Deref<Target = File>>(F);
 
 impl<F: Deref<Target = File>> Resizing<F> {
@@ -52,7 +56,8 @@ impl<F: Deref<Target = File>> Drop for Resizing<F> {
 }
 
 impl File {
-    /// Asks for the present version, and shows it. Not for a request that holds a page.
+    /// Fetches the file's current version and updates the kernel's cache. Must not be called for a request during which
+    /// the kernel holds a page locked, because invalidation would wait for that page.
     pub(crate) async fn catch_up(self: &Arc<Self>, fs: &Arc<Fs>, occasion: Occasion) -> Result<FileAttr> {
         let asked = Instant::now();
         let is_private = {
@@ -65,7 +70,8 @@ impl File {
         Ok(self.show(fs, occasion, asked).await)
     }
 
-    /// Shows the version that is known, for a request that has arrived at `asked`. Returns its attributes.
+    /// Brings the kernel's cache up to the last known version of the file, and returns that version's attributes.
+    /// `asked` is the arrival time of the request.
     pub(crate) async fn show(self: &Arc<Self>, fs: &Arc<Fs>, occasion: Occasion, asked: Instant) -> FileAttr {
         let answers = matches!(occasion, Occasion::Stat | Occasion::Read);
         loop {
@@ -90,7 +96,8 @@ impl File {
                 }
                 let attr = match state.kernel.needs_last_byte(present.size, answers) {
                     false => present,
-                    // A file that grows all the time must not keep this loop going.
+                    // The file has grown again. Report the size seen earlier, or a constantly growing file would keep
+                    // this loop from ending.
                     true if has_grown && (state.kernel.size..=present.size).contains(&seen.size) => seen,
                     true => continue,
                 };
@@ -130,7 +137,8 @@ impl File {
         }
     }
 
-    /// Waits until a write may disturb the kernel.
+    /// Waits until the kernel has finished adopting a smaller size, which a write would interfere with. Returns a guard
+    /// to hold during the write.
     pub(crate) async fn begin_write(&self) -> Resizing<&File> {
         loop {
             {
@@ -144,12 +152,13 @@ impl File {
         }
     }
 
-    /// As long as the result lives, the kernel may ignore the size of an answer or of a short read.
+    /// Returns a guard. While it exists, the mount assumes that the kernel may ignore the file size from a reply or a
+    /// short read.
     pub(crate) fn resizing(&self) -> Resizing<&File> {
         Resizing::begin(self)
     }
 
-    /// `None`: it cannot be read. Then the kernel gets the size with a later answer.
+    /// Reads one byte. Returns `None` on failure, in which case the kernel learns the new size from a later reply.
     async fn byte_at(self: &Arc<Self>, fs: &Arc<Fs>, offset: u64, occasion: Occasion) -> Option<u8> {
         let read = self.read(fs, offset..offset + 1, None);
         let chunks = match occasion {
@@ -159,8 +168,10 @@ impl File {
         chunks.ok()?.concat().pop()
     }
 
-    /// The answer to a truncation to `size`. The kernel takes it in any case, and holds up the changed pages that a notice would wait
-    /// for. So what others have appended since is shown later.
+    /// Returns the attributes for the reply to a truncation to `size`. The kernel always adopts the size in this reply.
+    ///
+    /// No notification may be sent here: it would wait for dirty pages, which the kernel holds back during a
+    /// truncation. So data that other clients have appended in the meantime is shown later.
     pub(crate) async fn show_truncated(&self, fs: &Fs, pid: u32, size: u64) -> Result<FileAttr> {
         self.refresh(fs, Duration::ZERO).await?;
         let mut state = self.state();
@@ -170,14 +181,15 @@ impl File {
         Ok(FileAttr { size, ..attr })
     }
 
-    /// Its version and attributes. `None`: the kernel must ask before it reads.
+    /// Returns the file's version and attributes if the kernel's cache is up to date. Returns `None` if the kernel must
+    /// revalidate before it reads.
     pub(crate) fn shown(&self) -> Option<(u64, FileAttr)> {
         let state = self.state();
         let attr = state.attr(self.number);
         (state.kernel.has(attr.size) && self.showing.try_lock().is_ok()).then_some((state.node.version, attr))
     }
 
-    /// Shows the present version in the background, if that is due.
+    /// Starts a background check for changes by other clients, unless the file was checked recently.
     pub(super) fn follow(self: &Arc<Self>, fs: &Arc<Fs>) {
         let began = Instant::now();
         let following = {
@@ -199,14 +211,16 @@ impl File {
         let (file, fs) = (self.clone(), fs.clone());
         tokio::spawn(async move {
             let _held = (following, fs.followers.acquire().await);
-            // A request that has come meanwhile shows it, and a notice would void its answer.
+            // Skip the update if a kernel request arrived in the meantime. That request does the update itself, and a
+            // notification would make the kernel ignore its reply.
             if file.glance(&fs).await.is_ok() && file.state().shown_at == began {
                 file.show(&fs, Occasion::Other, began).await;
             }
         });
     }
 
-    /// Asks for all that [`Self::show`] needs, and disturbs no mount that writes the file.
+    /// Fetches the metadata that [`Self::show`] needs, without recalling the lease of another mount that is writing the
+    /// file.
     async fn glance(&self, fs: &Fs) -> Result<()> {
         self.refresh_by(fs, Duration::ZERO, true).await?;
         let needs_blocks = {
@@ -219,7 +233,7 @@ impl File {
         }
     }
 
-    /// Makes the kernel write the pages that mappings have changed.
+    /// Makes the kernel write back the pages that were dirtied through memory mappings.
     pub(crate) async fn write_mapped_pages(self: &Arc<Self>, fs: &Fs) {
         let showing = self.showing.clone().lock_owned().await;
         {

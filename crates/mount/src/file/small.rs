@@ -1,6 +1,7 @@
-//! Whole small files that the kernel has not read yet: neighbours of those that are read, and those whose content is queued.
+//! Caches the whole content of small files until the kernel reads them. The cache holds prefetched neighbours of
+//! recently read files, and files whose content is still queued for commit.
 //!
-//! A content belongs to a version of its file, so it needs no lease.
+//! Each entry is tagged with the file's version, which is checked on use. So this cache needs no lease.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -12,30 +13,30 @@ use minfs_client::Node;
 use crate::fs::{Fs, locked};
 use crate::inodes::Address;
 
-/// The largest such file.
+/// The maximum size of a file that counts as small, in bytes.
 pub(crate) const SMALL: u64 = 256 << 10;
 
-/// The most files and bytes that are fetched together.
+/// The maximum number of files and bytes in one prefetch.
 const MAX_FILES: usize = 128;
 const MAX_BYTES: u64 = 2 << 20;
 
-/// Neighbours are fetched when another file was missing within this time.
+/// Prefetching starts when two cache misses occur within this time.
 const RECENT: Duration = Duration::from_millis(250);
 
-/// What an entry takes beside its bytes.
+/// The estimated memory use of a cache entry in addition to its content, in bytes.
 const OVERHEAD: u64 = 512;
 
-/// A version and its bytes. `None`: the fetch has failed.
+/// A future that yields a file's version and content, or `None` if the fetch failed.
 type Content = Shared<BoxFuture<'static, Option<(u64, Bytes)>>>;
 
 #[derive(Default)]
 pub(crate) struct SmallFiles {
     contents: HashMap<u64, Content>,
-    /// The inodes and their bytes, the oldest first.
+    /// The inode and memory use of each entry, oldest first, for eviction.
     order: VecDeque<(u64, u64)>,
     bytes: u64,
     limit: u64,
-    /// When a file was missing last, and in which directory.
+    /// The time and the directory of the last cache miss.
     missed: Option<(Instant, u64)>,
 }
 
@@ -70,7 +71,8 @@ impl SmallFiles {
 }
 
 impl Fs {
-    /// A version of a small file with its bytes, if they are here or come with its neighbours.
+    /// Returns the version and content of a small file, if it is cached or is worth prefetching together with its
+    /// neighbours.
     pub(super) async fn small_file(&self, file: &Address) -> Option<(u64, Bytes)> {
         self.leases.node(file).filter(|node| node.size <= SMALL)?;
         let content = {
@@ -85,7 +87,9 @@ impl Fs {
         content.await
     }
 
-    /// A program that comes from a directory beside this one probably goes on to the next ones.
+    /// Prefetches `file` and the small files next to it. `last` is the directory of the previous cache miss. If that is
+    /// an earlier sibling of the file's directory, the program is probably walking a tree, so the following directories
+    /// are included.
     fn fetch_neighbours(&self, small: &mut SmallFiles, file: &Address, last: u64) {
         let [place, before] =
             [file.target.directory, last].map(|it| Some(self.inodes().get(it)?.place.clone()));
@@ -114,7 +118,7 @@ impl Fs {
                     .ok()
                     .filter(|it| it.node().size == node.size)?;
                 leases.keep(&address, opened.node(), asked);
-                // A copy, because the bytes may share the buffer of a whole answer.
+                // Copy the bytes, because a slice could keep the buffer of a whole batched response in memory.
                 let data = Bytes::copy_from_slice(&opened.read_at(0, node.size as usize).await.ok()?);
                 Some((opened.node().version, data))
             }
@@ -122,7 +126,7 @@ impl Fs {
             small.add(&node, content.boxed().shared());
             fetches.push(fetch);
         }
-        // In one task, so that they share their requests.
+        // Run all fetches in one task, so that the client combines them into batched requests.
         tokio::spawn(join_all(fetches));
     }
 }

@@ -1,4 +1,5 @@
-//! Waits until writes are stored, and reports those that are lost. [`Losses`](crate::losses::Losses) has the rules.
+//! Implements `fsync`: waits until writes are committed, and reports lost writes. [`Losses`](crate::losses::Losses)
+//! decides which call reports which loss.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use crate::fs::Fs;
 use crate::losses::Uid;
 
 impl OpenFile {
-    /// The result of a call that reports `lost`. After the end of a session, all later calls of a writer fail, too.
+    /// Turns the loss `lost` into the result of a call. After `EIO`, as caused by the end of the session, a descriptor
+    /// that has written also fails all later calls.
     pub(super) fn fail_with(&self, lost: Option<Errno>) -> Result<()> {
         if lost == Some(Errno::EIO) && self.has_written() {
             self.is_lost.store(true, Ordering::Relaxed);
@@ -45,7 +47,9 @@ impl Fs {
         join_all(self.all_files().iter().map(|file| file.flush(self))).await;
     }
 
-    /// The same for all that is closed or has returned. `umount` and `sync -f` send a mount nothing, but they look at its root first.
+    /// Waits until all closed files and all queued changes are committed or lost. This runs whenever the mount's root
+    /// is opened or passed to `statfs`, because `umount` and `sync -f` do that but send no sync request to a FUSE
+    /// mount.
     pub(crate) async fn store_closed(self: &Arc<Self>) {
         let open = HashSet::<u64>::from_iter(self.open_files.all().iter().map(|open| open.file.number));
         let mut closed = self.all_files();
@@ -63,7 +67,8 @@ impl Fs {
             && !self.losses().has_news_for(uid)
     }
 
-    /// `fsync` of a directory. `syncfs` does not reach a mount, so it stores everything.
+    /// Implements `fsync` of a directory. It commits all writes of the whole mount, as a substitute for `syncfs`, which
+    /// FUSE does not pass on.
     pub(crate) async fn sync_directory(self: &Arc<Self>, number: u64, handle: u64, uid: Uid) -> Result<()> {
         let open = self.listings.get(handle)?;
         self.flush_all().await;

@@ -1,9 +1,11 @@
 //! Buffers the writes of a file, and commits them in order.
 //!
-//! Writes are collected in a batch. It is *sealed* when it is large or old, or when somebody needs it committed. Then a task stores
-//! its bytes, beside those of other batches, and commits it behind the batch before it.
+//! Writes are collected in a batch. The batch is *sealed* (closed to further writes) when it is large or old enough, or
+//! when a call such as `fsync` needs it committed. A task then uploads the batch's data to the DataServers, in parallel
+//! with other batches. The task commits the batch on the MetaServers only after the previous batch.
 //!
-//! Invariant: when a batch fails, all that were written behind it fail, too. So the file has a prefix of its writes.
+//! Invariant: when a batch fails, all batches that are buffered after it fail too. So the file always contains a prefix
+//! of the sequence of writes.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -28,70 +30,75 @@ use crate::errno::{Result, errno, gone};
 use crate::fs::{Fs, locked};
 use crate::leases::Changing;
 
-/// The most bytes of all files that are written and not committed.
+/// The maximum number of buffered, uncommitted bytes, summed over all files.
 pub(crate) const MAX_BUFFERED: usize = 96 << 20;
 
-/// A batch is sealed at the next border of blocks when it has so many bytes.
+/// A batch that has reached this many bytes is sealed at the next block boundary.
 const BATCH: usize = 16 << 20;
 
-/// Each batch is a piece of its file, and a file has 10,240 at most. So from this size on batches are three times as large.
+/// Beyond this file offset, batches are three times as large. Each batch adds one piece (a range of consecutive blocks)
+/// to the file, and a file is limited to 10,240 pieces.
 const LARGE_FILE: u64 = 4 << 30;
 
-/// The most separate ranges of a batch, and of one block in it. A range can add two extents, and a block has 128 at most.
+/// The maximum number of separate ranges in a batch, in total and within one block. Each range can add two extents to a
+/// patched block, which is limited to 128 extents.
 const MAX_RANGES: usize = 256;
 const MAX_RANGES_OF_BLOCK: usize = 60;
 
-/// A batch is sealed at the first age if it ends with a block, and else at the second. So a slow stream, too, makes whole blocks.
+/// A batch is sealed at the age `DELAY` if it ends on a block boundary, and otherwise at `MAX_DELAY`. This lets even a
+/// slow sequential writer produce whole blocks.
 const DELAY: Duration = Duration::from_millis(200);
 const MAX_DELAY: Duration = Duration::from_millis(600);
 
-/// The rest of an append that the kernel has cut comes within this time.
+/// How long to wait for the second part of an append that the kernel has split into two requests.
 const REST_WITHIN: Duration = Duration::from_millis(500);
 
-/// Where written bytes go.
+/// Where in the file the data of a write belongs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Placement {
     At(u64),
-    /// To the end of the file, in one piece.
+    /// Append the data atomically to the end of the file.
     End,
-    /// The same, but the next bytes may belong to the same call.
+    /// Append the data, but the kernel may have split the `write` call, so the next request may contain the rest.
     EndWithMore,
 }
 
-/// The end of a sealed batch.
+/// A future that completes when a sealed batch has been committed or has failed.
 pub(super) type Done = Shared<BoxFuture<'static, Result<()>>>;
 
-/// What is not committed yet.
+/// The uncommitted writes of one file.
 #[derive(Default)]
 pub(super) struct Pending {
     sealed: VecDeque<(Arc<Patch>, Done)>,
     collecting: Option<Batch>,
-    /// Whether the next `Write` may replace the last one in the past.
+    /// Whether the next commit may amend the previous one, instead of adding another version to the file's history.
     pub(super) amends: bool,
-    /// A program has synced the last one, so the next one begins another save.
+    /// Whether a program called `fsync` after the last commit. The history then treats the next commit as a separate
+    /// save of the file.
     pub(super) is_synced: bool,
-    /// How often writes were lost.
+    /// How many times buffered writes of this file have been lost.
     failures: u64,
 }
 
 struct Batch {
     dirty: Dirty,
-    /// If it goes to the end of the file: where that probably is.
+    /// For a batch of appends, the offset at which it is expected to land. The servers decide the real offset.
     appends_at: Option<u64>,
-    /// Since when it may have only the beginning of an append.
+    /// Set to the time of the last write if that write may be only the first part of a split append.
     is_cut: Option<Instant>,
     admitted: Admitted,
-    /// All bytes that were written, also those that were covered.
+    /// The total number of bytes written to this batch, including bytes that were overwritten again.
     weight: usize,
     began: Instant,
     time: Time,
 }
 
-/// The session and the room for a write.
+/// Permission to buffer a write: the session to commit it in, and its share of the write buffer.
 pub(crate) struct Admitted {
     session: Session,
     room: OwnedSemaphorePermit,
-    /// The writer has no privileges. Another client may have given the file some just now.
+    /// Whether the writer is unprivileged, so that the commit must clear the setuid bit. Another client may have set
+    /// that bit just now.
     pub(crate) clears_setuid: bool,
 }
 
@@ -100,13 +107,13 @@ impl Pending {
         self.sealed.is_empty() && self.collecting.is_none()
     }
 
-    /// Whether a commit now could tear an append.
+    /// Returns whether a commit at this moment could separate the two parts of a split append.
     pub(super) fn is_within_append(&self) -> bool {
         let cut = self.collecting.as_ref().and_then(|batch| batch.is_cut);
         cut.is_some_and(|at| at.elapsed() < REST_WITHIN)
     }
 
-    /// The size of a file of `size` bytes when all is committed.
+    /// Returns the size that the file will have after all pending writes, given its committed `size`.
     pub(super) fn size_after(&self, size: u64) -> u64 {
         let size = self.sealed.iter().fold(size, |size, (patch, _)| {
             let lengths = patch
@@ -139,7 +146,8 @@ impl Pending {
         attr
     }
 
-    /// The bytes in `range`, the oldest first. `None`: only the commit decides them. `size` is that of the committed file.
+    /// Returns the buffered data that overlaps `range`, oldest first. `size` is the committed file size. Returns `None`
+    /// if the content is unknown until a pending append or edit is committed.
     pub(super) fn bytes_in(&self, range: &Range<u64>, size: u64) -> Option<Vec<(u64, Bytes)>> {
         let mut found = Vec::new();
         let is_unknown = |appends: bool| appends && range.end > size;
@@ -171,7 +179,8 @@ impl State {
         patch.write.is_same_save = !std::mem::take(&mut self.pending.is_synced);
     }
 
-    /// Puts a patch that leaves the file with these `bytes` into the session's queue, if it can.
+    /// Puts a patch into the session's queue of changes, or returns `None` if it cannot be queued. `bytes` is the
+    /// file's size after the patch.
     fn queue(
         &mut self,
         fs: &Fs,
@@ -224,7 +233,7 @@ impl State {
 }
 
 impl File {
-    /// Buffers `data`.
+    /// Adds `data` to the current batch, and seals the batch when it is full.
     pub(crate) fn buffer(
         self: &Arc<Self>,
         fs: &Arc<Fs>,
@@ -257,7 +266,8 @@ impl File {
         let mut at = offset
             .or(behind)
             .unwrap_or_else(|| state.pending.size_after(state.node.size));
-        // A refusal of the commit would take other writes with it.
+        // Check the size limit here. If the servers rejected the commit later, the other writes in the batch would be
+        // lost too.
         if at + data.len() as u64 > settings.max_file_size.max(state.node.size) {
             return Err(Errno::EFBIG);
         }
@@ -289,7 +299,8 @@ impl File {
         Ok(())
     }
 
-    /// Notes the pages of a buffered write. Returns the offset from which the kernel must drop them before the call returns.
+    /// Records how a write affects the page cache. Returns the offset from which pages must be dropped before the write
+    /// returns, if any.
     pub(crate) fn meets_pages(
         &self,
         range: &Range<u64>,
@@ -301,19 +312,20 @@ impl File {
             return kernel.write_directly(range, Instant::now());
         }
         kernel.fill();
-        // Only the commit decides where the bytes are.
+        // The final offset of an append is decided at commit time, so the kernel may have cached the data at the wrong
+        // offset.
         if !matches!(placement, Placement::At(_)) {
             kernel.outdate();
         }
         None
     }
 
-    /// A write is about to return. It has ended at `end`, by the kernel's idea of the size.
+    /// Records that a write is about to return. `end` is the offset at which the kernel believes that the write ended.
     pub(crate) fn note_written(&self, end: u64) {
         self.state().kernel.grow(end, Instant::now());
     }
 
-    /// Begins to commit all that is buffered. Returns the end of that.
+    /// Starts committing all buffered writes. Returns a future for the last commit, or `None` if nothing is pending.
     pub(crate) fn seal(self: &Arc<Self>, fs: &Arc<Fs>) -> Option<Done> {
         let mut state = self.state();
         self.seal_in(fs, &mut state);
@@ -333,14 +345,15 @@ impl File {
         }
     }
 
-    /// Waits until all that is buffered is committed or lost. [`Losses`](crate::losses::Losses) tell which.
+    /// Waits until all buffered writes are committed or lost. A loss is recorded in [`Losses`](crate::losses::Losses).
     pub(crate) async fn flush(self: &Arc<Self>, fs: &Arc<Fs>) {
         if let Some(done) = self.seal(fs) {
             let _ = done.await;
         }
     }
 
-    /// The same, but under a write lease it is enough that it is in the session's queue.
+    /// Makes the buffered writes visible to other clients. Under a write lease, it is enough to queue the content of a
+    /// new small file. Otherwise this waits for the commit.
     pub(crate) async fn hand_over(self: &Arc<Self>, fs: &Arc<Fs>) {
         let is_small = |batch: &&Batch| batch.dirty.end() <= SMALL;
         let session = self
@@ -358,7 +371,8 @@ impl File {
         }
     }
 
-    /// Queues all content of a small file that was empty. Any other `Write` may be refused.
+    /// Queues the whole content of a small file that was empty before. Returns `None` for any other write, because the
+    /// servers might reject it.
     fn write_behind(&self, fs: &Fs) -> Option<()> {
         let (_gate, mut state) = (self.gate.try_write().ok()?, self.state());
         let batch = state.pending.collecting.as_ref()?;
@@ -380,7 +394,10 @@ impl File {
         drop(self.enqueue(fs, state, (session, patch), Some(room)));
     }
 
-    /// Commits `write` behind all that is buffered. Its refusal is no failure of the file. `None`: it empties the file, and is queued.
+    /// Commits `write`, such as a truncation, after all buffered writes. If the servers reject it, that does not count
+    /// as a lost write.
+    ///
+    /// Returns a future for the commit, or `None` if `write` truncates to zero and was queued under a write lease.
     pub(super) fn edit(self: &Arc<Self>, fs: &Arc<Fs>, session: Session, write: Write) -> Option<Done> {
         let (gate, mut state) = (self.gate.try_write(), self.state());
         let patch = Patch {
@@ -388,7 +405,7 @@ impl File {
             time: now(),
             ..Patch::default()
         };
-        // The servers refuse the writes of a session whose lock they have revoked.
+        // Do not queue if the file was locked: the servers would reject the write if they have revoked the lock.
         let is_plain = state.pending.is_empty() && state.has_locked.is_none();
         let may_queue = gate.is_ok() && patch.write.truncate == Some(0) && is_plain;
         if may_queue && state.queue(fs, (&session, 0), |_| Some(patch.clone())).is_some() {
@@ -443,7 +460,7 @@ impl File {
     }
 
     async fn stage(&self, fs: &Fs, patch: &Patch) -> Result<Staged> {
-        // The file itself may still be in the queue.
+        // Allocating blocks requires the servers to know the file, but its creation may still be queued.
         let is_small = patch.content.iter().map(|(_, data)| data.len()).sum::<usize>() <= MAX_INLINE_BYTES;
         if !is_small {
             fs.leases.settled(self.number).await;
@@ -520,7 +537,7 @@ impl Batch {
         (patch, self.admitted)
     }
 
-    /// After a write into `block` that has ended at `end`.
+    /// Returns whether the batch should be sealed, after a write into `block` that ended at the offset `end`.
     fn is_full(&self, end: u64, block: Range<u64>) -> bool {
         let wanted = if end < LARGE_FILE { BATCH } else { 3 * BATCH };
         self.weight >= wanted + if end == block.end { 0 } else { BATCH / 2 }
@@ -533,7 +550,8 @@ impl Batch {
 }
 
 impl OpenFile {
-    /// Waits until `length` bytes may be buffered. Reports a failure early, so that a program does not write on in vain.
+    /// Waits until the write buffer has room for `length` bytes. Fails if earlier writes were lost, so that the program
+    /// does not keep writing in vain.
     pub(crate) async fn admit(&self, fs: &Arc<Fs>, pid: u32, length: usize) -> Result<Admitted> {
         let session = fs.sessions.of(pid).await?;
         let room = match fs.write_buffer.clone().try_acquire_many_owned(length as u32) {
@@ -559,7 +577,8 @@ impl OpenFile {
 
 impl Fs {
     async fn wait_for_room(self: &Arc<Self>, length: u32) -> Result<OwnedSemaphorePermit> {
-        // Sealed batches give their room back. Sealing more would only make small pieces.
+        // Batches that are already sealed will free buffer space soon. Sealing more batches early would only fragment
+        // the files.
         let files = self.all_files();
         if files.iter().all(|file| file.state().pending.sealed.is_empty()) {
             files.iter().for_each(|file| drop(file.seal(self)));
@@ -569,7 +588,7 @@ impl Fs {
         room.await.map_err(|_| Errno::EIO)
     }
 
-    /// [`File::hand_over`] if the inode is an open file.
+    /// Calls [`File::hand_over`] if `number` is an open file.
     pub(crate) async fn hand_over(self: &Arc<Self>, number: Option<u64>) {
         if let Some(file) = number.and_then(|number| self.open_file(number)) {
             file.hand_over(self).await;

@@ -1,4 +1,4 @@
-//! Turns results into the kernel's answers, with the times for which it may keep them.
+//! Builds FUSE replies from results, including how long the kernel may cache each name and its attributes.
 
 use std::time::UNIX_EPOCH;
 
@@ -14,14 +14,15 @@ use crate::file::has;
 use crate::inodes::Place;
 use crate::requests::Requests;
 
-/// No inode number is used twice.
+/// The inode generation is always 0, because inode numbers are never reused.
 pub(super) const GENERATION: Generation = Generation(0);
 
 pub(super) fn done(reply: ReplyEmpty, (): ()) {
     reply.ok();
 }
 
-/// A `size` of 0 asks for the size.
+/// Returns a function that replies with extended attribute data for a buffer of `size` bytes. If `size` is 0, the
+/// program only wants the data's length.
 pub(super) fn sized(size: u32) -> impl FnOnce(ReplyXattr, Vec<u8>) {
     move |reply, data| match data.len() as u32 {
         length if size == 0 => reply.size(length),
@@ -30,8 +31,11 @@ pub(super) fn sized(size: u32) -> impl FnOnce(ReplyXattr, Vec<u8>) {
     }
 }
 
-/// The kernel would put appended bytes into its pages at the size that it has seen last, and cut them at the end of a page. `fcntl`
-/// can make any descriptor append later. One that also reads keeps the pages, which are worth more there.
+/// Chooses whether a descriptor with these `open` flags bypasses the page cache.
+///
+/// Appends bypass it, because the kernel would cache them at a possibly stale end of file, and split them at page
+/// boundaries. Write-only descriptors bypass it too, because `fcntl` can turn on `O_APPEND` later. Other descriptors
+/// can read, so the page cache is worth more to them.
 pub(super) fn caching(flags: i32) -> FopenFlags {
     match has(flags, OFlags::APPEND | OFlags::WRONLY) {
         true => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO,
@@ -40,7 +44,8 @@ pub(super) fn caching(flags: i32) -> FopenFlags {
 }
 
 impl Requests {
-    /// Answers with what `place` stands for. The kernel takes the inode 0 for a missing name that it may keep.
+    /// Returns a function that replies with the inode found at `place`. A missing name that may be cached is sent as
+    /// inode 0.
     pub(super) fn entry<A: Into<Option<FileAttr>>>(
         &self,
         req: &Request,
@@ -64,7 +69,7 @@ impl Requests {
         }
     }
 
-    /// Answers with a new file and its handle. Without a `place` it has no name.
+    /// Returns a function that replies with a new file and its handle. `place` is `None` for an `O_TMPFILE`.
     pub(super) fn created(
         &self,
         req: &Request,
@@ -86,7 +91,7 @@ impl Requests {
         }
     }
 
-    /// The same as [`Self::attributes`], with the creation time if that is known.
+    /// Returns a function that replies to `statx`, with the usual attributes and the creation time if it is known.
     pub(super) fn extended_attributes(
         &self,
         req: &Request,

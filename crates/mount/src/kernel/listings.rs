@@ -1,6 +1,7 @@
-//! Answers `READDIR` and `READDIRPLUS`. The second also gives attributes, so `ls -l` needs no lookup for each file.
+//! Answers `READDIR` and `READDIRPLUS`. `READDIRPLUS` includes attributes, so `ls -l` needs no lookup for each file.
 //!
-//! Invariant: only cached attributes are given. So a listing asks the servers nothing more, and waits for no lease in a subdirectory.
+//! Invariant: a reply includes only attributes that are already cached. So the attributes cost no extra requests to the
+//! servers, and a listing never waits for a lease on a subdirectory.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::listing::{Entry, Window};
 /// The size of `fuse_direntplus` without the name. An entry is padded to eight bytes.
 const ENTRY_BYTES: usize = 152;
 
-/// `.` and `..` come first. The kernel takes no attributes for them.
+/// The number of entries for `.` and `..`, which come first. The kernel ignores their attributes.
 const DOTS: u64 = 2;
 
 pub(super) fn answer(window: &Window, offset: u64, mut reply: ReplyDirectory) {
@@ -28,8 +29,10 @@ pub(super) fn answer(window: &Window, offset: u64, mut reply: ReplyDirectory) {
     reply.ok();
 }
 
-/// The kernel lists an entry with an impossible size, but takes nothing else of it, and sends a `FORGET`. The protocol's own way is
-/// the node 0, which fuser would also give the program as the inode number.
+/// Returns placeholder attributes for an entry whose real attributes are not cached.
+///
+/// The size is invalid on purpose: the kernel then lists the entry, ignores its attributes, and sends a `FORGET`. The
+/// protocol intends node id 0 for this case, but fuser would also report that 0 to the program as the inode number.
 fn without_attributes(entry: &Entry) -> FileAttr {
     FileAttr {
         kind: entry.kind,
@@ -39,7 +42,8 @@ fn without_attributes(entry: &Entry) -> FileAttr {
 }
 
 impl Fs {
-    /// What a lookup of an entry would give, if that needs no server. An open file needs more: see `show`.
+    /// Looks up a listed entry in the cache alone. Returns `None` for an open file, whose attributes must go through
+    /// `File::show`.
     fn look_up_cached(&self, directory: u64, entry: &Entry) -> Option<(Place, FileAttr)> {
         let (parent, place) = (self.present(directory).ok()?, Place::new(directory, &entry.name));
         let node = self.leases.child(parent.inode, &place.name)?;
@@ -56,7 +60,8 @@ impl Fs {
     ) {
         let (mut room, mut entries) = (reply.remaining_capacity(), Vec::new());
         for (entry, next) in window.entries_from(offset) {
-            // A lookup is counted, so its entry must get out.
+            // Check for space first: the next step increments the lookup count, so the entry must then reach the
+            // kernel.
             let Some(left) = room.checked_sub((ENTRY_BYTES + entry.name.len()).next_multiple_of(8)) else {
                 break;
             };

@@ -1,4 +1,8 @@
-//! Translates the kernel's requests into calls of [`Fs`](crate::fs::Fs), and their results into answers.
+//! The FUSE entry points: translates each kernel request into a call of [`Fs`](crate::fs::Fs), and the result into a
+//! reply.
+//!
+//! The crate `fuser` calls the `Filesystem` methods in this file. Begin with `lookup`, which shows the usual pattern.
+//! The submodule `answers` builds replies, `listings` answers directory reads, and `write` handles writes.
 
 mod answers;
 mod listings;
@@ -36,7 +40,7 @@ use crate::processes::account_of;
 use crate::requests::{Call, FLUSH, Requests};
 use crate::xattrs::{ALL_STORED, Setter};
 
-/// `F_RDLCK`, `F_WRLCK` and `F_UNLCK` are the indices.
+/// The lock modes, indexed by the values of `F_RDLCK`, `F_WRLCK` and `F_UNLCK`.
 const LOCK_MODES: [LockMode; 3] = [LockMode::Shared, LockMode::Exclusive, LockMode::Unlock];
 
 const SEEK_HOLE: i32 = 4;
@@ -58,7 +62,8 @@ fn setter(req: &Request) -> Setter {
     Setter { pid, uid, gid }
 }
 
-/// The user and the group of the caller. The kernel leaves them out once a mount allows id-mapping.
+/// Returns the caller's uid and gid. On a mount that allows id-mapping, the kernel omits them from requests, so they
+/// are read from `/proc`.
 fn account(req: &Request) -> Option<(u32, u32)> {
     req.uid().zip(req.gid()).or_else(|| account_of(req.pid()))
 }
@@ -118,7 +123,8 @@ impl Filesystem for Requests {
             | InitFlags::FUSE_EXPORT_SUPPORT;
         let added = config.add_capabilities(needed | useful & config.capabilities());
         added.map_err(|missing| io::Error::other(format!("the kernel lacks {missing:?}")))?;
-        // Pods in user namespaces need it. It is refused without `allow_other`, and by kernels before 6.12.
+        // Kubernetes pods in user namespaces need id-mapped mounts. The capability is unavailable without `allow_other`
+        // and before Linux 6.12.
         let _ = config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP);
         let expires = config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY);
         self.fs.notices.expires.store(expires, Ordering::Relaxed);
@@ -358,7 +364,7 @@ impl Filesystem for Requests {
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        // Pages belong to no process.
+        // A read that fills the page cache carries no lock owner, so a read with an owner is direct.
         let is_direct = owner.is_some();
         let work = |Call { fs, pid, .. }| async move {
             let chunks = fs
@@ -400,7 +406,7 @@ impl Filesystem for Requests {
     }
 
     fn flush(&self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        // The locks go also if the process does not wait for that.
+        // Run the close as a separate task, so that the locks are released even if the calling process is interrupted.
         let (fs, (tell, closed)) = (self.fs.clone(), oneshot::channel());
         let pid = req.pid();
         self.start(async move {
@@ -648,7 +654,8 @@ impl Filesystem for Requests {
         });
     }
 
-    // fuser would log a warning for each of the following. After `ENOSYS` the kernel does without them.
+    // The following requests are unsupported. They are implemented only because fuser's defaults log a warning. After
+    // `ENOSYS`, the kernel stops sending the request.
 
     fn ioctl(
         &self,

@@ -1,4 +1,5 @@
-//! Translates the kernel's writes. Most of them need not wait, and are copied only once, from the request.
+//! Handles FUSE write requests. Most writes take a fast path that never waits, and that copies the data only once, from
+//! the request into the write buffer.
 
 use std::time::Instant;
 
@@ -10,32 +11,34 @@ use super::uid_of;
 use crate::file::{Admitted, Placement, has};
 use crate::requests::{Call, Requests};
 
-/// The smallest and the largest page of any kernel.
+/// The smallest and the largest page size that a kernel may use.
 const PAGE: u64 = 4 << 10;
 const LARGEST_PAGE: u64 = 64 << 10;
 
-/// A write of the kernel.
+/// A FUSE write request.
 pub(super) struct Write<'d> {
     pub handle: FileHandle,
-    /// For an append: the size that the kernel has seen last.
+    /// The file offset. For an append, this is the kernel's cached file size, which may be stale.
     pub offset: u64,
     pub data: &'d [u8],
     pub how: WriteFlags,
-    /// Those of the descriptor.
+    /// The `open` flags of the descriptor.
     pub flags: i32,
-    /// It has not gone through the kernel's pages.
+    /// Whether the write bypassed the page cache.
     pub is_direct: bool,
 }
 
 impl Write<'_> {
     fn has(&self, wanted: OFlags) -> bool {
-        // Pages of a mapping come with the flags of any `open`.
+        // Ignore the flags when the kernel writes back mapped pages, because it takes them from an arbitrary descriptor
+        // of the file.
         has(self.flags, wanted) && !self.how.contains(WriteFlags::FUSE_WRITE_CACHE)
     }
 
     fn placement(&self) -> Placement {
         let length = self.data.len() as u64;
-        // The kernel sends the rest of a first page by itself, unless it has that page.
+        // If a write starts in the middle of an uncached page, the kernel sends the part up to the page's end as a
+        // separate request.
         let may_be_cut = !self.is_direct
             && length < LARGEST_PAGE
             && !self.offset.is_multiple_of(PAGE)
@@ -52,7 +55,8 @@ impl Requests {
     pub(super) fn write_bytes(&self, req: &Request, write: Write<'_>, reply: ReplyWrite) {
         let (began, length, is_direct) = (Instant::now(), write.data.len(), write.is_direct);
         let (placement, range) = (write.placement(), write.offset..write.offset + length as u64);
-        // After a write through its pages, the kernel sends an `fsync` itself.
+        // Only direct writes need a sync here. After a synchronous write through the page cache, the kernel sends its
+        // own `fsync`.
         let syncs = is_direct && write.has(OFlags::SYNC | OFlags::DIRECT);
         let clears_setuid = match is_direct {
             true => write.how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),

@@ -1,7 +1,7 @@
-//! Fills the cache ahead of a program that walks a tree. The directories that it probably lists next share one request for their
-//! leases, and their attributes and first names are fetched together.
+//! Prefetches directories for a program that walks a tree, such as `find`. The leases of the directories that it will
+//! probably list next are requested in one batch. Their attributes and first pages of names are also fetched together.
 //!
-//! One listing is no walk: leases are in the way of other clients' changes.
+//! A single listing does not trigger prefetching, because unneeded leases delay the changes of other clients.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,19 +14,20 @@ use super::{Leases, PATIENCE, READ, State};
 use crate::fs::Fs;
 use crate::inodes::{Address, Place};
 
-/// A walk lists a directory within this time after the last one.
+/// Two listings count as a tree walk if they occur within this time.
 const RECENT: Duration = Duration::from_secs(1);
 
-/// The most directories that are under way.
+/// The maximum number of directories that are prefetched concurrently.
 const MOST: usize = 64;
 
-/// They are looked for below so many directories that follow, and among so many names of each.
+/// The search for directories to prefetch descends into the next `FOLLOWING` siblings, and examines up to `NAMES`
+/// entries of each directory.
 const FOLLOWING: usize = 3;
 const NAMES: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Ahead {
-    /// By directory.
+    /// The running prefetches, keyed by the directory's inode.
     fetches: HashMap<u64, Shared<BoxFuture<'static, ()>>>,
     /// The last directory that a program has listed, and when.
     listed: Option<(u64, Instant)>,
@@ -39,7 +40,7 @@ impl State {
         entries.filter_map(|(_, it)| (it.kind == FileType::Directory).then_some(it.number))
     }
 
-    /// Notes a listing of `directory`, which is at `name` in `parent`. Returns what to fetch.
+    /// Records a listing of `directory`, which is the entry `name` in `parent`. Returns the directories to prefetch.
     fn walks_on(&mut self, directory: u64, parent: u64, name: &str) -> Vec<u64> {
         let before = self.ahead.listed.replace((directory, Instant::now()));
         let has_listed_parent = self.cache.peek(parent).is_some_and(|it| it.read.is_some());
@@ -69,7 +70,7 @@ impl State {
 }
 
 impl Leases {
-    /// Waits for what is fetched of a directory.
+    /// Waits, for a limited time, until a running prefetch of `directory` has finished.
     pub(super) async fn awaits_ahead(&self, directory: u64) {
         let fetch = self.state().ahead.fetches.get(&directory).cloned();
         if let Some(fetch) = fetch {
@@ -79,7 +80,8 @@ impl Leases {
 }
 
 impl Fs {
-    /// A program has begun to list `directory`, which is at `place`.
+    /// Starts prefetching if the program is walking a tree. Called when a program begins to list `directory`, whose
+    /// parent and name are `place`.
     pub(crate) fn list_ahead(self: &Arc<Self>, directory: &Address, place: &Place) {
         if !directory.is_present() || self.leases.most.is_none() {
             return;
@@ -89,7 +91,8 @@ impl Fs {
         for next in state.walks_on(directory.inode, self.inode_of(place.parent), &place.name) {
             let (fs, address) = (self.clone(), Address::of_directory(directory.tree, next));
             let fetch = async move {
-                // One try. Whoever works there must not be disturbed again and again for a guess.
+                // Request the lease only once. A speculative prefetch must not repeatedly disturb a client that is
+                // working in that directory.
                 if let Some(answered) = fs.leases.ask(next, READ) {
                     answered.await;
                 }
@@ -103,7 +106,7 @@ impl Fs {
             fetches.push(fetch);
         }
         if !fetches.is_empty() {
-            // In one task, so that they share their requests.
+            // Run all fetches in one task, so that the client combines them into batched requests.
             tokio::spawn(join_all(fetches));
         }
     }

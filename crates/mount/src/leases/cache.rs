@@ -1,8 +1,11 @@
-//! The names and attributes in the directories that have a lease.
+//! Caches the names and attributes in the directories on which this mount holds a lease.
 //!
 //! Invariants:
-//! - It has each change of this mount that has returned. An answer of the servers is dropped if such a change overlaps it.
-//! - The node of a file belongs to a directory that has one of its names. The node of a directory belongs to that directory.
+//!
+//! - The cache reflects every change that this mount has reported as done. A server response is not cached if such a
+//!   change raced with it.
+//! - A file's attributes are cached under the lease of a directory that contains the file. A directory's attributes are
+//!   cached under its own lease.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
@@ -14,38 +17,43 @@ use minfs_client::{Kind, Node};
 
 use crate::listing::Entry;
 
-/// Answers are not kept beyond so many bytes. From three quarters on, the oldest directories are given up.
+/// The memory limit of the cache. At three quarters of this limit, the mount starts to give back the leases of the
+/// least recently used directories.
 const MAX_BYTES: usize = 64 << 20;
 
-/// The same holds beyond so many directories. The servers' limit also counts those above them.
+/// The number of cached directories at which the mount starts to give leases back. The servers' limit also counts the
+/// ancestors of leased directories.
 const MAX_DIRECTORIES: usize = 6000;
 
-/// Inodes share so many times of their last change.
+/// The size of the table that records when each inode last changed. Inodes share slots, and a collision only keeps a
+/// response from being cached.
 const SLOTS: usize = 4096;
 
-/// A point in the order of this mount's changes and leases.
+/// A logical timestamp that orders this mount's changes, queries and leases.
 pub(super) type Tick = u64;
 
 #[derive(Default)]
 pub(super) struct Directory {
-    /// `None`: the name does not exist.
+    /// The cached entries. A value of `None` records that the name does not exist.
     pub names: BTreeMap<Arc<str>, Option<Entry>>,
-    /// It has all names up to this one, or all.
+    /// `names` contains every entry up to and including this name. If `is_complete` is set, it contains the whole
+    /// directory.
     pub listed: String,
     pub is_complete: bool,
     pub misses: u32,
-    /// When a program has listed it last.
+    /// When a program last listed this directory.
     pub read: Option<Instant>,
     pub writing: Writing,
     since: Tick,
     used: Tick,
 }
 
-/// The last write lease on a directory.
+/// Describes the most recent write lease on a directory.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) struct Writing {
     pub(super) since: Tick,
-    /// The directory where it was taken, and how many levels below that it is inherited.
+    /// The directory for which the lease was requested. New subdirectories inherit the lease, and `level` is their
+    /// depth below that directory.
     pub(crate) taken_in: u64,
     pub(super) level: u32,
     /// The nearest directory with a quota.
@@ -54,9 +62,9 @@ pub(crate) struct Writing {
 
 pub(super) struct Cache {
     directories: HashMap<u64, Directory>,
-    /// Each with the directory that it belongs to.
+    /// The cached attributes by inode, each with the directory whose lease covers them.
     nodes: HashMap<u64, (u64, Box<Node>)>,
-    /// How many awaited changes of each inode are under way.
+    /// For each inode, the number of synchronous (not queued) changes in flight.
     changing: HashMap<u64, u32>,
     changed: Vec<Tick>,
     clock: Tick,
@@ -94,7 +102,7 @@ impl Directory {
         self.is_complete || name <= &*self.listed
     }
 
-    /// The entries behind the name `after`, as far as it has all.
+    /// Returns the entries that sort after the name `after`, as far as the cached listing has no gaps.
     pub fn behind(&self, after: &str) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
         let names = self
             .names
@@ -111,7 +119,7 @@ impl Cache {
         self.clock
     }
 
-    /// A directory has a lease.
+    /// Starts caching `directory`, whose lease was just acquired.
     pub fn open(&mut self, directory: u64) -> &mut Directory {
         let since = self.tick();
         self.directories.entry(directory).or_insert_with(|| Directory {
@@ -121,7 +129,7 @@ impl Cache {
         })
     }
 
-    /// It has none any more.
+    /// Drops everything that is cached under the lease of `directory`.
     pub fn close(&mut self, directory: u64) {
         for (name, entry) in self.directories.remove(&directory).unwrap_or_default().names {
             self.dropped(directory, &name, entry);
@@ -136,7 +144,7 @@ impl Cache {
         }
     }
 
-    /// It counts as used.
+    /// Returns a cached directory, and marks it as recently used.
     pub fn directory(&mut self, directory: u64) -> Option<&mut Directory> {
         let now = self.tick();
         let found = self.directories.get_mut(&directory)?;
@@ -148,12 +156,12 @@ impl Cache {
         self.directories.get(&directory)
     }
 
-    /// Whether a directory has its lease since `tick`, without a gap.
+    /// Returns whether the lease on `directory` has been held continuously since `tick`.
     pub fn is_held_since(&self, directory: u64, tick: Tick) -> bool {
         self.peek(directory).is_some_and(|it| it.since < tick)
     }
 
-    /// What a name stands for, if that is known.
+    /// Looks up a name. Returns `None` if the cache cannot tell, and `Some(None)` if the name is known not to exist.
     pub fn name(&self, directory: u64, name: &str) -> Option<Option<&Entry>> {
         let known = self.peek(directory)?;
         known
@@ -163,7 +171,8 @@ impl Cache {
             .or(known.is_listed(name).then_some(None))
     }
 
-    /// Sets [`Self::name`]. The node of the former file goes.
+    /// Sets the value that [`Self::name`] returns for this name. Drops the cached attributes of the file that had the
+    /// name before.
     pub fn set_name(&mut self, directory: u64, name: &str, new: Option<Option<Entry>>) {
         let Some(known) = self.directories.get_mut(&directory) else {
             return;
@@ -181,14 +190,14 @@ impl Cache {
         old.into_iter().for_each(|old| self.dropped(directory, name, old));
     }
 
-    /// A node, and the directory that it belongs to.
+    /// Returns the directory whose lease covers `inode`, and the inode's cached attributes.
     pub fn node(&self, inode: u64) -> Option<(u64, &Node)> {
         self.nodes
             .get(&inode)
             .map(|(directory, node)| (*directory, &**node))
     }
 
-    /// For changes of its numbers.
+    /// Returns the cached attributes for changing fixed-size fields. The cache's memory accounting is not updated.
     pub fn node_mut(&mut self, inode: u64) -> Option<&mut Node> {
         self.nodes.get_mut(&inode).map(|(_, node)| &mut **node)
     }
@@ -213,7 +222,7 @@ impl Cache {
         *self.changing.entry(inode).or_default() += 1;
     }
 
-    /// A queued change has only this end.
+    /// Records that a change of `inode` has finished. A queued change calls only this method, without `begin_change`.
     pub fn end_change(&mut self, inode: u64) {
         self.changed[inode as usize % SLOTS] = self.tick();
         if let Some(more @ 2..) = self.changing.remove(&inode) {
@@ -221,13 +230,14 @@ impl Cache {
         }
     }
 
-    /// Whether an answer about `inode` in `directory` is still true, and fits.
+    /// Returns whether a response about `inode` that was requested at `asked` is still current, and whether the cache
+    /// has room for it.
     fn may_keep(&self, directory: u64, inode: u64, asked: Tick) -> bool {
         let is_unchanged = !self.is_changing(inode) && self.changed[inode as usize % SLOTS] < asked;
         is_unchanged && self.is_held_since(directory, asked) && self.bytes < MAX_BYTES
     }
 
-    /// Keeps an answer about a directory itself, or about a file whose name is known there.
+    /// Caches attributes from the servers, if `node` is `directory` itself or a file whose name is cached in it.
     pub fn keep_node(&mut self, directory: u64, node: &Node, asked: Tick) {
         let belongs = match node.kind() {
             Kind::Directory => node.inode == directory,
@@ -241,7 +251,7 @@ impl Cache {
         }
     }
 
-    /// Keeps an answer about a name. Returns whether it could.
+    /// Caches the result of a lookup. Returns `false` if the result may be stale or the cache is full.
     pub fn keep_name(&mut self, directory: u64, name: &str, found: Option<&Node>, asked: Tick) -> bool {
         let may_keep = self.may_keep(directory, directory, asked);
         if may_keep && self.name(directory, name).is_none() {
@@ -251,14 +261,15 @@ impl Cache {
                 Some(found.map(|node| Entry::of(node.inode, node))),
             );
         }
-        // A node that is there is as true, and the kernel's pages belong to its version.
+        // Do not replace cached attributes. They are equally current, and the kernel's pages are tied to their version
+        // number.
         if let Some(node) = found.filter(|node| self.node(node.inode).is_none()) {
             self.keep_node(directory, node, asked);
         }
         may_keep
     }
 
-    /// Keeps the names that follow the name `after`.
+    /// Caches one page of a listing: the entries `nodes`, which follow the name `after`.
     pub fn keep_page(&mut self, directory: u64, (after, is_last): (&str, bool), nodes: &[Node], asked: Tick) {
         let has_all = self.may_keep(directory, directory, asked)
             && nodes
@@ -277,7 +288,7 @@ impl Cache {
         }
     }
 
-    /// The first known directories below `top`, in the order of a walk.
+    /// Returns up to `most` known directories below `top`, in depth-first order.
     pub fn subdirectories(&self, top: u64, most: usize) -> Vec<u64> {
         let (mut found, mut next) = (Vec::new(), vec![top]);
         while found.len() <= most
@@ -297,12 +308,12 @@ impl Cache {
         found.split_off(1)
     }
 
-    /// Whether directories are given up for room.
+    /// Returns whether the cache is so full that directories must be evicted.
     pub fn is_crowded(&self) -> bool {
         self.bytes >= MAX_BYTES / 4 * 3 || self.directories.len() >= MAX_DIRECTORIES
     }
 
-    /// The directories to give up.
+    /// Returns the directories to evict: the least recently used quarter, if the cache is too full.
     pub fn surplus(&self) -> Vec<u64> {
         if !self.is_crowded() {
             return Vec::new();

@@ -1,6 +1,33 @@
-//! Carries out a change: it is queued if write leases cover it, and otherwise it is awaited. The cache follows in both cases.
+//! Executes metadata changes, either by queueing them under a write lease or by waiting for the servers. Begin at
+//! `Fs::change`.
 //!
-//! Invariant: only what the servers cannot refuse is queued, unless a right or the space goes meanwhile.
+//! # The queue
+//!
+//! Programs such as `tar` make thousands of small changes, one after another. Waiting for a Raft commit for each change
+//! would be slow. Under a write lease, no other client can read or change the directory, so the mount can predict the
+//! result from its cache. It updates the cache, appends the change to the session's queue, and returns to the program.
+//! The session sends the queue in order, in batches.
+//!
+//! For example, a program runs `mkdir d; echo x > d/a; mv d/a d/b` in a directory with a write lease:
+//!
+//! 1. The cache shows that `d` does not exist. The mount gives `d` an inode number from a range that it has reserved,
+//!    and queues the creation. The new directory inherits the write lease, and is known to be empty.
+//! 2. The creation of `a`, its content and the rename are queued in the same way. The program has not waited for any
+//!    server.
+//! 3. Another client lists `d`, so the servers recall the lease. The mount gives the lease back through the same queue,
+//!    after the four changes. So the other client sees `b`.
+//!
+//! # Invariant
+//!
+//! A queued change has already been reported as successful. So a change is queued only if the servers cannot reject it,
+//! unless the user loses a right or the cluster runs out of space in the meantime. `Effect::needs` checks the change
+//! itself, and `Rooms` checks the quota. Any other change, such as a hard link, waits for the servers and updates the
+//! cache afterwards.
+//!
+//! # Trade-off
+//!
+//! If the mount dies or its session ends, the uncommitted end of the queue is lost. Only `fsync` waits for the queue. A
+//! write lease also makes other clients wait, so the mount requests one only after several changes in a short time.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -25,31 +52,34 @@ use crate::errno::{Result, errno};
 use crate::file::SMALL;
 use crate::fs::Fs;
 
-/// A write lease pays after so many recent changes in its directory, or in the whole mount. A single change needs none.
+/// A write lease is requested after `BUSY_DIRECTORY` recent changes in one directory, or `BUSY_MOUNT` in the whole
+/// mount. It is not worth it for a single change.
 const BUSY_DIRECTORY: usize = 3;
 const BUSY_MOUNT: usize = 16;
 const RECENT: Duration = Duration::from_secs(1);
 
-/// The most leases that are taken ahead of a recursive delete.
+/// The maximum number of write leases that are requested in advance during a recursive delete.
 const AHEAD: usize = 256;
 
-/// The leader is asked again whether space is ample after so many bytes, or so long.
+/// After this many queued bytes, or after this time, the mount asks the leader again whether the cluster has enough
+/// free space for queueing.
 const RESERVED_BYTES: u64 = 32 << 20;
 const RESERVED_TIME: Duration = Duration::from_secs(5);
 
-/// What a session writes behind.
+/// The bookkeeping for a session's queued (write-behind) changes.
 #[derive(Default)]
 pub(super) struct Behind {
-    /// The number of the last queued change: of each inode, and of all.
+    /// The sequence number of the last queued change of each inode. `last` is the highest number overall.
     pub queued: HashMap<u64, u64>,
     last: u64,
     pub rooms: Rooms,
     inodes: std::ops::Range<u64>,
     bytes: u64,
     reserved: Option<Instant>,
-    /// The directories of the last changes.
+    /// The times and directories of the most recent changes.
     recent: VecDeque<(Instant, u64)>,
-    /// Those that have lost a subdirectory lately: since when, and how many.
+    /// The directories in which subdirectories were recently deleted, with the time of the first deletion and the
+    /// count.
     emptied: HashMap<u64, (Instant, usize)>,
 }
 
@@ -65,7 +95,9 @@ impl Behind {
             && self.reserved.is_some_and(|at| at.elapsed() < RESERVED_TIME)
     }
 
-    /// Counts a change. Returns whether a write lease pays. One for a single subdirectory would mostly be in the way of others.
+    /// Counts a change in `directory`, and returns whether a write lease is worthwhile. Activity elsewhere in the mount
+    /// does not justify a lease for changing a single subdirectory, because that lease would mostly obstruct other
+    /// clients.
     fn count(&mut self, directory: u64, is_of_subdirectory: bool) -> bool {
         let now = Instant::now();
         self.recent.retain(|(at, _)| now - *at < RECENT);
@@ -78,7 +110,8 @@ impl Behind {
 
 impl State {
     fn may_queue(&mut self, session: &Session, directories: &[u64], inodes: &[u64]) -> bool {
-        // A move may not fit into another quota, and not everybody may delete a directory that has one.
+        // All directories must be under the same quota. Otherwise the servers might reject the change: a moved file may
+        // exceed the other quota, and not every user may delete a directory that has a quota.
         let quota = |directory: &u64| self.cache.peek(*directory).map(|it| it.writing.quota);
         let has_one_quota = directories
             .windows(2)
@@ -106,7 +139,8 @@ impl State {
         inodes.iter().for_each(|inode| self.cache.end_change(*inode));
     }
 
-    /// Queues a change if it can. Returns the inode that it creates, or 0.
+    /// Tries to queue a change. Returns `None` if that is not possible. Otherwise returns the new inode, or 0 if the
+    /// change creates none.
     fn queue(
         &mut self,
         session: &Session,
@@ -155,18 +189,20 @@ impl State {
     }
 }
 
-/// An awaited change. If it is dropped while its outcome is unknown, the leases that it touches are given up.
+/// A guard for a change that waits for the servers. If it is dropped before the outcome is known, the cache may be
+/// wrong, so the affected leases are given back.
 pub(crate) struct Changing {
     leases: Arc<Leases>,
     inodes: Vec<u64>,
-    /// That of a file, if it is not among them.
+    /// The parent directory of the changed file, if it is not in `inodes`.
     directory: Option<u64>,
     began: Tick,
     is_known: bool,
 }
 
 impl Changing {
-    /// It was a `Write`. Returns the version that the cache had: no other client has changed the file since.
+    /// Finishes a change of content, and updates the cached attributes. Returns the version that was cached before. The
+    /// lease guarantees that no other client changed the file after that version.
     pub(crate) fn written(mut self, written: &Result<Written>, patch: &Patch) -> Option<u64> {
         self.is_known = true;
         let (mut state, inode) = (self.leases.state(), self.inodes[0]);
@@ -180,7 +216,7 @@ impl Changing {
         set_patched(node, patch);
         node.size = written.size;
         let replaced = std::mem::replace(&mut node.version, written.version);
-        // Only the servers can count them.
+        // Only the servers can compute the size of a file's holes, so drop the cached attributes if there may be holes.
         if !has_no_holes {
             state.cache.take_node(inode);
         }
@@ -188,7 +224,7 @@ impl Changing {
     }
 }
 
-/// The size of a file of `size` bytes after `patch`, if that cannot make a hole.
+/// Returns the size of a file of `size` bytes after `patch`, or `None` if the patch might create a hole.
 fn end_without_gap(size: u64, patch: &Patch) -> Option<u64> {
     let size = patch.write.truncate.map_or(size, |cut| size.min(cut));
     patch.write.ranges.is_empty().then_some(())?;
@@ -219,7 +255,7 @@ impl Drop for Changing {
 }
 
 impl Leases {
-    /// Begins an awaited change of these inodes.
+    /// Marks `inodes` as being changed by a request that waits for the servers, until the returned guard is dropped.
     pub(crate) fn changing(self: &Arc<Self>, inodes: Vec<u64>) -> Changing {
         let cache = &mut self.state().cache;
         inodes.iter().for_each(|inode| cache.begin_change(*inode));
@@ -232,7 +268,7 @@ impl Leases {
         }
     }
 
-    /// Queues a change, with new leases if they pay.
+    /// Tries to queue a change. Acquires the missing write leases first, if they are worthwhile.
     async fn queue(
         self: &Arc<Self>,
         session: &Session,
@@ -263,8 +299,9 @@ impl Leases {
         self.state().queue(session, change, effect)
     }
 
-    /// When a program has just listed `parent` and deletes a second subdirectory, the others probably follow.
-    /// Their leases share a request and a recall.
+    /// Detects a recursive delete: a program has just listed `parent`, and is deleting a second subdirectory in it.
+    /// Requests the write leases of the remaining subdirectories together, so that they need only one request and one
+    /// recall.
     fn take_ahead(self: &Arc<Self>, state: &mut State, parent: u64, removed: u64) {
         let (_, count) = state.behind.emptied.entry(parent).or_insert((Instant::now(), 0));
         *count += 1;
@@ -281,7 +318,7 @@ impl Leases {
         }
     }
 
-    /// Asks for more room below the quota of a directory, before all is used up.
+    /// Books more space under the quota that applies to `directory`, before the current booking is used up.
     fn top_up(self: &Arc<Self>, state: &mut State, session: &Session, directory: u64) {
         if let Some(quota) = state.cache.peek(directory).and_then(|it| it.writing.quota)
             && state.is_of(session)
@@ -323,7 +360,8 @@ impl Leases {
         }
     }
 
-    /// Counts a file that is about to be rewritten, and takes what its changes need to be queued, if that pays.
+    /// Counts the truncation of a file that is about to be overwritten. If the mount is busy enough, acquires the write
+    /// lease and the reservation that allow queueing.
     pub(crate) async fn prepare_rewrite(self: &Arc<Self>, session: &Session, directory: u64) {
         let pays = {
             let mut state = self.state();
@@ -336,8 +374,8 @@ impl Leases {
         }
     }
 
-    /// Queues the first content of an empty file, or with 0 `bytes` the truncation of a small one. Returns the changed file. It calls
-    /// `patch` only if it can queue that.
+    /// Queues the first content of an empty file, or, if `bytes` is 0, the truncation of a small file. Returns the
+    /// file's new attributes, or `None` if the change cannot be queued. Calls `patch` only if queueing is possible.
     pub(crate) fn queue_content(
         &self,
         session: &Session,
@@ -348,7 +386,7 @@ impl Leases {
         let (directory, inode) = (plain_handle(&state.cache, file)?, file.inode);
         let Node { size, extended, .. } = state.node(inode)?;
         let is_certain = match bytes {
-            // Only the servers know what is left of the attributes of an S3 object.
+            // Exclude S3 objects, because only the servers know which of their attributes survive a truncation.
             0 => {
                 *size <= SMALL
                     && ![ATTRIBUTES, PART_SIZES]
@@ -374,12 +412,13 @@ impl Leases {
         Some(node)
     }
 
-    /// The write lease that covers a file. While it stays the same, no other session gets a lock there.
+    /// Returns the write lease that covers `file`. As long as the result stays the same, no other session can have
+    /// acquired a lock on the file.
     pub(crate) fn writing(&self, session: &Session, file: &Handle) -> Option<Writing> {
         self.state().writing(session, file)
     }
 
-    /// Queues a lock if that lease is still `writing`. Returns whether it is.
+    /// Queues a lock request if the file is still covered by the write lease `writing`. Returns whether it is covered.
     pub(crate) fn queue_lock(&self, session: &Session, writing: Writing, lock: &Lock) -> bool {
         let mut state = self.state();
         let is_covered = lock.file.as_ref().and_then(|file| state.writing(session, file)) == Some(writing);
@@ -389,13 +428,14 @@ impl Leases {
         is_covered
     }
 
-    /// The session, and the number of the last change that has returned.
+    /// Returns the session and the sequence number of its last queued change.
     pub(super) fn last_queued(&self) -> Option<(Session, u64)> {
         let state = self.state();
         Some((state.session.clone()?, state.behind.last))
     }
 
-    /// Waits until all that has returned is committed. `EIO`: the session has ended first. `ENOSPC`: it waits for space.
+    /// Waits until all queued changes are committed. Fails with `EIO` if the session ends first, and with `ENOSPC` if
+    /// the queue is stalled because the MetaServers are full.
     pub(crate) async fn drained(&self) -> Result<()> {
         match self.last_queued() {
             Some((session, last)) => session.barrier_unless_full(last).await.map_err(errno),
@@ -403,7 +443,7 @@ impl Leases {
         }
     }
 
-    /// The servers move no write lease along with its directory.
+    /// Downgrades the write leases before a directory is renamed, because only read leases can move with a directory.
     pub(crate) fn before_moving_directory(self: &Arc<Self>) {
         let mut state = self.state();
         let duties = state.holder.stop_queueing();
@@ -412,7 +452,7 @@ impl Leases {
 }
 
 impl Fs {
-    /// Carries out a change for the thread `pid`. Returns the inode that it has created, or 0.
+    /// Executes a change on behalf of the thread `pid`. Returns the new inode, or 0 if the change creates none.
     pub(crate) async fn change(
         &self,
         pid: u32,
@@ -439,7 +479,8 @@ impl Fs {
         match (&mut effect, outcome) {
             (Effect::Create(_, node), Outcome::Created(new)) => {
                 (node.inode, created) = (new.inode, new.inode);
-                // A new directory is usually filled.
+                // Programs usually fill a new directory right away. Count it as busy, so that the first change in it
+                // requests a write lease.
                 for _ in (0..BUSY_DIRECTORY).filter(|_| node.kind() == Kind::Directory) {
                     state.behind.count(created, true);
                 }

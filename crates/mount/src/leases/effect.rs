@@ -1,7 +1,7 @@
-//! What a change does to the cache, and whether the servers will certainly accept it.
+//! Describes how a change affects the cache, and decides whether the servers are certain to accept the change.
 //!
-//! Only the servers know a version. So a new file gets a made-up one, and keeps it while its content stays. It is far below all real
-//! ones.
+//! Only the servers assign real version numbers. So the cache gives a new file a placeholder version, which stays until
+//! the content changes. Placeholders are much smaller than any real version, so the two cannot collide.
 
 use fuser::FileType;
 use minfs_client::proto::path::MAX_NAME_BYTES;
@@ -13,42 +13,45 @@ use crate::attributes::{keep_atime, set_written};
 use crate::inodes::Place;
 use crate::listing::Entry;
 
-/// A write lease is inherited through so many levels. So no queued directory is too deep.
+/// The maximum number of directory levels through which a write lease is inherited. This keeps a queued `mkdir` within
+/// the servers' depth limit.
 const MAX_LEVELS: u32 = 32;
 
-/// Inherited ACLs of so many bytes are below the limit of the servers.
+/// A creation is queued only if its inherited ACLs take at most this many bytes, which is within the servers' limit.
 const MAX_INHERITED: usize = 16 << 10;
 
-/// A name that changes.
+/// A directory entry that a change creates, removes or replaces.
 #[derive(Clone)]
 pub(crate) struct Name {
-    /// The inode of its directory.
+    /// The inode of the parent directory.
     pub(crate) directory: u64,
     pub(crate) place: Place,
-    /// What it stood for last.
+    /// The inode that the name last referred to, if any.
     pub(crate) inode: Option<u64>,
 }
 
 pub(crate) enum Effect {
     Create(Name, Box<Node>),
-    /// The name, and what gets it.
+    /// A hard link: the new name, and the inode that it refers to.
     Link(Name, u64),
     Remove(Name),
     Rename(Name, Name, Replace),
-    /// A rename that leaves a device at the old name.
+    /// A rename that leaves a whiteout device file at the old name (`RENAME_WHITEOUT`).
     Whiteout(Name, Name),
-    /// The inode, and its directory if that is known.
+    /// A change of attributes: the inode, its parent directory if known, and the new values.
     Set(u64, Option<u64>, Box<SetInode>),
 }
 
-/// The directory of a file that has one name and no object lock.
+/// Returns the parent directory of a cached file, provided that the file has no further hard links and no S3 object
+/// lock.
 fn plain_file(cache: &Cache, inode: u64) -> Option<u64> {
     let (directory, node) = cache.node(inode)?;
     (node.kind() != Kind::Directory && node.links.is_none() && node.object_lock.is_none())
         .then_some(directory)
 }
 
-/// The same, if that name is the one in `file`. The servers may not find it by a former one.
+/// Like `plain_file`, but also requires the handle to contain the file's current name. The servers may not find a file
+/// by an old name.
 pub(super) fn plain_handle(cache: &Cache, file: &Handle) -> Option<u64> {
     let target = file.target.as_ref()?;
     (cache.name(target.directory, &target.path)??.number == file.inode).then_some(())?;
@@ -67,7 +70,8 @@ impl Name {
         is_known && self.place.whole.is_none() && self.place.name.len() <= MAX_NAME_BYTES
     }
 
-    /// Lets it stand for `new`. `None`: nobody knows for what. Returns whether its directory is cached.
+    /// Updates this name in the cache. `new` is `Some(None)` if the name was removed, and `None` if the result is
+    /// unknown. Returns whether the parent directory is cached.
     fn set(&self, cache: &mut Cache, new: Option<Option<Entry>>, (time, began): (Time, Tick)) -> bool {
         if !cache.is_held_since(self.directory, began) {
             return false;
@@ -116,7 +120,8 @@ impl Effect {
             .collect()
     }
 
-    /// The directories that need write leases. `None`: the servers might refuse it even then.
+    /// Returns the directories whose write leases are needed to queue this change. Returns `None` if the servers might
+    /// reject the change even with those leases.
     pub(super) fn needs(&self, cache: &Cache) -> Option<Vec<u64>> {
         self.names()
             .iter()
@@ -157,7 +162,8 @@ impl Effect {
         }
     }
 
-    /// Whether the cache shows what is `expected`. Otherwise the servers decide.
+    /// Returns whether the cached state satisfies the preconditions in `expected`. If it does not, the change must wait
+    /// for the servers.
     pub(super) fn meets(&self, cache: &Cache, expected: Expected) -> bool {
         if let (Effect::Set(inode, ..), Some(_)) = (self, expected.mode.or(expected.owner)) {
             return cache.node(*inode).is_some_and(|(_, node)| {
@@ -175,7 +181,8 @@ impl Effect {
         }) && second.is_none_or(|it| expected.replaced.is_none_or(|inode| inode == it.number))
     }
 
-    /// It has happened, or `is_queued`. `when`: its time, and when it began.
+    /// Applies a committed or queued change to the cache. `when` contains the change's timestamp and the tick at which
+    /// it began.
     pub(super) fn apply(&self, cache: &mut Cache, when: (Time, Tick), is_queued: bool) {
         match self {
             Effect::Create(name, node) => {
@@ -201,7 +208,8 @@ impl Effect {
             Effect::Rename(from, to, replace) => {
                 let [moved, other] = [from, to].map(|name| name.entry(cache).map(Option::<&Entry>::cloned));
                 let [node, _] = [from, to].map(|name| cache.take_node(name.inode?));
-                // If both are names of one file, nothing has happened. That is known only with both leases.
+                // A rename between two hard links of one file does nothing. The mount can rule that out only if both
+                // names are cached.
                 let left = other.map(|other| other.filter(|_| *replace == Replace::Exchange));
                 from.set(cache, left, when);
                 to.set(cache, moved, when);

@@ -1,10 +1,16 @@
-//! Lets the kernel keep names and attributes under a lease, and takes them away before that is given back.
+//! Lets the kernel cache names and attributes under a lease, and invalidates them before the lease is given back.
 //!
-//! Expiring a name needs the kernel's lock of its directory. A change there holds that lock, and may wait for a mount that waits for
-//! this one. So a *sweep* that is slow goes on behind a *gate*: the kernel asks for the attributes of a directory before each use of
-//! a name in it, and that answer waits.
+//! The invalidation of one directory is called a *sweep*. To expire a name, the kernel must lock the directory, and
+//! that can deadlock. For example, a local `rename` holds the lock and waits for another mount's lease, while that
+//! mount waits for ours.
 //!
-//! Invariant: the kernel keeps only what equals the cache, and never beyond the term.
+//! So if a sweep is slow, the mount closes a *gate* and gives the lease back anyway. The gate uses the fact that the
+//! kernel checks a directory's attributes before each use of a name in it. The mount invalidates those attributes,
+//! which needs no lock, and delays its reply to the next request for them until the names have expired. So no program
+//! can use a stale name.
+//!
+//! Invariant: the kernel may cache only values that match the mount's own cache, and never for longer than the lease is
+//! valid.
 
 use std::collections::HashMap;
 use std::sync::{Arc, MutexGuard};
@@ -21,18 +27,21 @@ use crate::fs::Fs;
 use crate::inodes::Place;
 use crate::processes::have_run;
 
-/// The longest time for which the kernel keeps something.
+/// The maximum time for which the kernel may cache a name or attributes.
 const TTL: Duration = Duration::from_secs(1);
 
-/// The kernel counts that from when the asking thread runs again.
+/// A safety margin on cache timeouts. The kernel starts a timeout only when the requesting thread runs again, not when
+/// the reply is sent.
 const SLACK: Duration = Duration::from_millis(250);
 
-/// A sweep goes on behind a gate after this time.
+/// If expiring a directory's names takes longer than this, the mount blocks access to the directory (a gate) instead of
+/// delaying the lease's return.
 const SLOW: Duration = Duration::from_millis(30);
 
 type Task = Shared<BoxFuture<'static, ()>>;
 
-/// What the kernel may have under the lease of one directory, each with the time when it got that.
+/// The names and attributes that the kernel may have cached under one directory's lease, and the threads that requested
+/// them. Each is stored with the time of the reply.
 #[derive(Default)]
 struct Told {
     names: HashMap<Place, Instant>,
@@ -43,7 +52,7 @@ struct Told {
 #[derive(Default)]
 pub(super) struct KernelCache {
     told: HashMap<u64, Told>,
-    /// Each with its directory.
+    /// The running invalidations, each with the inode of its directory.
     sweeps: Vec<(u64, Task)>,
     gates: Vec<(u64, Task)>,
 }
@@ -62,7 +71,8 @@ fn running(tasks: &[(u64, Task)], directory: u64) -> Vec<Task> {
 }
 
 impl KernelCache {
-    /// Forgets what has expired. Returns the directories of the rest.
+    /// Removes the records whose cache timeout has passed. Returns the directories for which the kernel may still cache
+    /// something.
     pub fn tend(&mut self) -> Vec<u64> {
         let now = Instant::now();
         let is_kept = |at: &mut Instant| now < *at + TTL + SLACK;
@@ -78,14 +88,15 @@ impl KernelCache {
         self.told.keys().copied().collect()
     }
 
-    /// The kernel itself has removed this directory.
+    /// Stops tracking a directory that was deleted through this mount. The kernel drops its entries by itself.
     pub fn forget(&mut self, directory: u64) {
         self.told.remove(&directory);
     }
 }
 
 impl State {
-    /// For how long `thread` may put something of a directory into the kernel's cache. `note` records what.
+    /// Returns how long the kernel may cache a reply to `thread` about `directory`. If caching is allowed, calls `note`
+    /// to record what must be invalidated later.
     fn tell(&mut self, directory: u64, thread: u32, note: impl FnOnce(&mut Told, Instant)) -> Duration {
         let is_swept = || {
             [&self.kernel.sweeps, &self.kernel.gates]
@@ -107,7 +118,8 @@ impl State {
 }
 
 impl Leases {
-    /// Completes when the kernel cannot use anything of a directory without asking.
+    /// Invalidates the kernel's cache of `directory`. The future completes once the kernel cannot use any of those
+    /// entries without asking the mount.
     pub(super) fn sweep(
         self: &Arc<Self>,
         state: &mut State,
@@ -143,13 +155,14 @@ impl Leases {
         })
     }
 
-    /// Waits until the kernel may get the attributes of a directory.
+    /// Delays a request for a directory's attributes until the kernel's stale names in that directory have expired.
     pub(crate) async fn gate(&self, directory: u64) {
         let gates = running(&self.state().kernel.gates, directory);
         join_all(gates).await;
     }
 
-    /// The kernel is about to move a name, and keeps it for the rest of its time.
+    /// Tracks a rename. The kernel moves its cached entry to the new name and keeps the remaining timeout, so the entry
+    /// must be invalidated with the destination directory.
     pub(crate) fn moved(&self, from: &Name, to: &Name) {
         let mut state = self.state();
         let (name, kernel) = ((to.place.clone(), Instant::now()), &state.kernel);
@@ -176,7 +189,8 @@ impl Leases {
     }
 }
 
-/// Decides for how long the kernel may keep what a thread gets. It must live until the answer is sent, so that no sweep comes before.
+/// Decides how long the kernel may cache the parts of one reply. It holds the lease mutex, and must be kept until the
+/// reply is sent, so that no invalidation can overtake the reply.
 pub(crate) struct Answering<'f> {
     fs: &'f Fs,
     state: MutexGuard<'f, State>,
@@ -184,7 +198,8 @@ pub(crate) struct Answering<'f> {
 }
 
 impl Answering<'_> {
-    /// The times for `place`, and for the attributes `found` of the inode with this number. `open`: what an open file shows.
+    /// Returns the cache timeouts for the name `place` and for the attributes in `found`. If the inode is an open file,
+    /// `open` contains the result of `File::shown`.
     pub(crate) fn times(
         &mut self,
         place: Option<Place>,
@@ -228,7 +243,7 @@ impl Fs {
         Answering { fs, state, thread }
     }
 
-    /// Calls `answer` with the [times](Answering::times) of one name and its attributes.
+    /// Calls `answer` with the [cache timeouts](Answering::times) for one name and its attributes.
     pub(crate) fn answer(
         &self,
         thread: u32,

@@ -1,10 +1,36 @@
-//! Takes leases and gives them back. [`Holder`] has the rules, and `docs/design/leases.md` the reasons.
+//! The mount's side of leases: acquires and returns them, caches metadata under them, and queues changes.
 //!
-//! - `cache`: names and attributes. `reads`: answers from it, or fills it. `ahead`: fills it ahead of a walk
-//! - `effect`: what a change does to it. `changes`: queues a change, or waits for it. `rooms`: what may be queued below quotas
-//! - `kernel_cache`: what the kernel may keep. `turns`: write leases for programs that lock files
+//! The rest of the crate reads metadata through `reads` and changes it through `changes`, so begin with those modules.
+//! [`Holder`] implements the protocol's rules, and `docs/design/leases.md` describes the whole protocol.
 //!
-//! Invariant: the holder, the caches and the order of the session's queue change together, under one mutex.
+//! # How leases work
+//!
+//! Asking the servers on every `stat` or `create` is slow, but a cache with a plain timeout shows stale data. A lease
+//! is the servers' promise to notify this mount *before* another client interferes with a directory. A read lease lets
+//! the mount cache the directory. A write lease also lets it report changes as done while they are still queued.
+//!
+//! For example, this mount holds a read lease on `/src`, and another client deletes `/src/a`:
+//!
+//! 1. The servers hold the deletion back, and mark the lease as recalled.
+//! 2. The reply to the session's renewal carries the recall (`Leases::follow`).
+//! 3. The mount drops its own cache of `/src`, and invalidates the kernel's cache (`Leases::carry_out`).
+//! 4. The mount gives the lease back, and the deletion proceeds. So once the deletion returns, no program here can
+//!    still see `a`.
+//!
+//! A mount that is cut off misses the recall. So it trusts its leases only for a short term after each renewal, and the
+//! servers wait longer than that term before they revoke a lease. The cost is that other clients wait for recalls, and
+//! that a directory which several clients change at once is not cached.
+//!
+//! Invariant: the lease state, the caches and the order of the session's queue change together, under one mutex.
+//!
+//! # Modules
+//!
+//! - `cache` stores names and attributes. `reads` answers from the cache or fills it, and `ahead` prefetches during a
+//!   tree walk.
+//! - `changes` queues a change or waits for it. `effect` applies it to the cache, and `rooms` tracks the space booked
+//!   under quotas.
+//! - `kernel_cache` tracks and invalidates the kernel's cached names and attributes.
+//! - `turns` takes write leases for programs that lock files.
 
 mod ahead;
 mod cache;
@@ -35,21 +61,22 @@ use self::kernel_cache::KernelCache;
 use crate::fs::locked;
 use crate::notices::Notices;
 
-/// A call goes on without a lease after this time. What is declined is asked for again after the same.
+/// How long a call waits for a lease before it continues without one. Also the delay before a declined lease is
+/// requested again.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 pub(crate) struct Leases {
-    /// The strongest kind that this mount takes.
+    /// The strongest kind of lease that the mount options allow, or `None` if leases are disabled.
     pub(crate) most: Option<Mode>,
     state: Mutex<State>,
-    /// Held while a reservation is asked for.
+    /// Held while inode numbers are being reserved, so that only one such request runs at a time.
     reserving: tokio::sync::Mutex<()>,
     notices: Arc<Notices>,
 }
 
 #[derive(Default)]
 struct State {
-    /// The session of `holder` and `behind`.
+    /// The session that the fields `holder` and `behind` belong to.
     session: Option<Session>,
     holder: Holder,
     behind: Behind,
@@ -57,11 +84,11 @@ struct State {
     kernel: KernelCache,
     ahead: ahead::Ahead,
     locking: turns::Locking,
-    /// Until when a lease on a directory is not asked for in the same way.
+    /// For each directory and kind of lease request that was declined, the earliest time to try again.
     declined: HashMap<(u64, Way), Instant>,
 }
 
-/// What is asked for, and how.
+/// A kind of lease request: read or write, and how it treats the leases of other sessions.
 type Way = (Mode, LeaseManner);
 
 const READ: Way = (Mode::Read, LeaseManner::Plain);
@@ -89,7 +116,7 @@ impl State {
         self.holder.valid_for(directory, Session::clock()).is_some()
     }
 
-    /// Queues the request for a lease. The future must give its answer to [`Self::booked`].
+    /// Queues a lease request. The caller must pass the future's output to [`Self::booked`].
     fn request(
         &mut self,
         session: &Session,
@@ -108,7 +135,8 @@ impl State {
         async move { (asked, answer.await) }
     }
 
-    /// Notes the room that has come with a lease. Returns the directory with the quota.
+    /// Records the quota space that the servers booked along with a lease. Returns the inode of the directory that has
+    /// the quota.
     fn booked(&mut self, asked: rooms::Asked, answer: &minfs_client::Result<Outcome>) -> Option<u64> {
         let Ok(Outcome::Booked(booked)) = answer else {
             return None;
@@ -138,12 +166,12 @@ impl Leases {
         locked(&self.state)
     }
 
-    /// The number of all leases, and that of the write leases.
+    /// Returns the total number of leases, and how many of them are write leases.
     pub(crate) fn counts(&self) -> (usize, usize) {
         self.state().holder.counts()
     }
 
-    /// Follows the renewals of a new session. Never ends.
+    /// Processes the renewals of a new session, including the lease recalls that they carry. Never returns.
     pub(crate) async fn follow(self: &Arc<Self>, session: &Session, description: &str) {
         let (mut renewals, mut description) = (session.renewals(), Some(description.to_owned()));
         self.state().session = Some(session.clone());
@@ -159,14 +187,14 @@ impl Leases {
                 self.carry_out(&mut state, duties);
             }
             tokio::select! {
-                // The session has the sender.
+                // `changed` cannot fail, because the session keeps the channel's sender alive.
                 _ = renewals.changed() => (),
                 () = self.end_turns() => (),
             }
         }
     }
 
-    /// The session has ended. Returns the inodes whose queued changes are lost.
+    /// Drops all leases after the session has ended. Returns the inodes whose queued changes are lost.
     pub(crate) fn end(self: &Arc<Self>) -> HashSet<u64> {
         let mut state = self.state();
         let duties = state.holder.give_up_all();
@@ -177,7 +205,7 @@ impl Leases {
         HashSet::from_iter(std::mem::take(&mut state.behind).queued.into_keys())
     }
 
-    /// The mount ends. Gives all leases back, and waits for the queue.
+    /// Gives all leases back, and waits until the queued changes are committed. Called at unmount.
     pub(crate) async fn close(self: &Arc<Self>) {
         {
             let state = &mut *self.state();
@@ -193,7 +221,7 @@ impl Leases {
         }
     }
 
-    /// Gives up what is idle or too much.
+    /// Periodic maintenance: downgrades idle write leases, and gives leases back when the cache is too large.
     pub(crate) fn tend(self: &Arc<Self>) {
         let (state, now) = (&mut *self.state(), Instant::now());
         let mut duties = state.holder.give_up(state.cache.surplus());
@@ -207,7 +235,8 @@ impl Leases {
         state
             .behind
             .forget_through(state.session.as_ref().map_or(0, Session::committed));
-        // The kernel's clock stands still while the machine sleeps.
+        // The kernel's cache timeouts do not advance during suspend, so its entries can outlive the lease. Invalidate
+        // such entries.
         for directory in state.kernel.tend() {
             if !state.is_valid(directory) {
                 tokio::spawn(self.sweep(state, directory));
@@ -243,7 +272,7 @@ impl Leases {
         self.awaits_ahead(directory).await;
         let began = Instant::now();
         let tries = async {
-            // A task of its own: the holder must get the answer, also if the call is interrupted.
+            // Spawn a task, so that `holder` receives the response even if this call is interrupted.
             while let Some(answered) = self.ask(directory, (mode, LeaseManner::Plain))
                 && matches!(tokio::spawn(answered).await, Ok(Some(Reason::Leased)))
             {
@@ -253,7 +282,8 @@ impl Leases {
         let _ = tokio::time::timeout(PATIENCE, tries).await;
     }
 
-    /// Sends a request, unless it is useless. The future gives the reason of a refusal.
+    /// Requests a lease. Returns `None` if no request is needed or allowed at the moment. Otherwise returns a future
+    /// that yields the reason if the servers refuse.
     fn ask(
         self: &Arc<Self>,
         directory: u64,

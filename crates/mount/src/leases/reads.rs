@@ -16,7 +16,7 @@ use crate::fs::Fs;
 use crate::inodes::{Address, Place};
 use crate::listing::{Entry, PAGE};
 
-/// Each so many lookups that the cache of a directory cannot answer fetch a page of its names. The third one is the first.
+/// One in this many lookup misses in a directory fetches a whole page of names, starting with the third miss.
 const MISSES_PER_PAGE: u32 = 32;
 
 impl State {
@@ -41,7 +41,7 @@ impl Leases {
             .cloned()
     }
 
-    /// The servers have said that the cached attributes are wrong.
+    /// Drops the cached attributes of `inode`, after a response from the servers has shown them to be wrong.
     pub(crate) fn forget(&self, inode: u64) {
         self.state().cache.take_node(inode);
     }
@@ -51,18 +51,19 @@ impl Leases {
         Some(self.state().node(inode)?.version)
     }
 
-    /// The inode that a name stands for, if that is cached.
+    /// Returns the inode of the entry `name`, if the name is cached.
     pub(crate) fn inode_at(&self, directory: u64, name: &str) -> Option<u64> {
         Some(self.state().name(directory, name)??.number)
     }
 
-    /// The attributes of what a name stands for, if both are cached.
+    /// Returns the attributes of the entry `name`, if both the name and the attributes are cached.
     pub(crate) fn child(&self, directory: u64, name: &str) -> Option<Node> {
         let state = self.state();
         state.node(state.name(directory, name)??.number).cloned()
     }
 
-    /// Waits until the servers may be asked about an inode.
+    /// Waits until the queued changes of `inode` are committed, so that a query will see them. Returns the tick to pass
+    /// to `keep` with the response.
     pub(crate) async fn settled(&self, inode: u64) -> Tick {
         let (asked, queued) = {
             let mut state = self.state();
@@ -82,7 +83,7 @@ impl Leases {
         asked
     }
 
-    /// Keeps their answer.
+    /// Caches attributes that were requested from the servers at `asked`, unless they may be stale.
     pub(crate) fn keep(&self, address: &Address, node: &Node, asked: Tick) {
         if address.is_present() {
             let cache = &mut self.state().cache;
@@ -90,7 +91,8 @@ impl Leases {
         }
     }
 
-    /// Up to `most` cached files: those that follow `file`, those before it, and those of the next directories in `above`.
+    /// Returns up to `most` cached files as candidates for prefetching. The order is: `file` and the files after it,
+    /// the files before it, and the files in the directories that follow `above`.
     pub(crate) fn neighbours(
         &self,
         file: &Address,
@@ -125,14 +127,15 @@ impl Leases {
         files.collect()
     }
 
-    /// A program lists this directory.
+    /// Records that a program is listing `directory`.
     pub(crate) fn note_listing(&self, directory: u64) {
         if let Some(known) = self.state().cache.directory(directory) {
             known.read = Some(std::time::Instant::now());
         }
     }
 
-    /// Counts a lookup that was not cached. Returns the name behind which a page should be fetched.
+    /// Counts a lookup miss. If it is time to fetch a page of the listing, returns the name after which that page
+    /// starts.
     fn miss(&self, directory: u64, name: &str) -> Option<String> {
         let mut state = self.state();
         state.cache.name(directory, name).is_none().then_some(())?;
@@ -153,7 +156,7 @@ impl Leases {
 }
 
 impl Fs {
-    /// The attributes of an inode. The totals of a directory may be old.
+    /// Returns an inode's attributes from the cache or the servers. A directory's subtree totals may be stale.
     pub(crate) async fn stat(&self, address: &Address) -> Result<Node> {
         if address.is_present() {
             self.leases.awaits_ahead(address.target.directory).await;
@@ -180,7 +183,8 @@ impl Fs {
         self.fetch(address).await
     }
 
-    /// The same for a look that no program waits for. It disturbs no mount that writes there, so it may lack what that has queued.
+    /// Returns an inode's attributes for background polling. Unlike `stat`, this never recalls another mount's write
+    /// lease, so the result may miss that mount's queued changes.
     pub(crate) async fn glance(&self, address: &Address) -> Result<Node> {
         let directory = address.target.directory;
         if let Some(answered) = self.leases.ask(directory, (Mode::Read, LeaseManner::IfFree)) {
@@ -196,7 +200,7 @@ impl Fs {
         }
     }
 
-    /// Asks the servers for them.
+    /// Fetches an inode's attributes from the servers, even if they are cached.
     pub(crate) async fn fetch(&self, address: &Address) -> Result<Node> {
         self.fetch_by(self.client(address.tree.moment), address).await
     }
@@ -207,13 +211,13 @@ impl Fs {
             true => patiently(|| client.stat_handle(address.handle())).await,
             false => patiently(|| client.stat_link(address.target.clone())).await,
         };
-        // Servers of an earlier release answer with whatever has the name.
+        // Check the inode, because older servers return whichever file has this name at the moment.
         let node = Some(node.map_err(gone)?).filter(|node| node.inode == address.inode);
         node.inspect(|node| self.leases.keep(address, node, asked))
             .ok_or(Errno::ESTALE)
     }
 
-    /// What a name stands for.
+    /// Looks up `name` in the directory `parent`, and returns its attributes.
     pub(crate) async fn child(&self, parent: &Address, name: &str) -> Result<Node> {
         if !parent.is_present() || name.len() > minfs_client::proto::path::MAX_NAME_BYTES {
             return self.fetch_child(parent, name).await;
@@ -229,7 +233,8 @@ impl Fs {
             return found;
         }
         let mut node = self.fetch_child(parent, name).await?;
-        // The answer may lack what is queued in a subdirectory. A lease there has it.
+        // The response may miss changes that are queued inside the subdirectory. Prefer the attributes cached under the
+        // subdirectory's own lease.
         if node.kind() == Kind::Directory {
             node = self.leases.node(&parent.of_child(name, &node)).unwrap_or(node);
         }
@@ -267,7 +272,8 @@ impl Fs {
         found
     }
 
-    /// The entries behind the name `after`, and the last name of them. Fewer than [`PAGE`] are the last ones.
+    /// Returns one page of the entries that follow the name `after`, and the last name in that page. A page with fewer
+    /// than [`PAGE`] entries is the final one.
     pub(crate) async fn page(&self, directory: &Address, after: &str) -> Result<(Vec<Entry>, String)> {
         if directory.is_present() {
             self.leases.awaits_ahead(directory.inode).await;
@@ -279,7 +285,7 @@ impl Fs {
         self.fetch_page(directory, after).await
     }
 
-    /// Asks the servers for them.
+    /// Fetches one page of a listing from the servers, and caches it if possible.
     pub(super) async fn fetch_page(&self, directory: &Address, after: &str) -> Result<(Vec<Entry>, String)> {
         let (client, asked) = (
             self.client(directory.tree.moment),

@@ -1,7 +1,11 @@
-//! What queued changes may still add below each quota. [`minfs_leases::bookings`] has the servers' side.
+//! Tracks how many bytes and files queued changes may still add under each quota. [`minfs_leases::bookings`] implements
+//! the servers' side.
 //!
-//! Invariant: while the mount has a write lease below a quota, the servers have booked at least what is left here. Each answer
-//! to a request for such a lease says what they had at its place in the queue.
+//! The response to each write lease request reports how much space was booked at that request's position in the queue.
+//! The mount subtracts what it has queued since.
+//!
+//! Invariant: while the mount holds a write lease under a quota, the servers have booked at least the amount that
+//! remains here.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -11,15 +15,16 @@ use minfs_leases::records::Room;
 
 use super::cache::Tick;
 
-/// More room is asked for at most so often. A full quota has none.
+/// The minimum interval between requests for more space. Without it, a full quota would cause a request for every
+/// change.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A request's place in the queue, and what all changes before it have added.
+/// A lease request's position in the queue, and the total space used by the changes queued before it.
 pub(super) type Asked = (Tick, Room);
 
 #[derive(Default)]
 pub(super) struct Rooms {
-    /// By the directory with the quota.
+    /// The remaining booked space, keyed by the directory that has the quota.
     left: HashMap<u64, Left>,
     added: Room,
 }
@@ -49,7 +54,7 @@ impl Rooms {
         }
     }
 
-    /// Takes room for a change, if there is enough.
+    /// Deducts `adds` from the booked space. Returns `None` if too little is left.
     pub fn take(&mut self, quota: Option<u64>, adds: Room) -> Option<()> {
         if let Some(quota) = quota {
             let left = self.left.get_mut(&quota)?;
@@ -59,7 +64,7 @@ impl Rooms {
         Some(())
     }
 
-    /// Whether to ask for more now: half is used up, or there was hardly any.
+    /// Returns whether to book more space: either half of the booking is used, or very little is left.
     pub fn wants_more(&mut self, quota: u64) -> bool {
         let is_low = |Left { room, booked, .. }: &Left| {
             room.files <= booked.files / 2 || room.bytes <= (booked.bytes / 2).max(crate::file::SMALL)
@@ -69,7 +74,7 @@ impl Rooms {
         left.map(|left| left.asked = Instant::now()).is_some()
     }
 
-    /// The mount has no write lease.
+    /// Forgets all bookings. Called when the mount holds no write lease.
     pub fn clear(&mut self) {
         self.left.clear();
     }

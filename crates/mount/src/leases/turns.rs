@@ -16,10 +16,11 @@ use crate::inodes::Address;
 
 pub(super) const IN_TURN: Way = (Mode::Write, LeaseManner::InTurn);
 
-/// A turn that is declined is asked for again after this time. Mostly a visitor has come first, and needs no longer.
+/// The delay before a declined turn is requested again. The usual cause is a visitor (a client that does not take
+/// turns), which needs the directory for about this long.
 pub(super) const AFTER_VISITOR: Duration = Duration::from_millis(100);
 
-/// The pause between two looks at a turn whose lease is recalled.
+/// The interval at which the mount checks whether its turn is over, once the lease has been recalled.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// A mount asks for a directory's write lease when programs have written there and taken this many exclusive locks. The count starts
@@ -27,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 const BUSY: u32 = 3;
 const RECENT: Duration = Duration::from_secs(2);
 
-/// A lock goes on without a turn after this time.
+/// How long a lock request waits for the write lease before it continues without the lease.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
 /// The directories in which programs have lately asked for exclusive locks.
@@ -37,10 +38,12 @@ pub(super) struct Locking(HashMap<u64, Locks>);
 struct Locks {
     exclusive: u32,
     last: Instant,
-    /// Without a write, the mount is a reader, and must not keep other readers waiting.
+    /// Whether a program has written in the directory. A mount that only reads takes no write lease, because that would
+    /// block other readers.
     has_written: bool,
-    /// Another session has had a lock there. Then a visitor is probably a mount that ends its transaction and wants a turn next. If
-    /// this mount began one without a lease, both would stay each other's visitors.
+    /// Whether another session has held a lock in the directory. A client that is using the directory without a lease
+    /// is then probably a mount that is finishing a transaction and wants the next turn. This mount should wait: if it
+    /// also started a transaction without a lease, the two would keep each other from ever getting one.
     is_contended: bool,
 }
 
@@ -49,7 +52,8 @@ impl Locking {
         self.0.retain(|_, it| it.last.elapsed() < RECENT);
     }
 
-    /// Counts a request. If a write lease pays, returns whether the directory is contended.
+    /// Counts a lock request. Returns `None` if a write lease is not worthwhile, and otherwise whether the directory is
+    /// contended.
     fn count(&mut self, directory: u64, is_exclusive: bool) -> Option<bool> {
         if is_exclusive {
             let locks = self.0.entry(directory).or_insert(Locks {
@@ -74,7 +78,7 @@ impl Leases {
         std::future::pending().await
     }
 
-    /// Returns whether a recall still waits.
+    /// Gives recalled leases back if their turn is over. Returns whether any recall is still postponed.
     fn obey_if_due(self: &Arc<Self>) -> bool {
         let mut state = self.state();
         let duties = state.holder.obey_if_due(Session::clock());
@@ -82,7 +86,7 @@ impl Leases {
         state.holder.postpones()
     }
 
-    /// Whether it has the write lease. That counts as a use.
+    /// Returns whether this mount holds the write lease on `directory`, and marks the lease as recently used.
     fn writes_in(&self, directory: u64) -> bool {
         self.state().holder.may_queue(directory, Session::clock())
     }
@@ -92,18 +96,19 @@ impl Leases {
         while !self.writes_in(directory) && !self.state().is_declined(directory, IN_TURN) {
             session.await_turn(directory, is_contended).await;
             let asked = Instant::now();
-            // A task of its own: the holder must get the answer, also if the call is interrupted.
+            // Spawn a task, so that `holder` receives the response even if this call is interrupted.
             if let Some(answered) = self.ask(directory, IN_TURN)
                 && !matches!(tokio::spawn(answered).await, Ok(Some(Reason::Leased)))
             {
                 return;
             }
-            // Servers of 0.5.0 do not wait, and each try is a log entry.
+            // Back off between attempts. With servers of version 0.5.0, `await_turn` returns immediately, and each
+            // attempt costs a Raft log entry.
             tokio::time::sleep_until((asked + ((asked - began) / 4).clamp(PAUSE, 10 * PAUSE)).into()).await;
         }
     }
 
-    /// A program writes to a file in a directory.
+    /// Records that a program is writing to a file in `directory`.
     pub(crate) fn note_write(&self, directory: u64) {
         self.state()
             .locking
@@ -112,7 +117,8 @@ impl Leases {
             .and_modify(|it| it.has_written = true);
     }
 
-    /// Another session has a lock in a directory. It needs the directory to go on, so a turn would only delay it.
+    /// Records that another session holds a lock in `directory`, and ends this mount's turn. That session needs access
+    /// to finish its work, so keeping the lease would only delay the unlock.
     pub(crate) fn note_foreign_lock(&self, directory: u64) {
         let mut state = self.state();
         state.holder.end_turn(directory);
@@ -123,8 +129,11 @@ impl Leases {
 }
 
 impl Fs {
-    /// Takes the write lease before a lock, if that pays. `is_first`: the file has no other lock here, so others may have their turn
-    /// before. The lock must keep the result.
+    /// Acquires the directory's write lease before a file is locked, if that is worthwhile. The caller must keep the
+    /// returned token for as long as it holds the lock.
+    ///
+    /// `is_first` is true if this mount holds no other lock on the file. Only then can it wait while other mounts take
+    /// their turns.
     pub(crate) async fn take_turn(
         &self,
         session: &Session,
@@ -148,7 +157,7 @@ impl Fs {
             }
         }
         let turn = leases.state().holder.turn(directory, Session::clock())?;
-        // A lock is queued only for a file that the cache has.
+        // Load the file's attributes, because a lock can be queued only for a cached file.
         self.stat(file).await.ok().map(|_| turn)
     }
 }

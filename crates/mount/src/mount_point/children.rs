@@ -1,4 +1,4 @@
-//! Starts this program again as a child process, whose name says what it does.
+//! Runs the current executable as a helper process. The child's `argv[0]` selects which helper it is.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -7,11 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{existing, watchdog};
 
-/// Whether this program calls [`run_child_if_called`]. Any other one must not be started again.
+/// Whether this program has called [`run_child_if_called`]. A program that does not call it cannot act as a helper, so
+/// it must not be started as one.
 static KNOWS_CHILDREN: AtomicBool = AtomicBool::new(false);
 
-/// Call it first in `main`. [`Existing`](super::Existing) needs that, and so does the watchdog of a mount where there is no
-/// `/bin/sh`. In their child processes it does not return.
+/// If this process was started as one of the mount's helpers, runs the helper and exits. Otherwise returns immediately.
+///
+/// Call this first in `main`. [`Existing`](super::Existing) depends on it, and so does the mount's watchdog on systems
+/// without `/bin/sh`.
 pub fn run_child_if_called() {
     std::process::exit(match std::env::args_os().next() {
         Some(name) if name == watchdog::NAME => watchdog::run().is_err().into(),

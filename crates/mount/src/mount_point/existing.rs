@@ -1,6 +1,7 @@
-//! Unmounts and remounts a mount of another process. It blocks.
+//! Unmounts or remounts a mount that another process serves. All functions here block.
 //!
-//! The kernel tells a mount of neither, so an `fsync` of its root waits for its buffered writes.
+//! The kernel does not ask a FUSE file system to sync before either operation. So this module calls `fsync` on the
+//! mount's root, which waits until all buffered writes are committed.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -21,31 +22,33 @@ use super::{config, refused};
 use crate::xattrs::ALL_STORED;
 use crate::{Error, Options};
 
-/// How long a lazy or forced unmount waits. People use them when the servers are away.
+/// How long a lazy or forced unmount waits for buffered writes. It is short, because people use these options when the
+/// servers are unreachable.
 const HURRIED: Duration = Duration::from_secs(5);
 
 /// The name of the child process that syncs a mount. Its exit code is the errno of `fsync`.
 pub(super) const SYNC: &str = "fuse-sync";
 
-/// It adds this to the errno of an earlier step.
+/// The child process adds this offset to its exit code if it failed before it could call `fsync`.
 const NOT_ASKED: i32 = 128;
 
-/// A MinFS mount, as the kernel lists it. Its user must call [`run_child_if_called`](crate::run_child_if_called).
+/// A MinFS mount found in the kernel's mount table. A program that uses this type must call
+/// [`run_child_if_called`](crate::run_child_if_called) at startup.
 #[derive(Debug)]
 pub struct Existing {
     directory: PathBuf,
-    /// Those of the mount and of its file system.
+    /// The mount's options and its superblock's options, from `/proc/self/mountinfo`.
     options: Vec<String>,
 }
 
 /// Whether the buffered writes of a mount are stored.
 #[derive(Debug)]
 pub enum Stored {
-    /// They are, or the mount's process had ended.
+    /// All writes are stored, or there is nothing to wait for because the mount's process has exited.
     Yes,
-    /// The mount could not be asked, or has not answered in time. It goes on storing.
+    /// The mount could not be reached, or did not answer in time. Its process continues to store the writes.
     Unknown(io::Error),
-    /// Some are lost.
+    /// Some buffered writes were lost.
     Lost(io::Error),
 }
 
@@ -55,7 +58,8 @@ pub(super) fn run_sync() -> i32 {
         return NOT_ASKED + Errno::INVAL.raw_os_error();
     };
     mount.become_its_user();
-    // Opening the root needs the servers. So a mount that has nothing to store is not synced, and can end while they are away.
+    // Skip the sync if the mount has nothing to store. Opening the root needs the servers, and a clean mount should be
+    // able to unmount while they are unreachable.
     if rustix::fs::getxattr(&mount.directory, ALL_STORED, &mut [0; 0][..]).is_ok() {
         return 0;
     }
@@ -67,10 +71,11 @@ pub(super) fn run_sync() -> i32 {
 }
 
 impl Existing {
-    /// The mount at `directory`. This sends it no request, so it may be dead.
+    /// Finds the MinFS mount at `directory`. This sends no FUSE request, so it also works if the mount's process has
+    /// died.
     ///
     /// # Errors
-    /// [`Error::Kernel`]: there is none.
+    /// Fails with [`Error::Kernel`] if there is no MinFS mount at `directory`.
     pub fn at(directory: &Path) -> Result<Self, Error> {
         Self::find(directory).map_err(|error| refused(directory, error))
     }
@@ -101,7 +106,8 @@ impl Existing {
         self.store().recv().unwrap_or_else(interrupted)
     }
 
-    /// Waits until the buffered writes are stored, and unmounts it, also after a loss. `lazy` and `force` are those of umount(8).
+    /// Waits until the buffered writes are stored, and then unmounts, even if writes were lost. `lazy` and `force` have
+    /// the same meaning as in umount(8).
     pub fn unmount(&self, lazy: bool, force: bool) -> (Stored, Result<(), Error>) {
         let storing = self.store();
         let stored = storing.recv_timeout(if lazy || force { HURRIED } else { Duration::MAX });
@@ -109,7 +115,8 @@ impl Existing {
         flags.set(UnmountFlags::DETACH, lazy);
         flags.set(UnmountFlags::FORCE, force);
         let mut detached = self.detach(flags);
-        // The wait itself keeps the mount busy, until the first attempt aborts it.
+        // Our own pending sync keeps the mount busy. The first forced attempt aborts that sync, so try again once it
+        // has ended.
         if force && detached.is_err() && storing.recv_timeout(HURRIED).is_ok() {
             detached = self.detach(flags);
         }
@@ -119,17 +126,17 @@ impl Existing {
         )
     }
 
-    /// Sets `read_only` and the options for the kernel. `suid`, `dev` and `exec` stay unless they are named. A mount that becomes
-    /// read-only has stored its buffered writes afterwards.
+    /// Changes the mount's read-only state and kernel flags. The `suid`, `dev` and `exec` settings are kept unless
+    /// `options` mentions them. When switching to read-only, also waits until the buffered writes are stored.
     ///
     /// # Errors
-    /// [`Error::Option`], [`Error::Kernel`].
+    /// Fails with [`Error::Option`] for an unknown option, or with [`Error::Kernel`] if the kernel rejects the remount.
     pub fn remount(&self, mut options: Options) -> Result<Stored, Error> {
         let kept = self
             .options
             .iter()
             .filter(|it| ["nosuid", "nodev", "noexec"].contains(&it.as_str()));
-        // mount(8) repeats what the kernel lists.
+        // mount(8) passes all current options back in, including these two, which cannot be changed.
         let is_fixed = |it: &String| it.starts_with("user_id=") || it.starts_with("group_id=");
         let named = options.mount_options.iter().filter(|it| !is_fixed(it));
         options.mount_options = kept.chain(named).cloned().collect();
@@ -145,7 +152,8 @@ impl Existing {
         let (flags, began) = (flags.collect(), Instant::now());
         let changed = loop {
             match mount_remount(&self.directory, flags, "") {
-                // The kernel keeps a deleted file until the mount has heard of its last `close`.
+                // Retry briefly: a deleted file keeps the mount busy until the FUSE server has processed its last
+                // `close`.
                 Err(Errno::BUSY) if began.elapsed() < Duration::from_secs(1) => {
                     std::thread::sleep(Duration::from_millis(10))
                 }
@@ -160,16 +168,16 @@ impl Existing {
         })
     }
 
-    /// Unmounts it if its process has ended. Programs that still use it keep getting `ENOTCONN`.
+    /// Detaches the mount if its process has exited. Programs that still use the old mount keep getting `ENOTCONN`.
     pub(super) fn remove_if_dead(&self) {
-        // statfs has no cache.
+        // Use `statfs`, because the kernel never answers it from a cache.
         let is_dead = matches!(rustix::fs::statfs(&self.directory), Err(Errno::NOTCONN));
         if is_dead && self.detach(UnmountFlags::DETACH).is_ok() {
             log::info!("removed the remains of a mount at {}", self.directory.display());
         }
     }
 
-    /// Who has mounted it.
+    /// Returns the user and group that created the mount.
     fn owner(&self) -> Option<(Uid, Gid)> {
         let id = |name: &str| {
             self.options
@@ -179,8 +187,8 @@ impl Existing {
         Some((Uid::from_raw(id("user_id=")?), Gid::from_raw(id("group_id=")?)))
     }
 
-    /// Syncs the root in a child process. A thread could keep this process from ending: no signal ends a wait for the lock
-    /// of a directory.
+    /// Syncs the mount's root in a child process. A thread would not do: a wait for a directory lock cannot be
+    /// interrupted by any signal, so it could keep this process from exiting.
     fn store(&self) -> Receiver<Stored> {
         let (tell, told) = channel();
         let (command, directory) = (child(SYNC), self.directory.clone());
@@ -202,7 +210,8 @@ impl Existing {
         told
     }
 
-    /// Without `allow_other`, a mount refuses even root. If the ids may not be changed, the next call says so.
+    /// Switches to the mount owner's uid and gid, because without `allow_other` a FUSE mount denies access even to
+    /// root. If the switch fails, the next access reports the error.
     fn become_its_user(&self) {
         if let Some((uid, gid)) = self
             .owner()
@@ -215,7 +224,8 @@ impl Existing {
     fn open_root(&self) -> rustix::io::Result<OwnedFd> {
         let opened = rustix::fs::open(&self.directory, OFlags::DIRECTORY, Mode::empty());
         if opened.is_err() {
-            // It waits, too, and needs no right to read. But it reports no loss.
+            // Fall back to `statfs`, which also waits for the writes and needs no read permission. It cannot report
+            // lost writes, though.
             let _ = rustix::fs::statfs(&self.directory);
         }
         opened
@@ -226,7 +236,7 @@ impl Existing {
             Err(Errno::PERM) if self.owner().is_some_and(|it| it.0 == getuid()) => {
                 ("fusermount3", "-u", "-z")
             }
-            // /etc/fstab may allow it.
+            // An entry in `/etc/fstab` may permit this user to unmount through umount(8).
             Err(Errno::PERM) => ("umount", "--internal-only", "--lazy"),
             done => return Ok(done?),
         };

@@ -1,7 +1,8 @@
-//! Aborts the FUSE connection when the mount dies. It blocks.
+//! A watchdog process that aborts the FUSE connection when the mount's process dies. The functions here block.
 //!
-//! The kernel does that by itself when `/dev/fuse` is closed. But a notice can wait in the kernel for a request to this mount, and
-//! SIGKILL does not end that wait. The device would stay open for ever, and `sync` would hang on the whole machine.
+//! Normally the kernel aborts the connection when `/dev/fuse` is closed. But a thread that is sending a notification
+//! can be stuck in the kernel, waiting for a request that this same mount must answer, and SIGKILL does not end that
+//! wait. The device would then stay open forever, and `sync` would hang on the whole machine.
 
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
@@ -16,12 +17,14 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::children::child;
 
-/// A shell, so that `killall minfs` spares it. It needs the signal, because a thread that hangs also keeps the pipe open.
+/// The watchdog is a shell script, so that `killall minfs` does not kill it. It writes `1` to the abort file when its
+/// input pipe closes or the parent-death signal (USR1) arrives. The pipe alone is not enough, because a stuck thread
+/// keeps it open.
 const SCRIPT: &str = "trap '' HUP INT QUIT TERM; trap 'echo 1; exit' USR1; read line; echo 1";
 
 pub(super) const NAME: &str = "fuse-watchdog";
 
-/// The watchdog where there is no shell.
+/// Does the job of `SCRIPT` on systems without `/bin/sh`.
 pub(super) fn run() -> io::Result<()> {
     rustix::thread::set_name(c"fuse-watchdog")?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -44,15 +47,16 @@ async fn do_as_script() -> io::Result<()> {
     io::stdout().write_all(b"1\n")
 }
 
-/// The file `abort` of one connection. It never reaches a later connection with the same number.
+/// The open `abort` control file of one FUSE connection. Unlike its path, the descriptor cannot affect a later
+/// connection that reuses the number.
 pub(crate) struct Abort(OwnedFd);
 
 /// A child process. It aborts the connection when this value is dropped, or when the thread that called `Abort::watch` dies.
 pub(crate) struct Watchdog(Child);
 
 impl Abort {
-    /// Opens the file for the new mount at `directory`, a canonical path. `covered` is the device that `directory` had without the mount.
-    /// The mount does not answer yet, so this must send it no request.
+    /// Opens the abort file of the new mount at the canonical path `directory`. `covered` is the directory's device
+    /// number from before the mount. The mount is not serving yet, so this function must not cause a FUSE request.
     pub(super) fn open(directory: &Path, covered: u64) -> io::Result<Self> {
         let root = statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
         if makedev(root.stx_dev_major, root.stx_dev_minor) == covered {
@@ -81,7 +85,7 @@ impl Abort {
             .stdout(self.0.try_clone()?)
             .stderr(Stdio::null());
         let detach = || {
-            // A signal to the process group spares it, too.
+            // Start a new session, so that a signal to the mount's process group does not kill the watchdog.
             setsid()?;
             Ok(set_parent_process_death_signal(Some(Signal::USR1))?)
         };
@@ -102,7 +106,7 @@ fn private_fusectl() -> rustix::io::Result<OwnedFd> {
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        // This closes the pipe first.
+        // `wait` first closes the child's input pipe, which makes the watchdog abort the connection and exit.
         let _ = self.0.wait();
     }
 }

@@ -1,4 +1,4 @@
-//! The thread that writes to the packs: one write and one flush for everything that waits.
+//! The thread that writes to the packs. It combines all waiting jobs into one write and one flush (group commit).
 
 use std::collections::HashMap;
 use std::io;
@@ -21,7 +21,7 @@ use super::{Change, FOLDER, Job, Queue};
 /// The maximum size of a footer in bytes. It is kept in memory until the pack is full.
 const MAX_HEADS: usize = 16 << 20;
 
-/// The pack that gets the next records.
+/// The pack to which new records are appended.
 #[derive(Debug)]
 pub(super) struct Active {
     pub pack: Arc<PackFile>,
@@ -29,9 +29,9 @@ pub(super) struct Active {
     end: u32,
     /// The encoded heads of all records.
     heads: Vec<u8>,
-    /// There is a footer behind the last record.
+    /// Whether the file currently ends with a footer.
     sealed: bool,
-    /// A flush has failed.
+    /// Whether a flush has failed, after which nothing may be appended to this pack.
     lost: bool,
 }
 
@@ -46,7 +46,7 @@ impl Active {
         }
     }
 
-    /// Writes the footer, unless there is one. All records are flushed afterwards.
+    /// Writes the footer and flushes the pack, unless the pack already has a footer.
     pub fn seal(&mut self) -> io::Result<()> {
         if !self.sealed {
             self.pack.seal(&self.heads, self.end)?;
@@ -80,13 +80,13 @@ struct Group {
     pack: Arc<PackFile>,
     begin: u32,
     end: u32,
-    /// The heads, for the footer.
+    /// The encoded record headers, which are repeated in the pack's footer.
     heads: Vec<u8>,
-    /// Everything but the data of the blocks.
+    /// The record headers, checksums and padding: all bytes to write except the block data.
     frame: Vec<u8>,
-    /// The data of blocks, and their positions in `frame`.
+    /// The data of each block, with the offset in `frame` at which it must be inserted.
     data: Vec<(usize, Vec<Bytes>)>,
-    /// The new states of blocks.
+    /// The index updates to apply after the flush.
     states: HashMap<u64, Option<State>>,
 }
 
@@ -123,7 +123,7 @@ impl Group {
                 self.states.insert(block.0, *then);
             }
             Change::Keep { replaces, before } => self.record(block, None, *replaces, *before),
-            // Another change came first.
+            // The block has been moved or deleted in the meantime, so this change is obsolete.
             Change::Move { .. } | Change::Remove { .. } => (),
         }
     }
@@ -168,7 +168,7 @@ impl Group {
         self.end += size;
     }
 
-    /// All bytes in order.
+    /// Interleaves `frame` and `data` into the sequence of buffers to write.
     fn pieces(&mut self) -> Vec<Bytes> {
         let mut frame = Bytes::from(std::mem::take(&mut self.frame));
         let (mut pieces, mut cut) = (Vec::new(), 0);
@@ -190,7 +190,7 @@ pub(super) struct Committer {
     /// The data directory.
     pub dir: PathBuf,
     pub pack_size: u32,
-    /// `None`: the next record begins a new pack.
+    /// The pack that is being appended to, or `None` if the next record starts a new pack.
     pub active: Option<Active>,
     /// The highest number of a pack so far.
     pub last: u32,
@@ -224,8 +224,8 @@ impl Committer {
             && let Err(e) = active.append(&mut group)
         {
             let e = durable::with_path(&active.pack.path, &e);
-            // The pack ends with the last flushed record from now on. If this fails, too, then a start decides what of the
-            // rest counts.
+            // Truncate the pack to its last flushed record. If that fails too, recovery at the next startup decides
+            // which of the trailing records are valid.
             let cut = active.pack.file.set_len(active.end.into());
             let full = matches!(
                 e.kind(),
@@ -270,7 +270,7 @@ impl Committer {
         let folder = self.dir.join(FOLDER);
         Layout::new(&self.dir).exclude_former_releases()?;
         durable::create_dir_all(&folder)?;
-        // A disk that has failed may have kept the file of the last attempt.
+        // Skip numbers whose files exist: a failed attempt to create a pack may have left its file behind.
         while file::path(&folder, self.last + 1).exists() {
             self.last += 1;
         }
@@ -289,7 +289,7 @@ impl Committer {
 }
 
 impl Drop for Committer {
-    /// Also after a panic, nobody waits for ever.
+    /// Fails all waiting jobs, so that callers do not hang even if the thread panicked.
     fn drop(&mut self) {
         self.queue.close();
         self.queue.waiting().jobs.clear();

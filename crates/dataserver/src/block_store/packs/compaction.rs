@@ -1,10 +1,34 @@
-//! Frees the space of deleted blocks: copies what is still needed of one pack to the newest one, and removes the pack.
+//! Reclaims the space of deleted small blocks, by copying the live records of one pack into the newest pack and
+//! deleting the old file.
 //!
-//! The copies use the disk space that is reserved (`--reserved-space`), so a full disk can be compacted. A pack is smaller
-//! than the reserve. Readers that have the pack open go on.
+//! The DataServer regularly picks the pack with the most dead bytes, among those that are at least half dead. So
+//! compaction normally copies no more than it frees, at the price of leaving up to half of a pack unused. On a nearly
+//! full disk, a sixteenth is enough.
 //!
-//! Invariant: while a pack is `stale` (a crash interrupted its compaction), it goes first, and every tombstone is kept. It
-//! has copies of blocks that moved on and may be deleted by now, and no tombstone names it.
+//! # Tombstones
+//!
+//! The hard part is deciding when a tombstone (a deletion record) may be dropped. Consider these packs:
+//!
+//! ```text
+//! 1.pack:  A  B
+//! 2.pack:  C  D  tombstone(A)  tombstone(C)
+//! 3.pack:  the newest pack
+//! ```
+//!
+//! Compacting pack 2 copies D into pack 3. C and its tombstone disappear together. But the tombstone of A must be
+//! copied too: pack 1 still contains A, so the next startup would otherwise bring A back. Therefore each record names
+//! the pack of the record that it replaces, and is kept as a tombstone while that pack exists. A copied tombstone
+//! remembers its original position, so it cannot delete a newer version of the block.
+//!
+//! # Crashes
+//!
+//! A crash between the copying and the deletion leaves D in both packs. A later tombstone for D would name only pack 3,
+//! and would not protect against the copy in pack 2. Startup detects such duplicates, and marks pack 2 as `stale`.
+//!
+//! Invariant: a stale pack is compacted first, and no tombstone is dropped from other packs while it exists.
+//!
+//! The copies may use the reserved disk space (`--reserved-space`), which is at least one pack. So a full disk can
+//! still be compacted. Readers that already have the old pack open can finish.
 
 use std::io;
 use std::sync::Arc;
@@ -22,10 +46,9 @@ use super::{Change, FOLDER};
 /// The data that are copied in one step, in bytes.
 const STEP: usize = 1 << 20;
 
-/// A pack is compacted when one part in [`DEAD_SHARE`] of it is dead, or one part in [`DEAD_SHARE_FULL`] when the disk is
-/// nearly full.
+/// A pack is compacted when at least `1 / DEAD_SHARE` of its bytes are dead.
 const DEAD_SHARE: u64 = 2;
-/// See [`DEAD_SHARE`].
+/// On a nearly full disk, a pack is compacted when at least `1 / DEAD_SHARE_FULL` of its bytes are dead.
 const DEAD_SHARE_FULL: u64 = 16;
 
 /// The compaction of one pack.
@@ -49,22 +72,23 @@ impl Index {
         most.map(|(.., file)| file.clone())
     }
 
-    /// Whether another pack than `pack` is stale. Packs become stale only while the store opens, so an old answer can only
-    /// keep a tombstone too many.
+    /// Returns whether any pack other than `pack` is stale. The result may be cached: packs become stale only at
+    /// startup, so an outdated result at worst keeps an unneeded tombstone.
     fn has_other_stale(&self, pack: u32) -> bool {
         self.packs
             .iter()
             .any(|(number, other)| other.stale && *number != pack)
     }
 
-    /// Whether the record that `head` replaces still exists somewhere, while `pack` is being removed.
+    /// Returns whether `head` must survive the removal of `pack`, because the record that it replaces may still exist
+    /// in another pack.
     fn is_needed(&self, head: &Head, pack: u32, has_other_stale: bool) -> bool {
         has_other_stale || head.replaces != pack && self.packs.contains_key(&head.replaces)
     }
 }
 
 impl Compaction {
-    /// Chooses a pack. `None`: none has enough dead bytes.
+    /// Chooses a pack to compact. Returns `None` if no pack contains enough dead bytes.
     pub(in super::super) fn begin(store: Arc<Inner>) -> io::Result<Option<Compaction>> {
         let full = store.space()?.free < u64::from(store.pack_size) * 2;
         loop {
@@ -81,7 +105,8 @@ impl Compaction {
                 && known.tombstones < needed
                 && !known.stale
             {
-                // Copying tombstones frees nothing. Decide again with their size.
+                // Needed tombstones must be copied, so they do not count as dead space. Record their size and choose
+                // again.
                 known.tombstones = needed;
                 continue;
             }
@@ -91,10 +116,11 @@ impl Compaction {
         }
     }
 
-    /// Copies the next blocks, about 1 MiB. Returns how many bytes, or `None` when the pack is removed.
+    /// Processes about 1 MiB of records, and returns their size. When no records are left, deletes the pack and returns
+    /// `None`.
     ///
     /// # Errors
-    /// Those of the operating system. The pack stays, and a later compaction goes on.
+    /// Fails with an I/O error. The pack is then kept, and a later compaction continues the work.
     pub fn step(&mut self) -> io::Result<Option<usize>> {
         let (mut changes, mut bytes) = (Vec::new(), 0);
         let has_other_stale = self.store.index().has_other_stale(self.pack.number);
@@ -117,7 +143,7 @@ impl Compaction {
         Ok(Some(bytes))
     }
 
-    /// What must be written elsewhere before this record goes.
+    /// Returns the change that must be written to the newest pack before the record `head` may be discarded.
     fn change(&self, head: &Head, has_other_stale: bool) -> io::Result<Option<Change>> {
         let pack = self.pack.number;
         let (state, needed) = {
@@ -137,12 +163,13 @@ impl Compaction {
                     content,
                     replaces,
                 })),
-                // It is in quarantine now.
+                // The read has quarantined the damaged block, so there is nothing to copy.
                 Err(ReadError::Damaged { .. }) => Ok(None),
                 Err(e) => Err(io::Error::other(e)),
             };
         }
-        // A dead block may be all that says that an older copy is dead, too.
+        // A dead record may be the only evidence that an even older copy of the block is dead. In that case, keep it as
+        // a tombstone.
         let before = head.before;
         let tombstone = Change::Keep { replaces, before };
         Ok((needed && (head.replaces > 0 || head.length.is_none())).then_some(tombstone))
@@ -150,7 +177,7 @@ impl Compaction {
 
     fn remove(&self) -> io::Result<()> {
         let number = self.pack.number;
-        // After `close`, another process may use the directory.
+        // Hold a block lock to exclude `close`, after which another process may be using the directory.
         let _lock = self.store.lock(BlockId(0));
         if self.store.is_closed() {
             return Err(is_closed_error());
@@ -163,7 +190,8 @@ impl Compaction {
             );
             return Err(io::Error::other(left));
         }
-        // Tombstones for this pack may go as soon as it is not in the index. Its removal must be durable before.
+        // Make the deletion durable before updating the index. Once the pack leaves the index, the tombstones for its
+        // records may be dropped.
         std::fs::remove_file(&self.pack.path).map_err(|e| durable::with_path(&self.pack.path, &e))?;
         durable::sync_dir(&self.store.dir.join(FOLDER))?;
         let mut index = self.store.index();

@@ -1,4 +1,4 @@
-//! One pack on the disk: creates it, reads its records, and finds all of them at the start.
+//! Accesses one pack file: creates it, reads single records, and lists all records at startup.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -30,7 +30,7 @@ pub(in super::super) struct PackFile {
 /// The data of a small block and their checksums.
 #[derive(Debug)]
 pub(in super::super) struct Content {
-    /// The bytes that were asked for.
+    /// The block's data. After a ranged read, only the requested part.
     pub pieces: Vec<Bytes>,
     /// The length of the block in bytes.
     pub length: u32,
@@ -44,7 +44,7 @@ pub(super) struct Contents {
     pub heads: Vec<Head>,
     /// The position after the last record.
     pub end: u32,
-    /// The pack has a footer.
+    /// Whether the pack ends with a valid footer.
     pub sealed: bool,
     /// Blocks whose data were flushed and are damaged now. Only known for a pack without a footer.
     pub damaged: Vec<BlockId>,
@@ -55,7 +55,7 @@ pub(super) fn path(folder: &Path, number: u32) -> PathBuf {
     folder.join(format!("{number}.pack"))
 }
 
-/// The numbers of the packs in a directory, in ascending order. It may be missing.
+/// Returns the numbers of the packs in `folder`, in ascending order. A missing folder counts as empty.
 pub(super) fn numbers(folder: &Path) -> io::Result<Vec<u32>> {
     let entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
@@ -101,10 +101,10 @@ impl PackFile {
         })
     }
 
-    /// Opens a pack. `None`: the file is no pack, or none of it can be read.
+    /// Opens a pack. Returns `None` if the file is not a pack or is completely unreadable.
     ///
     /// # Errors
-    /// A newer release wrote it, or an error of the operating system, with the file name.
+    /// Fails if a newer release wrote the pack, or with an I/O error that names the file.
     pub fn open(folder: &Path, number: u32) -> io::Result<Option<PackFile>> {
         let path = path(folder, number);
         let open = || {
@@ -167,7 +167,7 @@ impl PackFile {
         })
     }
 
-    /// The data of a damaged block, as far as the disk can read them.
+    /// Returns the data of a damaged block without verifying it. Unreadable sectors become zeros.
     pub fn read_damaged(&self, place: Place) -> Vec<u8> {
         let mut bytes = vec![0; place.length as usize];
         let begin = place.offset as usize + HEAD + 4 * chunks(place.length.into());
@@ -175,7 +175,7 @@ impl PackFile {
         bytes
     }
 
-    /// Writes the footer behind the last record, and flushes everything. What was there is cut off.
+    /// Truncates the pack to `end`, appends the footer, and flushes the file.
     pub fn seal(&self, heads: &[u8], end: u32) -> io::Result<()> {
         let mut file = &self.file;
         let sealed = file
@@ -185,7 +185,7 @@ impl PackFile {
         sealed.map_err(|e| durable::with_path(&self.path, &e))
     }
 
-    /// Reads the footer, or if there is no valid one, all records.
+    /// Lists the pack's records from its footer. If there is no valid footer, scans the whole file.
     pub(super) fn contents(&self) -> io::Result<Contents> {
         let read = || {
             let size = self.file.metadata()?.len();
@@ -206,10 +206,10 @@ impl PackFile {
         read().map_err(|e: io::Error| durable::with_path(&self.path, &e))
     }
 
-    /// Finds all records without the footer. Damage of one record does not hide those that follow.
+    /// Scans the whole pack for records. A damaged record does not hide the records after it.
     ///
-    /// A crash may leave any part of the last flush, so its damaged records were never acknowledged and are left out. A
-    /// damaged record of an earlier flush is a damaged block.
+    /// A crash can tear the last group of records at any point. Damaged records of that group count as never
+    /// acknowledged, and are dropped. A damaged record from an earlier flush is reported as a damaged block.
     fn search(&self, size: u64) -> Contents {
         let mut window = Window::new(&self.file, size);
         let mut found: Vec<(Head, bool)> = Vec::new();
@@ -259,7 +259,7 @@ fn is_good(head: &Head, record: &[u8]) -> bool {
             .all(|(chunk, expected)| crc32c::crc32c(chunk) == format::u32_at(expected, 0))
 }
 
-/// Reads a file from its beginning to its end.
+/// A buffer for scanning a file from start to end.
 struct Window<'a> {
     file: &'a File,
     size: u64,
@@ -277,7 +277,7 @@ impl<'a> Window<'a> {
         }
     }
 
-    /// The bytes at a position. `None`: the file ends before.
+    /// Returns `length` bytes at the offset `at`, or `None` if the file is too short.
     fn get(&mut self, at: u64, length: usize) -> Option<&[u8]> {
         if at + length as u64 > self.size {
             return None;
@@ -295,7 +295,7 @@ impl<'a> Window<'a> {
 
 /// Fills `into` from position `at`. Parts that the disk cannot read become 0.
 fn read_all_possible(file: &File, into: &mut [u8], at: u64) {
-    /// The smallest part that a disk fails to read.
+    /// The granularity at which disk read errors occur, in bytes.
     const SECTOR: usize = 4096;
     if file.read_exact_at(into, at).is_ok() {
         return;

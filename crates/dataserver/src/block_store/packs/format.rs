@@ -24,7 +24,7 @@ use minfs_proto::ids::BlockId;
 
 use super::super::footer::chunks;
 
-/// The sizes of the header, of a head and of the trailer, in bytes.
+/// The sizes of the pack's header, of a record's header (its *head*), and of the pack's trailer, in bytes.
 pub(super) const HEADER: u32 = 32;
 pub(super) const HEAD: usize = 48;
 const TRAILER: usize = 32;
@@ -34,7 +34,7 @@ const MAGIC: [u8; 8] = *b"MinFSpak";
 const END_MAGIC: [u8; 4] = *b"pEnd";
 const TOMBSTONE: u32 = u32::MAX;
 
-/// The place of a packed block.
+/// The location of a block in a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) struct Place {
     /// The number of the pack.
@@ -52,26 +52,26 @@ impl Place {
     }
 }
 
-/// The size of a record with `length` bytes of data. `None`: a tombstone.
+/// Returns the on-disk size of a record with `length` bytes of data, or of a tombstone if `length` is `None`.
 pub(super) fn record_size(length: Option<u32>) -> u32 {
     let length = length.unwrap_or(0);
     (HEAD as u32 + 4 * chunks(length.into()) as u32 + length).next_multiple_of(8)
 }
 
-/// The head of a record.
+/// The header of one record in a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Head {
     pub block: BlockId,
     pub offset: u32,
-    /// The length of the data in bytes. `None`: a tombstone, the block was deleted.
+    /// The length of the data in bytes, or `None` if the record is a tombstone that deletes the block.
     pub length: Option<u32>,
     /// The position of the first record of the same flush. Everything before it was flushed earlier.
     pub group: u32,
-    /// The pack with the record that this one has replaced. 0: none.
+    /// The number of the pack that contains the record that this record replaced, or 0 if it replaced none.
     pub replaces: u32,
     /// All records of the block before this pack and position are dead.
     pub before: (u32, u32),
-    /// The checksum of the checksums.
+    /// The CRC-32C of the record's list of chunk checksums.
     pub checksum: u32,
 }
 
@@ -98,7 +98,7 @@ impl Head {
         bytes
     }
 
-    /// Decodes the head of a record of pack `pack`. `None`: there is none.
+    /// Decodes a record header of the pack `pack`. Returns `None` if `bytes` is not a valid header.
     pub fn decode(bytes: &[u8], pack: u32, nonce: u64) -> Option<Head> {
         if u64_at(bytes, 0) != nonce || !is_sealed(bytes) {
             return None;
@@ -112,9 +112,9 @@ impl Head {
             before: (u32_at(bytes, 32), u32_at(bytes, 36)),
             checksum: u32_at(bytes, 40),
         };
-        // A file with another name than it had is no pack.
+        // A data record contains its own pack number. A mismatch means that the file was renamed, so reject the record.
         let own = head.length.is_none() || head.before == (pack, head.offset);
-        // A pack has less than 4 GiB, so no sum of a position and a size overflows.
+        // Reject records that end beyond 4 GiB, so that adding an offset and a size can never overflow a `u32`.
         let length = u64::from(head.length.unwrap_or(0));
         let end = u64::from(head.offset) + (HEAD + 4 * chunks(length)) as u64 + length;
         (own && end.next_multiple_of(8) <= u32::MAX.into()).then_some(head)
@@ -144,11 +144,11 @@ pub(super) fn header(pack: u32, nonce: u64) -> [u8; HEADER as usize] {
     bytes
 }
 
-/// Finds the nonce of a pack: in its header, or if that is damaged, in its first record or its trailer. `None`: the file is
-/// no pack with this number.
+/// Reads a pack's nonce from its header or, if that is damaged, from its first record or its trailer. Returns `None` if
+/// the file is not a pack with this number.
 pub(super) fn nonce(file: &File, pack: u32) -> io::Result<Option<u64>> {
     let (mut header, mut first) = ([0; HEADER as usize], [0; HEAD]);
-    // What is missing or cannot be read stays 0, which is not valid.
+    // Ignore read errors: the buffers stay zeroed, and fail validation below.
     let _ = file.read_exact_at(&mut header, 0);
     let _ = file.read_exact_at(&mut first, HEADER.into());
     if header[..8] == MAGIC && is_sealed(&header) {
@@ -180,8 +180,8 @@ pub(super) fn footer(heads: &[u8], end: u32, nonce: u64) -> Vec<u8> {
     [heads, &trailer].concat()
 }
 
-/// Reads the footer of a pack of `size` bytes: the heads, and the position after the last record. `None`: there is no
-/// valid one.
+/// Reads the footer of a pack of `size` bytes. Returns the record headers and the offset after the last record, or
+/// `None` if there is no valid footer.
 pub(super) fn read_footer(
     file: &File,
     size: u64,
@@ -223,13 +223,13 @@ fn trailer(file: &File, size: u64) -> io::Result<Option<[u8; TRAILER]>> {
     let Some(at) = size.checked_sub(TRAILER as u64) else {
         return Ok(None);
     };
-    // If the disk cannot read it, the records are read instead.
+    // Treat an unreadable trailer as missing. The caller then scans the records instead.
     let read = file.read_exact_at(&mut trailer, at).is_ok();
     let valid = read && trailer[TRAILER - 4..] == END_MAGIC && is_sealed(&trailer[..TRAILER - 4]);
     Ok(valid.then_some(trailer))
 }
 
-/// Puts the checksum of everything before into the last four bytes.
+/// Stores the CRC-32C of the preceding bytes in the last four bytes of `bytes`.
 fn seal(bytes: &mut [u8]) {
     let (covered, checksum) = bytes.split_at_mut(bytes.len() - 4);
     checksum.copy_from_slice(&crc32c::crc32c(covered).to_le_bytes());

@@ -1,5 +1,5 @@
-//! The fuzz target for packs. The input says which records a pack has and how it is damaged, because the fuzzer cannot find
-//! checksums.
+//! The fuzz target for packs. A fuzzer cannot guess valid checksums, so its input is not the pack itself. The input
+//! describes which records to write and how to damage them.
 
 use std::sync::Arc;
 
@@ -18,18 +18,18 @@ const NONCE: u64 = 0x0123_4567_89ab_cdef;
 struct Draft {
     bytes: Vec<u8>,
     heads: Vec<Head>,
-    /// Where the present flush began.
+    /// The offset of the first record of the current flush.
     group: u32,
     is_damaged: bool,
 }
 
-/// The data of a block follow from its id and its length.
+/// Returns the test data of a block, which is derived from its id and length.
 fn data_of(block: BlockId, length: u32) -> Vec<u8> {
     vec![block.0 as u8 + 1; length as usize]
 }
 
 impl Draft {
-    /// Adds a record. `forge` changes its head before that gets its checksum.
+    /// Appends a record. `forge` can tamper with the header before its checksum is computed.
     fn add(&mut self, block: u8, length: Option<u32>, forge: impl FnOnce(&mut Head)) {
         let (block, offset) = (BlockId(u64::from(block % 8) + 1), self.bytes.len() as u32);
         let data = data_of(block, length.unwrap_or(0));
@@ -90,7 +90,8 @@ impl Draft {
     }
 }
 
-/// Opens a pack as a start does, and reads all its blocks. A sound one gives all its records, and none gives wrong data.
+/// Builds a pack from `data`, opens it as at startup, and reads all its blocks. Asserts that an undamaged pack yields
+/// all its records, and that no pack yields wrong data.
 pub fn fuzz_pack(data: &[u8]) {
     let Some((is_sealed, steps)) = data.split_first() else {
         return;
@@ -116,7 +117,7 @@ pub fn fuzz_pack(data: &[u8]) {
     };
     assert!(draft.is_damaged || contents.heads == draft.heads);
     assert!(contents.heads.iter().all(|head| draft.heads.contains(head)));
-    // A start makes the file this long.
+    // Startup sets the file's length to `end`, which must not extend the file.
     assert!(contents.end as usize <= draft.bytes.len().max(HEADER as usize));
     let (pack, mut index) = (Arc::new(pack), Index::default());
     replay(&mut index, &pack, &contents);

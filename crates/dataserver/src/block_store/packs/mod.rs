@@ -1,27 +1,37 @@
-//! Packs: files with many small blocks each, `packs/<number>.pack`.
+//! Stores small blocks in *packs*: append-only files named `packs/<number>.pack`.
 //!
-//! A file of its own costs a small block several flushes. Blocks in a pack share one: the *committer* is a thread that
-//! appends everything that waits to the newest pack and flushes it once. What comes meanwhile waits for the next flush.
+//! Creating a separate file costs several flushes, which would dominate the time to write a small block. Packs use
+//! group commit instead. One thread, the *committer*, appends all waiting blocks to the newest pack and flushes once.
+//! Blocks that arrive during a flush share the next one. The block store submits changes through `Packs::commit`, so
+//! begin there.
 //!
-//! - `format`: the bytes of a pack
-//! - `file`: one pack on the disk
-//! - `committer`: the only one that writes, and the only one that changes the index entries of packed blocks
-//! - `compaction`: frees the space of deleted blocks
-//! - `unpack`: makes files of all packed blocks, for the release before
+//! Together the packs form a log, ordered by pack number and then by offset, and a block's newest record wins. A
+//! deletion appends a *tombstone*: a record without data that marks the block's earlier records as dead. For example:
 //!
-//! The order of the records is the truth: packs by their number, then records by their position. The newest record of a
-//! block counts. A *tombstone* is a record without data. It says that all earlier records of its block are dead.
+//! ```text
+//! 1.pack:  A  B  C
+//! 2.pack:  D  tombstone(A)  C'
+//! ```
+//!
+//! At startup, `Packs::open` replays the records to rebuild the index. Here it finds B in pack 1, and D and the new
+//! content of C in pack 2. A closed pack ends with a footer that lists its records, so the replay does not read block
+//! data. The price is that A and the old C occupy space until pack 1 is compacted.
+//!
+//! - `format` defines the on-disk format, and `file` reads one pack.
+//! - `committer` is the only writer of packs, and of the index entries of packed blocks.
+//! - `compaction` reclaims the space of deleted blocks.
+//! - `unpack` converts all packed blocks into files, for a downgrade to a release without packs.
 //!
 //! Invariants:
 //!
-//! - A caller gets its answer after the flush, never before.
-//! - After a failed write or flush, nothing is appended to this pack any more, and the flush is not repeated: the system
-//!   may have dropped the data, and a second flush would succeed without them. The next pack goes on.
-//! - A tombstone, or a block that replaces another one, is needed while the pack with the dead record exists. Compaction
-//!   keeps it that long.
-//! - The newest pack is never removed, so no number is used twice.
-//! - If a block has a file and is also in a pack, the pack is right. Who replaces a packed block by a file is answered
-//!   after the tombstone is flushed. Who packs a block that had a file is answered after the file was removed.
+//! - A change is acknowledged only after it has been flushed.
+//! - After a failed flush, or a failed write other than for lack of space, writing continues in a new pack. The flush
+//!   is not retried, because the kernel may have dropped the data, and a second flush would falsely succeed.
+//! - A tombstone, or a record that replaces another, must be kept as long as the pack with the dead record exists.
+//! - The newest pack is never removed, so pack numbers are never reused.
+//! - If a block exists both as a file and in a pack, the pack wins. So replacing a packed block with a file is
+//!   acknowledged only after the tombstone is flushed. The opposite change is acknowledged only after the file is
+//!   removed.
 
 mod committer;
 mod compaction;
@@ -55,7 +65,7 @@ use super::layout::Layout;
 /// The directory of the packs in a data directory.
 const FOLDER: &str = "packs";
 
-/// The most data for one flush, in bytes. A single job may have more.
+/// The maximum amount of data in one flush, in bytes. A single larger job is still written in one flush.
 const MAX_FLUSH: usize = 8 << 20;
 
 /// One change of one block.
@@ -63,18 +73,20 @@ const MAX_FLUSH: usize = 8 << 20;
 pub(super) enum Change {
     /// Stores the block.
     Put(Content),
-    /// Stores a copy of the block, if it is still at `from`. `replaces` is that of the copied record.
+    /// Copies the block into the newest pack for compaction, provided that it is still at `from`. `replaces` is carried
+    /// over from the copied record.
     Move {
         from: Place,
         content: Content,
         replaces: u32,
     },
-    /// Removes the block from its pack; its new state is `then`. Does nothing if it is in no pack, or not at `only`.
+    /// Deletes the block from its pack, and sets its index state to `then`. Does nothing if the block is not packed, or
+    /// if `only` is given and the block has moved from there.
     Remove {
         only: Option<Place>,
         then: Option<State>,
     },
-    /// Repeats a tombstone that is still needed. Changes nothing.
+    /// Copies a tombstone that is still needed into the newest pack. The index does not change.
     Keep { replaces: u32, before: (u32, u32) },
 }
 
@@ -104,7 +116,7 @@ impl Queue {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for jobs, and takes as many as one flush may have. `None`: the queue is closed and empty.
+    /// Waits for jobs, and takes as many as fit into one flush. Returns `None` once the queue is closed and empty.
     fn take(&self) -> Option<Vec<Job>> {
         let mut waiting = self.waiting();
         while waiting.jobs.is_empty() {
@@ -135,7 +147,7 @@ impl Job {
             Change::Put(content) | Change::Move { content, .. } => content.length as usize,
             Change::Remove { .. } | Change::Keep { .. } => 0,
         };
-        // A job without data counts, too.
+        // Add 1, so that jobs without data also count towards the limit.
         1 + self
             .changes
             .iter()
@@ -144,7 +156,7 @@ impl Job {
     }
 }
 
-/// The packs of a data directory. Dropping it waits for the committer.
+/// The packs of a data directory. Dropping this value waits for the committer thread to exit.
 #[derive(Debug)]
 pub(super) struct Packs {
     queue: Arc<Queue>,
@@ -156,7 +168,7 @@ impl Packs {
     /// has `pack_size` bytes. Also returns the blocks that were found to be damaged.
     ///
     /// # Errors
-    /// Those of the operating system, with the file name, and a pack of a newer release.
+    /// Fails if a newer release wrote one of the packs, or with an I/O error that names the file.
     pub fn open(
         dir: &Path,
         blocks: Arc<Blocks>,
@@ -183,8 +195,9 @@ impl Packs {
             }
             let mut active = Active::new(pack, &contents);
             if !contents.sealed {
-                // Without the flush, blocks of a killed process might be reported that a power failure still removes. It comes
-                // before the footer, because a flush after a failed one proves nothing.
+                // Flush the records that a killed process left behind, or we might report blocks that a power failure
+                // could still lose. Do it before writing the footer, because a flush that follows a failed one proves
+                // nothing.
                 let flushed = active.pack.file.sync_data();
                 flushed.map_err(|e| minfs_daemon::durable::with_path(&active.pack.path, &e))?;
             }
@@ -201,7 +214,7 @@ impl Packs {
             queue: queue.clone(),
             dir: dir.to_owned(),
             pack_size,
-            // Only the last pack is continued.
+            // New records may be appended only to the pack with the highest number.
             active: newest.filter(|active| active.pack.number == last),
             last,
         };
@@ -213,11 +226,11 @@ impl Packs {
         Ok((packs, damaged))
     }
 
-    /// Makes these changes together with those of other callers, in order of the calls. The changes are made even if
-    /// nobody waits for the result.
+    /// Submits changes to the committer, which applies them in call order. The future completes after the flush. The
+    /// changes are applied even if the future is dropped.
     ///
     /// # Errors
-    /// Those of the operating system. The index is unchanged then.
+    /// Fails if the write or the flush fails. In that case the index is unchanged.
     pub fn commit(&self, changes: Vec<(BlockId, Change)>) -> impl Future<Output = io::Result<()>> + use<> {
         let (done, result) = oneshot::channel();
         let mut waiting = self.queue.waiting();
@@ -232,7 +245,7 @@ impl Packs {
         }
     }
 
-    /// Makes the changes that wait, and no further ones.
+    /// Finishes the queued changes and stops the committer. Later changes fail.
     pub fn close(&self) {
         self.queue.close();
         let mut committer = self.committer.lock().unwrap_or_else(PoisonError::into_inner);
@@ -268,12 +281,12 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<(u64, std::path::PathBuf)>> {
     Ok(blocks.collect())
 }
 
-/// Opens a pack and finds its records. `None`: it has none that can be read.
+/// Opens a pack and lists its records. Returns `None` if the file is not a readable pack.
 fn read(folder: &Path, number: u32) -> io::Result<Option<(PackFile, Contents)>> {
     let Some(pack) = PackFile::open(folder, number)? else {
         let path = file::path(folder, number);
         match std::fs::metadata(&path)?.len() <= format::HEADER.into() {
-            // A crash interrupted its creation.
+            // The file contains no records: a crash interrupted the pack's creation.
             true => match std::fs::remove_file(&path) {
                 Err(e) if e.kind() == io::ErrorKind::ReadOnlyFilesystem => (),
                 removed => removed?,
@@ -305,7 +318,8 @@ fn replay(index: &mut Index, pack: &Arc<PackFile>, contents: &Contents) {
             }
             (None, _) => continue,
         }
-        // The older record is dead, but nothing says so any more when this record is gone.
+        // The older copy is in a pack that this record does not name as replaced, so a compaction was interrupted. Mark
+        // that pack as stale, or the old copy could come back after this record is gone.
         if let Some(older) = older.filter(|older| ![number, head.replaces].contains(&older.pack))
             && let Some(pack) = index.packs.get_mut(&older.pack)
         {

@@ -1,7 +1,8 @@
-//! Makes a file of each packed block, because the releases up to 0.2.0 know no packs.
+//! Converts each packed block into a separate file, for a downgrade to release 0.2.0 or earlier, which cannot read
+//! packs.
 //!
-//! The packs are removed one by one, the oldest first. So a crash leaves a valid data directory: a tombstone is always newer
-//! than what it covers, and a block that is in a pack and has a file is in both with the same data.
+//! The packs are removed one by one, oldest first, so a crash leaves a valid data directory. A tombstone is never
+//! removed before the record that it deletes, and a block that exists in both forms has the same data in both.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,11 +18,12 @@ use super::FOLDER;
 use super::compaction::blocks_of;
 
 impl BlockStore {
-    /// Makes a file of each packed block, and closes the store. Releases without packs can use the data directory then.
-    /// Returns the number of blocks. Needs free space for one pack.
+    /// Converts each packed block into a separate file, and closes the store. Afterwards, releases without pack support
+    /// can use the data directory. Returns the number of converted blocks. Needs free space for one pack.
     ///
     /// # Errors
-    /// Those of the operating system, with the file name. The data directory is valid, and another call goes on.
+    /// Fails with an I/O error that names the file. The data directory stays valid, and another call continues the
+    /// conversion.
     pub fn unpack(self) -> io::Result<usize> {
         let store = &self.inner;
         let mut unpacked = 0;
