@@ -1,7 +1,9 @@
-//! Asks Kubernetes what a kubelet does not tell: whether a volume may be written, and its present mount options.
+//! Reads from the Kubernetes API what the kubelet does not pass on: a volume's full list of access modes, and its
+//! current mount options.
 //!
-//! A kubelet tells the driver only the first access mode of a volume. So `ReadOnlyMany` can mean `[ReadOnlyMany]`, which must stay
-//! read-only, or `[ReadOnlyMany, ReadWriteMany]`, which must not. Only the PersistentVolume has the whole list.
+//! The kubelet passes only the first access mode. So `ReadOnlyMany` can mean `[ReadOnlyMany]`, which must be mounted
+//! read-only, or `[ReadOnlyMany, ReadWriteMany]`, which must be writable. Only the PersistentVolume contains the whole
+//! list.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +19,7 @@ const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The name of the PersistentVolume, from a target of a kubelet: `…/kubernetes.io~csi/NAME/mount`.
+/// Extracts the PersistentVolume's name from a kubelet target path of the form `…/kubernetes.io~csi/NAME/mount`.
 fn volume_name(target: &Path) -> Option<&str> {
     let mut names = target.iter().rev().skip(1);
     let name = names.next()?.to_str()?;
@@ -29,19 +31,21 @@ fn has_writer(volume: &Value) -> bool {
     modes.any(|mode| mode != "ReadOnlyMany")
 }
 
-/// Whether the volume of `target` has an access mode for writing. It has none if the driver has no credentials for Kubernetes.
+/// Returns whether the volume of `target` has an access mode that allows writing. Returns `false` if the driver has no
+/// credentials for the Kubernetes API.
 pub(crate) async fn allow_writing(target: &Path) -> Result<bool> {
     Ok(volume_of(target).await?.as_ref().is_some_and(has_writer))
 }
 
-/// The present mount options of the volume of `target`. A kubelet repeats those from the start of a pod, also after a correction.
+/// Returns the current mount options of the volume of `target`. The kubelet keeps sending the options from when the pod
+/// started, even after an operator has corrected them.
 pub(crate) async fn present_options(target: &Path) -> Option<Vec<String>> {
     let volume = volume_of(target).await.ok()??;
     let options = volume["spec"]["mountOptions"].as_array().into_iter().flatten();
     Some(options.filter_map(Value::as_str).map(str::to_owned).collect())
 }
 
-/// The PersistentVolume of `target`. `None`: the driver has no credentials for Kubernetes.
+/// Fetches the PersistentVolume of `target`. Returns `None` if the driver has no credentials for the Kubernetes API.
 async fn volume_of(target: &Path) -> Result<Option<Value>> {
     let variable = |name| std::env::var(format!("KUBERNETES_SERVICE_{name}")).ok();
     let token = std::fs::read_to_string(Path::new(ACCOUNT).join("token"));

@@ -1,6 +1,7 @@
-//! The controller: creates, expands and deletes volumes. All that it knows is in the cluster.
+//! The CSI controller service, which creates, expands and deletes volumes. It keeps all its durable state in the MinFS
+//! cluster.
 //!
-//! Invariant: a volume appears in one step, with its quota and its content.
+//! Invariant: a volume appears atomically, together with its quota and its initial content.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +21,12 @@ use crate::request::{
 };
 use crate::snapshots::Snapshots;
 
-/// The extended attribute of a volume that says what it was made from.
+/// The extended attribute that marks a directory as a volume of this driver, and records the snapshot or volume that it
+/// was created from.
 const SOURCE: &str = "csi.source";
 
-/// The provisioner and the resizer give a call 10 s. After that, the events of a claim would only say "deadline exceeded", and not why.
+/// The timeout for requests to the cluster. It is shorter than the 10 s that the provisioner and the resizer allow for
+/// a call, so that a claim's events show the real error instead of "deadline exceeded".
 const ANSWER_WITHIN: Duration = Duration::from_secs(6);
 
 pub(crate) struct Controller {
@@ -31,11 +34,11 @@ pub(crate) struct Controller {
     root: CleanPath,
     snapshots: Snapshots,
     copies: Arc<Copies>,
-    /// Two expansions at once could leave the smaller quota.
+    /// Serializes expansions, because two concurrent ones could end with the smaller quota.
     expanding: Mutex<()>,
 }
 
-/// The quota for a range. `None`: no size is asked for.
+/// Returns the quota in bytes for a requested capacity range, or `None` if no size was requested.
 fn bytes_of(range: Option<CapacityRange>) -> Result<Option<u64>> {
     let CapacityRange {
         required_bytes: least,
@@ -77,7 +80,7 @@ impl Controller {
         }
     }
 
-    /// Makes a volume, unless there is one.
+    /// Creates the volume `id`, unless it already exists.
     async fn make(&self, id: &str, bytes: Option<u64>, source: Option<&Source>, origin: &str) -> Result<()> {
         let path = self.root.child(id);
         let mut attributes = AttributeChange {
@@ -91,7 +94,7 @@ impl Controller {
             }
             Some(Source::Volume(Id { id })) => (path_of(&self.root, id, None)?, Moment::PRESENT),
             None => {
-                // A pod can run as any user.
+                // Make the volume writable by everyone, because a pod may run as any user.
                 attributes.mode = Some(0o777);
                 let create = Operation::Create(Create {
                     target: Some(path.as_str().into()),
@@ -129,7 +132,8 @@ impl Controller {
 #[tonic::async_trait]
 impl controller_server::Controller for Controller {
     async fn controller_get_capabilities(&self, _: Request<Empty>) -> Answer<Capabilities> {
-        // CREATE_DELETE_VOLUME, CREATE_DELETE_SNAPSHOT, LIST_SNAPSHOTS, CLONE_VOLUME, EXPAND_VOLUME
+        // These numbers stand for the CSI capabilities CREATE_DELETE_VOLUME, CREATE_DELETE_SNAPSHOT, LIST_SNAPSHOTS,
+        // CLONE_VOLUME and EXPAND_VOLUME.
         Ok(Response::new(capabilities(&[1, 5, 6, 7, 9])))
     }
 
@@ -249,7 +253,7 @@ impl controller_server::Controller for Controller {
             .try_for_each(|it| options_of(Some(it)).map(drop))?;
         let _alone = self.expanding.lock().await;
         let mut quota = directory(&self.client, &path).await?.quota.unwrap_or_default();
-        // Without a quota, it is large enough.
+        // A volume without a quota is unlimited, so it needs no change.
         if quota.bytes.is_some_and(|bytes| bytes < wanted) {
             quota.bytes = Some(wanted);
             self.client

@@ -1,9 +1,11 @@
-//! Volumes that begin with the content of a volume or a snapshot. No content moves, but a large tree takes longer than a call may.
+//! Creates volumes as clones of another volume or of a snapshot. Only metadata is copied, but a large tree can still
+//! take longer than a CSI call may, so the copy runs in the background.
 //!
-//! Each attempt copies into a directory of its own in `ROOT/.new`, under a temporary snapshot, and then renames it.
+//! Each attempt takes a temporary snapshot of the source, copies it into a separate directory in `ROOT/.new`, and then
+//! renames the result into place.
 //!
-//! Invariant: what is left of an attempt goes directory first. So no attempt that has lost its moment can finish, also not that
-//! of another controller.
+//! Invariant: cleanup deletes an attempt's directory before its snapshot. So an attempt whose snapshot is gone can
+//! never finish, even if another controller is still running it.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,14 +23,14 @@ use tonic::Status;
 
 use crate::request::{Result, directory, hash, status, unless_missing};
 
-/// How long a call waits for its copy. Kubernetes gives it 10 s.
+/// How long a call waits for its copy before it asks Kubernetes to retry. Kubernetes allows 10 s for the call.
 const WAIT: Duration = Duration::from_secs(5);
 
-/// The copies that run at once, and those that may wait for their turn.
+/// The maximum number of copies that run concurrently (`AT_ONCE`), and that run or wait in total (`MAX_COPIES`).
 const AT_ONCE: usize = 4;
 const MAX_COPIES: usize = 1000;
 
-/// A volume that is to be made.
+/// A request to create the volume `id` from the directory `from`, as it was at the moment `at`.
 pub(crate) struct Copy {
     pub(crate) id: String,
     pub(crate) from: CleanPath,
@@ -43,12 +45,12 @@ pub(crate) struct Copies {
     client: Client,
     root: CleanPath,
     new: CleanPath,
-    /// The beginning of the names of the temporary snapshots of this root.
+    /// The name prefix of the temporary snapshots that belong to this volume root.
     prefix: String,
-    /// By the ids of their volumes. One that has failed stays until a call has reported it.
+    /// The copies, keyed by the id of the new volume. A failed copy stays here until a call has reported its error.
     running: Mutex<HashMap<String, Running>>,
     turns: Semaphore,
-    /// What earlier processes have left is removed.
+    /// Set once the unfinished copies of earlier controller processes have been removed.
     is_clean: OnceCell<()>,
 }
 
@@ -80,21 +82,22 @@ impl Copies {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a copy of this moment is under way.
+    /// Returns whether a running copy reads from the snapshot at `moment`.
     pub(crate) fn reads(&self, moment: Option<Moment>) -> bool {
         self.running()
             .values()
             .any(|(at, done)| Some(*at) == moment && done.peek().is_none())
     }
 
-    /// Whether this volume is being made.
+    /// Returns whether a running copy is creating the volume `id`.
     pub(crate) fn makes(&self, id: &str) -> bool {
         self.running()
             .get(id)
             .is_some_and(|(_, done)| done.peek().is_none())
     }
 
-    /// Begins the copy unless it runs, and waits a while for it.
+    /// Starts the copy unless it is already running, and waits briefly for it. Fails with `ABORTED` if it is still
+    /// unfinished.
     pub(crate) async fn make(self: &Arc<Self>, copy: Copy) -> Result<()> {
         let (id, own) = (copy.id.clone(), self.clone());
         let done = {
@@ -229,7 +232,7 @@ impl Copies {
             }),
         ];
         match client.change_all(steps).await {
-            // Another attempt was faster.
+            // `AlreadyExists` means that another attempt created the volume first.
             Ok(_) | Err(minfs_client::Error::AlreadyExists(_)) => Ok(()),
             Err(error) => Err(status(error)),
         }

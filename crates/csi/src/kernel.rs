@@ -1,9 +1,12 @@
-//! The mounts of a node, as the kernel has them. Unless a function says so, it sends no request to a mount.
+//! Reads and changes the node's kernel mount table. These functions send no FUSE request unless they say so, and
+//! therefore also work on dead mounts.
 //!
-//! The *target* of a pod has two layers: a *guard*, and on it a bind mount of the volume. The guard is a FUSE mount without a process,
-//! so each call on it fails. After a crash the driver replaces the upper layer. A container that starts at that moment meets the guard,
-//! and not the directory on the node's disk. A running container has a copy of the upper layer alone, so no replacement reaches it.
-//! That matters: a mount that reached it would ignore the container's `readOnly`.
+//! A pod's *target* directory has two stacked mounts: a *guard*, and on top of it a bind mount of the volume. The guard
+//! is a FUSE mount without a server, so every access to it fails. After a mount crashes, the driver replaces the upper
+//! layer. A container that starts at that moment sees the guard, instead of writing to the node's own disk.
+//!
+//! A running container has a copy of the upper layer only, so the replacement does not propagate into it. That is
+//! intended, because a propagated mount would ignore the container's `readOnly` setting.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -27,11 +30,11 @@ const GUARD: &str = "fuse.minfs-guard";
 #[derive(Debug)]
 pub(crate) struct Layer {
     id: String,
-    /// The id of the mount that it lies on.
+    /// The id of the parent mount, on which this mount is stacked.
     parent: String,
-    /// `MAJOR:MINOR`. All binds of a mount have the same.
+    /// The device number as `MAJOR:MINOR`. All bind mounts of one file system share it.
     pub(crate) device: String,
-    /// The directory or file of the file system that it shows.
+    /// The path inside the file system that appears at the mount point.
     root: String,
     pub(crate) mount_point: PathBuf,
     options: String,
@@ -61,7 +64,7 @@ impl Layer {
             id: id.to_owned(),
             parent: parent.to_owned(),
             device: device.to_owned(),
-            // The kernel marks what has lost its name.
+            // The kernel appends "//deleted" if the bound file or directory has been removed.
             root: unescaped(root.strip_suffix("//deleted").unwrap_or(root)),
             mount_point: unescaped(mount_point).into(),
             options: options.to_owned(),
@@ -78,7 +81,7 @@ impl Layer {
         self.kind == GUARD
     }
 
-    /// Whether it is a mount of this path in the cluster.
+    /// Returns whether this is a MinFS mount of the cluster directory `path`.
     pub(crate) fn is_of(&self, path: &str) -> bool {
         self.is_volume() && self.source.strip_prefix("minfs:") == Some(path)
     }
@@ -87,7 +90,7 @@ impl Layer {
         self.options.split(',').any(|option| option == "ro")
     }
 
-    /// The flags that a remount must repeat.
+    /// Returns the flags that a remount must pass again in order to keep them.
     fn kept_flags(&self) -> MountFlags {
         let flags = self.options.split(',').map(|option| match option {
             "nodev" => MountFlags::NODEV,
@@ -105,7 +108,7 @@ fn unescaped(listed: &str) -> String {
     escapes.into_iter().fold(listed.to_owned(), replace)
 }
 
-/// The mounts that the driver sees, at one moment.
+/// A snapshot of the driver's mount table.
 pub(crate) struct Mounts(Vec<Layer>);
 
 impl Mounts {
@@ -120,7 +123,8 @@ impl Mounts {
 
     /// The mount that programs see at `path`.
     pub(crate) fn top(&self, path: &Path) -> Option<&Layer> {
-        // The kernel lists real paths. That of the parent can be found without a request to the mount.
+        // The table contains canonical paths. Canonicalize only the parent, because resolving `path` itself would send
+        // a request to the mount.
         let real = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
         let layers = Vec::from_iter(self.0.iter().filter(|it| it.mount_point == real));
         let is_covered = |layer: &Layer| layers.iter().any(|it| it.parent == layer.id);
@@ -132,21 +136,22 @@ impl Mounts {
         self.0.iter().filter(move |it| it.device == device)
     }
 
-    /// The binds that a kubelet has made for the `subPath`s of a device.
+    /// Returns the bind mounts of `device` that the kubelet has created for `subPath` volume mounts.
     fn sub_paths<'m>(&'m self, device: &'m str) -> impl Iterator<Item = &'m Layer> {
         let is_sub_path = |it: &&Layer| it.mount_point.iter().any(|name| name == "volume-subpaths");
         self.of(device).filter(is_sub_path)
     }
 }
 
-/// Makes a directory that only root can enter. Each volume below it is open to all accounts.
+/// Creates a directory that only root can enter. That protects the volumes mounted below it, which allow access by
+/// every user.
 pub(crate) fn keep_to_root(directory: &Path) -> io::Result<()> {
     let made = fs::create_dir_all(directory);
     made.and_then(|()| fs::set_permissions(directory, PermissionsExt::from_mode(0o700)))
         .map_err(|error| with_path(directory, &error))
 }
 
-/// Makes `directory` an empty file system in memory, whose mounts propagate nowhere.
+/// Mounts an empty tmpfs with private propagation at `directory`, so that mounts below it are not propagated.
 pub(crate) fn make_private(directory: &Path) -> io::Result<()> {
     let make = || -> io::Result<()> {
         fs::create_dir_all(directory)?;
@@ -158,7 +163,7 @@ pub(crate) fn make_private(directory: &Path) -> io::Result<()> {
     make().map_err(|error| with_path(directory, &error))
 }
 
-/// Takes the top mount away, also if it is in use.
+/// Lazily unmounts the topmost mount at `path`, even if it is in use.
 pub(crate) fn detach(path: &Path) -> io::Result<()> {
     Ok(unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?)
 }
@@ -167,13 +172,14 @@ pub(crate) fn detach_all(path: &Path) {
     while detach(path).is_ok() {}
 }
 
-/// Takes a mount away whose process is gone, and fails the calls that still wait for that process.
+/// Force-unmounts a FUSE mount whose process has exited. System calls that are still waiting for that process fail.
 pub(crate) fn abort(path: &Path) {
     let flags = UnmountFlags::FORCE | UnmountFlags::DETACH | UnmountFlags::NOFOLLOW;
     while unmount(path, flags).is_ok() {}
 }
 
-/// Takes the volume away from a target, and leaves its guard on top. A new target, or one of the release 0.5.0, gets a guard.
+/// Unmounts the volume from `target`, leaving the guard mount on top. Creates the guard if it is missing, as in a new
+/// target or one that release 0.5.0 set up.
 fn strip_to_guard(target: &Path) -> io::Result<()> {
     loop {
         match Mounts::read()?.top(target) {
@@ -182,7 +188,7 @@ fn strip_to_guard(target: &Path) -> io::Result<()> {
             Some(_) => return Err(io::Error::other("it has a mount that is not of MinFS")),
             None => {
                 fs::create_dir_all(target)?;
-                // Closing the device is what makes each call fail.
+                // The device is closed right after mounting, which makes every access to the guard fail.
                 let device = File::options().read(true).write(true).open("/dev/fuse")?;
                 let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
                 let options = std::ffi::CString::new(options)?;
@@ -198,7 +204,7 @@ fn strip_to_guard(target: &Path) -> io::Result<()> {
     }
 }
 
-/// Shows the mount at `source` at the target of a pod, in place of any earlier one.
+/// Bind-mounts the volume at `source` onto a pod's `target`, replacing any earlier volume mount there.
 pub(crate) fn place(source: &Path, target: &Path, is_read_only: bool) -> io::Result<()> {
     let placed = with_opened(source, is_read_only, |root| {
         strip_to_guard(target)?;
@@ -207,15 +213,17 @@ pub(crate) fn place(source: &Path, target: &Path, is_read_only: bool) -> io::Res
     placed.map_err(|error| with_path(target, &error))
 }
 
-/// Replaces the `subPath`s of the dead `device` by those of the mount at `source`. A kubelet does not restart a container whose
-/// `subPath` is dead. This waits for the new mount.
+/// Replaces the `subPath` bind mounts of the crashed `device` with bind mounts from `source`. Without this, the kubelet
+/// would not restart a container whose `subPath` is dead. This function sends requests to the new mount, so it can
+/// block.
 pub(crate) fn replace_sub_paths(source: &Path, device: &str) -> io::Result<()> {
     for dead in Mounts::read()?.sub_paths(device) {
         with_opened(source, dead.is_read_only(), |root| {
-            // A pod may have put a link on the way.
+            // Do not follow symbolic links: a pod may have placed one in the path.
             let rules = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
             let new = openat2(root, format!(".{}", dead.root), AS_PATH, Mode::empty(), rules);
-            // Where nothing is bound, the kubelet makes the `subPath` itself before it restarts the container.
+            // If the bind fails, leave the path unmounted. The kubelet then sets up the `subPath` itself before it
+            // restarts the container.
             if detach(&dead.mount_point).is_ok()
                 && let Ok(new) = new
             {
@@ -234,12 +242,13 @@ fn bind(source: &OwnedFd, target: &Path) -> io::Result<()> {
     )?)
 }
 
-/// Where a read-only bind of the mount at `source` is prepared.
+/// Returns the temporary mount point at which a read-only bind mount of `source` is prepared.
 pub(crate) fn step_beside(source: &Path) -> PathBuf {
     source.with_extension("ro")
 }
 
-/// Gives `work` the root of the mount at `source`, and never the directory below that mount.
+/// Calls `work` with a descriptor for the root of the mount at `source`. Fails if the mount is gone, so that the
+/// underlying directory is never used by mistake.
 fn with_opened(
     source: &Path,
     is_read_only: bool,
@@ -248,7 +257,7 @@ fn with_opened(
     let ended = || io::Error::new(ErrorKind::NotConnected, "the mount has ended");
     let mounts = Mounts::read()?;
     let layer = mounts.top(source).filter(|it| it.is_volume()).ok_or_else(ended)?;
-    // The descriptor stays with this mount, also if its process unmounts it just now.
+    // The descriptor keeps referring to this mount, even if its process unmounts it concurrently.
     let root = open(source, AS_PATH, Mode::empty())?;
     let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
     let found = statx(&root, "", flags, StatxFlags::empty())?;
@@ -258,7 +267,8 @@ fn with_opened(
     if !is_read_only {
         return work(root);
     }
-    // A remount does not propagate. So the bind must be read-only before it reaches the target, and the host.
+    // A remount does not propagate to other mount namespaces. So make the bind mount read-only at a temporary path
+    // first, before it is bound to the target and becomes visible to the host.
     let step = step_beside(source);
     detach_all(&step);
     fs::create_dir_all(&step)?;

@@ -1,15 +1,19 @@
-//! The CSI driver of MinFS: directories of a cluster as volumes of Kubernetes. `docs/decisions/0046-csi-driver.md` has the reasons.
+//! The CSI driver of MinFS, which provides directories of a cluster as Kubernetes volumes.
+//! `docs/decisions/0046-csi-driver.md` explains the design.
 //!
-//! `minfs csi` calls [`serve`] and [`serve_mounts`]. The chart runs three kinds of processes:
+//! The command `minfs csi` calls [`serve`] or [`serve_mounts`], so begin there. The Helm chart runs three kinds of
+//! processes:
 //!
-//! - The *controller* creates, expands and deletes volumes (`controller`), their snapshots (`snapshots`) and their clones (`copies`).
-//! - The *driver of a node* answers the kubelet (`node`, `access_modes`). It decides which mounts run (`volumes`), and binds them to the
-//!   directories of pods (`kernel`).
-//! - The *mounter* of a node runs those mounts as its children (`mounter`), so that they outlive the driver.
+//! - The *controller* creates, expands and deletes volumes (`controller`), snapshots (`snapshots`) and clones
+//!   (`copies`).
+//! - The *node driver* on each node answers the kubelet (`node`, `access_modes`). It decides which mounts must run
+//!   (`volumes`), and bind-mounts them at the *targets*, the directories that the kubelet gives to pods (`kernel`).
+//! - The *mounter* on each node runs those mounts as its child processes (`mounter`), so that they survive a restart of
+//!   the node driver.
 //!
-//! `request` reads the ids and capabilities of both services, and maps errors.
+//! The module `request` parses ids and capabilities for both gRPC services, and converts errors.
 //!
-//! Invariant: each call can be repeated, and the controller and the driver can be killed at each step.
+//! Invariant: every call is idempotent, and the controller and the node driver can safely be killed at any point.
 
 mod access_modes;
 mod controller;
@@ -48,27 +52,28 @@ use self::proto::node_server::NodeServer;
 use self::proto::{Capabilities, Empty, PluginInfo};
 use self::request::{Answer, capabilities};
 
-/// What a driver is.
+/// The settings of a controller or a node driver.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Its name in storage classes.
+    /// The driver's name, by which storage classes refer to it.
     pub name: String,
-    /// The Unix socket that it serves.
+    /// The path of the Unix socket on which the driver serves CSI calls.
     pub socket: PathBuf,
-    /// The directory in the cluster whose directories are the volumes.
+    /// The directory in the cluster that contains the volumes as subdirectories.
     pub root: CleanPath,
-    /// `None`: it is the controller.
+    /// The settings of a node driver, or `None` to run as the controller.
     pub node: Option<NodeSettings>,
 }
 
-/// What the driver of a node needs, too.
+/// The additional settings of a node driver.
 #[derive(Debug, Clone)]
 pub struct NodeSettings {
     /// The name of the node.
     pub id: String,
-    /// A local directory that outlives the process.
+    /// A local directory for the driver's records of its mounts. It must survive restarts of the driver.
     pub state: PathBuf,
-    /// The directory of the mounter. `None`: this process is the mounter, too, and its mounts end with it.
+    /// The directory that is shared with the mounter. If `None`, this process runs the mounts itself, and they end when
+    /// it exits.
     pub mounts: Option<PathBuf>,
     /// The options with which `minfs mount` finds the cluster.
     pub connection: Vec<OsString>,
@@ -76,9 +81,10 @@ pub struct NodeSettings {
     pub security: Option<PathBuf>,
 }
 
-/// Serves the controller or the driver of a node until `stop` completes.
+/// Runs the controller or a node driver until `stop` completes.
 ///
-/// The runtime must have one thread: mounts end with the thread that has started them.
+/// The Tokio runtime must be single-threaded, because a mount process is terminated when the thread that started it
+/// exits.
 ///
 /// # Errors
 /// The socket or a directory cannot be used.
@@ -125,7 +131,8 @@ pub fn serve(
     })
 }
 
-/// Returns the directory of the node's mounter, and `stop`. If this process is the mounter, that future runs it.
+/// Returns the directory of the node's mounter, and a future that completes after `stop`. If this process acts as its
+/// own mounter, polling that future runs the mounter.
 async fn find_mounter(
     settings: &NodeSettings,
     stop: BoxFuture<'static, ()>,
@@ -147,12 +154,13 @@ async fn find_mounter(
     ))
 }
 
-/// Runs the mounts of a node in `directory` until `stop` completes. Then they store their buffered writes, and end.
+/// Runs a node's mounts in `directory` until `stop` completes. The mounts then commit their buffered writes and exit.
 ///
-/// The runtime must have one thread: mounts end with the thread that has started them.
+/// The Tokio runtime must be single-threaded, because a mount process is terminated when the thread that started it
+/// exits.
 ///
 /// # Errors
-/// The directory cannot be used, or has another mounter.
+/// Fails if the directory cannot be used, or if another mounter is already using it.
 pub fn serve_mounts(directory: PathBuf, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, io::Result<()>> {
     Box::pin(async move {
         let mounter = Mounter::listen(&directory).await?;
@@ -161,7 +169,7 @@ pub fn serve_mounts(directory: PathBuf, stop: BoxFuture<'static, ()>) -> BoxFutu
     })
 }
 
-/// Replaces the socket of a process that has ended.
+/// Listens on a Unix socket. Replaces a stale socket file that an earlier process left behind.
 async fn listen(socket: &Path) -> io::Result<UnixListener> {
     if std::fs::symlink_metadata(socket).is_ok_and(|found| found.file_type().is_socket()) {
         if UnixStream::connect(socket).await.is_ok() {
@@ -170,7 +178,7 @@ async fn listen(socket: &Path) -> io::Result<UnixListener> {
         std::fs::remove_file(socket)?;
     }
     let listener = UnixListener::bind(socket)?;
-    // Whoever connects can delete volumes, or mount over any directory.
+    // Restrict the socket to its owner, because any client can delete volumes or mount over any directory.
     std::fs::set_permissions(socket, PermissionsExt::from_mode(0o600))?;
     Ok(listener)
 }
@@ -197,7 +205,8 @@ impl Identity for Plugin {
         Ok(Response::new(all))
     }
 
-    /// It does not ask the cluster: a restart of the driver would mend nothing.
+    /// Always reports healthy, without contacting the cluster. Restarting the driver would not fix an outage of the
+    /// cluster.
     async fn probe(&self, _: Request<Empty>) -> Answer<Empty> {
         Ok(Response::new(Empty {}))
     }

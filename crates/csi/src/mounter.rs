@@ -1,9 +1,12 @@
-//! The mounter: the process whose children are the mounts of a node. It knows nothing of volumes or of the cluster.
+//! The mounter: the process that runs a node's `minfs mount` processes as its children. It knows nothing about volumes
+//! or the cluster.
 //!
-//! A mount must outlive the driver, so the chart runs the mounter in a pod of its own, which no upgrade replaces. Both share a
-//! directory. It has the mounter's socket, and a [`MountDir`] for each mount.
+//! Mounts must survive restarts of the driver, so the chart runs the mounter in a separate pod that upgrades do not
+//! replace. The driver and the mounter share a directory, which contains the mounter's socket and a [`MountDir`] for
+//! each mount.
 //!
-//! Invariant: a newer driver can use an older mounter. So [`Job`] and the names in a [`MountDir`] can only be extended.
+//! Invariant: a newer driver must work with an older mounter. So [`Job`] and the file names in a [`MountDir`] may be
+//! extended, but never changed.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -30,12 +33,13 @@ const SOCKET: &str = "mounter.sock";
 /// How often the mounter looks whether a mount is still wanted.
 const TICK: Duration = Duration::from_millis(500);
 
-/// The directory of one mount. Its files tell the driver and the mounter about each other, also across a restart of either.
+/// The working directory of one mount. The driver and the mounter coordinate through its files, which survive a restart
+/// of either process.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct MountDir(pub(crate) PathBuf);
 
 impl MountDir {
-    /// Makes a new one in the `shared` directory.
+    /// Creates the directory for a new mount inside the `shared` directory.
     pub(crate) fn create(shared: &Path) -> io::Result<Self> {
         let directory = MountDir(shared.join(format!("mount-{:016x}", rand::random::<u64>())));
         fs::create_dir_all(directory.root())?;
@@ -74,7 +78,8 @@ impl MountDir {
         File::open(self.lock()).is_ok_and(|file| file.try_lock().is_err())
     }
 
-    /// Keeps [`Self::is_claimed`] true until the file is closed.
+    /// Protects this mount from being stopped as unused. [`Self::is_claimed`] returns true until the returned file is
+    /// closed.
     pub(crate) fn claim(&self) -> io::Result<File> {
         let directory = File::open(&self.0)?;
         directory.lock_shared()?;
@@ -86,13 +91,14 @@ impl MountDir {
         File::open(&self.0).is_ok_and(|directory| directory.try_lock().is_err())
     }
 
-    /// Asks the mount to store its buffered writes and to end. Once it has ended, another call removes the directory.
+    /// Asks the mount to commit its buffered writes and exit. If it has already exited, removes its directory. The
+    /// driver calls this repeatedly until the directory is gone.
     pub(crate) fn retire(&self) {
         let _ = fs::remove_file(self.wanted());
         if !self.is_running() {
             kernel::abort(&self.root());
             kernel::detach_all(&kernel::step_beside(&self.root()));
-            // Not recursively: if an unmount has failed, that would delete the files of a volume.
+            // Never delete recursively: if an unmount has failed, that would delete the volume's files.
             for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
                 let _ = fs::remove_dir(entry.path()).or_else(|_| fs::remove_file(entry.path()));
             }
@@ -101,11 +107,13 @@ impl MountDir {
     }
 }
 
-/// A mount that the driver asks for, as a line of JSON. The answer is the line that `minfs mount --json` prints.
+/// The driver's request to start a mount, sent as one line of JSON. The response is the line that `minfs mount --json`
+/// prints.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Job {
     pub(crate) directory: MountDir,
-    /// A copy of the driver's own program. So an upgrade reaches each new mount, although the mounter stays.
+    /// The path of a copy of the driver's executable. Running that copy gives new mounts the upgraded version, although
+    /// the mounter is not replaced.
     pub(crate) program: Option<PathBuf>,
     pub(crate) arguments: Vec<OsString>,
 }
@@ -117,7 +125,8 @@ async fn read_line(from: impl AsyncRead + Unpin) -> io::Result<String> {
 }
 
 impl Job {
-    /// Sends it to the mounter of the `shared` directory, and waits until the mount is ready. The error says why it is not.
+    /// Sends this job to the mounter that serves the `shared` directory, and waits until the mount is ready. On
+    /// failure, returns the reason.
     pub(crate) async fn send(&self, shared: &Path) -> Result<(), String> {
         let answer = async {
             let mut mounter = UnixStream::connect(shared.join(SOCKET)).await?;
@@ -137,15 +146,16 @@ impl Job {
         }
     }
 
-    /// Returns the process, and the line that it prints when it is ready or has failed.
+    /// Starts the mount. Returns the child process, and the line that it prints once it is ready or has failed.
     async fn spawn(&self, program: &Path) -> io::Result<(Child, String)> {
         let mut command = Command::new(program);
         command.arg0("minfs").args(&self.arguments);
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         command.env_remove("MINFS_TOKEN").env_remove("MINFS_TOKEN_FILE");
-        // The buffer of FUSE has 16 MiB, and is mostly unused. From an arena, the allocator would fill it with zeros.
+        // Keep the 16 MiB FUSE buffer out of mimalloc's arenas. It is mostly unused, and in an arena it would be
+        // zero-filled, which commits all of its memory.
         command.env("MIMALLOC_ARENA_MAX_OBJECT_SIZE", "16MiB");
-        // Outside a container it would outlive a killed mounter, and nobody would end it.
+        // Terminate the mount if the mounter dies. Outside a container, it would otherwise keep running forever.
         // SAFETY: this only makes a system call. It allocates no memory and takes no lock.
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
         let mut child = command.spawn()?;
@@ -159,7 +169,8 @@ impl Job {
         }
     }
 
-    /// The driver's program may lie on a file system with `noexec`, or need a newer C library than this container has.
+    /// Starts the mount with the driver's executable, and falls back to the mounter's own. The driver's copy may be on
+    /// a `noexec` file system, or may need a newer C library than this container has.
     async fn spawn_newest(&self) -> io::Result<(Child, String)> {
         if let Some(program) = &self.program {
             match self.spawn(program).await {
@@ -181,7 +192,7 @@ async fn run(mut driver: UnixStream, stopping: watch::Receiver<bool>) -> io::Res
     let running = File::open(job.directory.lock())?;
     running.lock()?;
     let (mut child, line) = job.spawn_newest().await?;
-    // The driver may have ended meanwhile. The next one decides about this mount.
+    // Ignore errors: if the driver has exited in the meantime, its successor decides whether to keep this mount.
     let _ = driver.write_all(line.as_bytes()).await;
     drop(driver);
     while child.try_wait()?.is_none() && job.directory.wanted().exists() && !*stopping.borrow() {
@@ -214,14 +225,14 @@ impl Mounter {
         listener.map(Mounter).map_err(|error| with_path(&socket, &error))
     }
 
-    /// Runs mounts until `stop` completes. Then each stores its buffered writes, and ends.
+    /// Runs mounts until `stop` completes. Then waits until each mount has committed its buffered writes and exited.
     pub(crate) async fn serve(self, mut stop: BoxFuture<'static, ()>) -> io::Result<()> {
         let (mut mounts, stopping) = (JoinSet::new(), watch::Sender::new(false));
         loop {
             tokio::select! {
                 accepted = self.0.accept() => match accepted {
                     Ok((driver, _)) => drop(mounts.spawn(run(driver, stopping.subscribe()))),
-                    // The running mounts must not end because descriptors are short.
+                    // Keep serving. A temporary shortage of file descriptors must not stop the running mounts.
                     Err(error) => {
                         log::error!("cannot accept a connection: {error}");
                         sleep(TICK).await;

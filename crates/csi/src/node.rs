@@ -1,7 +1,8 @@
-//! The node service: answers the calls of a kubelet. [`Volumes`] does the mounting.
+//! The CSI node service, which answers the kubelet's calls. [`Volumes`] does the actual mounting.
 //!
-//! A kubelet repeats each call after its own restart, with what the PersistentVolume says by then. It starts no container of a pod
-//! until these calls succeed. So a call for a target that exists asks neither the cluster nor Kubernetes, and accepts other options.
+//! After a restart, the kubelet repeats its calls with the PersistentVolume's current settings, and starts no container
+//! of a pod until they succeed. So a call for an already mounted target contacts neither the cluster nor the Kubernetes
+//! API, and succeeds even if the mount options have changed.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -26,20 +27,22 @@ use crate::request::{
 };
 use crate::volumes::{Record, Volumes};
 
-/// How long a call waits for the statistics of a mount, and for buffered writes that may be those of another pod.
+/// How long a call waits for a mount's statistics, or for buffered writes that may belong to another pod.
 const WAIT: Duration = Duration::from_secs(8);
 
-/// How long a call waits for the buffered writes of its own pod. A kubelet gives it two minutes, and then repeats it.
+/// How long unpublishing waits for the pod's own buffered writes. The kubelet allows two minutes for the call, and then
+/// retries it.
 const WAIT_FOR_WRITES: Duration = Duration::from_secs(100);
 
-/// The most threads that wait for `statfs`, which has no time limit.
+/// The maximum number of threads that may be blocked in `statfs`, which has no timeout.
 const MAX_STATFS: usize = 64;
 
 pub(crate) struct Node {
     id: String,
     root: CleanPath,
     volumes: Arc<Volumes>,
-    /// The syncs that run, by their targets. A repeated call waits for the same one, because a mount reports a loss only once.
+    /// The running syncs, keyed by target path. A retried call must wait for the same sync, because a mount reports
+    /// lost writes only once.
     syncs: Mutex<HashMap<PathBuf, Shared<BoxFuture<'static, Result<()>>>>>,
     statfs: Arc<Semaphore>,
 }
@@ -106,7 +109,8 @@ impl Node {
         Ok(true)
     }
 
-    /// Waits at most `limit` for a sync of `target`. `None`: it goes on.
+    /// Waits up to `limit` for a sync of `target`. Returns `None` on timeout, while the sync continues in the
+    /// background.
     async fn sync_within(&self, target: &Path, limit: Duration) -> Option<Result<()>> {
         let syncs = || self.syncs.lock().unwrap_or_else(PoisonError::into_inner);
         let begin = || {
@@ -122,7 +126,7 @@ impl Node {
 #[tonic::async_trait]
 impl node_server::Node for Node {
     async fn node_get_capabilities(&self, _: Request<Empty>) -> Answer<Capabilities> {
-        // STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS
+        // These numbers stand for the CSI capabilities STAGE_UNSTAGE_VOLUME and GET_VOLUME_STATS.
         Ok(Response::new(capabilities(&[1, 2])))
     }
 
@@ -130,13 +134,15 @@ impl node_server::Node for Node {
         Ok(Response::new(Id { id: self.id.clone() }))
     }
 
-    /// It mounts nothing: the options of a mount are those that its first pod asks for.
+    /// Only validates the request. The volume is mounted when it is first published, with the options that apply to
+    /// that pod.
     async fn node_stage_volume(&self, request: Request<StageRequest>) -> Answer<Empty> {
         let request = request.get_ref();
         required("staging_target_path", &request.staging_target_path)?;
         let id = required("volume_id", &request.volume_id)?;
         if self.volumes.find(|it| it.id == id).is_none() {
-            // Wrong options are reported for each pod, where a correction can take effect.
+            // Do not validate the mount options here. They are checked when the volume is published to a pod, where a
+            // correction can still take effect.
             options_of(with_options(request.volume_capability.as_ref(), Vec::new()).as_ref())?;
             path_of(&self.root, id, Some(&request.volume_context))?;
         }
@@ -190,17 +196,18 @@ impl node_server::Node for Node {
         let (id, target) = (required("volume_id", volume_id)?, absolute("target_path", path)?);
         let record = self.volumes.find(|it| it.targets.contains_key(&target));
         if record.as_ref().is_some_and(|it| it.id != id) {
-            // It is the target of another volume.
+            // The target belongs to another volume, so there is nothing to unpublish.
             return Ok(Response::new(Empty {}));
         }
         let mounts = Mounts::read().map_err(failed)?;
-        // The sync of a read-only target would take the report of a loss from the pod that has written.
+        // Do not sync a read-only target. That would consume the report of lost writes, which the writing pod must get.
         let is_writable = mounts
             .top(&target)
             .is_some_and(|top| top.is_volume() && !top.is_read_only());
         let synced = match (is_writable, record.is_some_and(|it| it.has_several_writers)) {
             (false, _) => None,
-            // This pod may have written nothing, so it must be able to end. The mount stays until it has stored everything.
+            // The pending writes may belong to another pod, so let this pod terminate after a short wait. The mount
+            // keeps running until everything is stored.
             (true, true) => self.sync_within(&target, WAIT).await,
             (true, false) => Some(self.sync_within(&target, WAIT_FOR_WRITES).await.ok_or_else(|| {
                 Status::unavailable(format!("the mount of {id} has not confirmed that its writes are stored: it waits for the cluster, or hangs"))
@@ -211,7 +218,8 @@ impl node_server::Node for Node {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .remove(&target);
-        // Kubernetes shows a loss, and repeats the call.
+        // Return an error if writes were lost, so that Kubernetes shows it. The target is already unmounted, so the
+        // retry succeeds.
         synced.unwrap_or(Ok(())).map(|()| Response::new(Empty {}))
     }
 
@@ -233,7 +241,8 @@ impl node_server::Node for Node {
         let Ok(Ok(Ok(space))) = space else {
             return Err(away());
         };
-        // What is free may be less than the rest of the quota.
+        // Ask the cluster for the usage. It cannot be computed as total minus free, because the free space may be less
+        // than the unused quota.
         let used = self
             .volumes
             .client
@@ -260,7 +269,7 @@ impl node_server::Node for Node {
     }
 }
 
-/// The capability with other mount options.
+/// Returns a copy of `capability` with its mount options replaced by `options`.
 fn with_options(capability: Option<&VolumeCapability>, options: Vec<String>) -> Option<VolumeCapability> {
     let mut capability = capability?.clone();
     if let Some(mount) = &mut capability.mount {

@@ -1,6 +1,7 @@
-//! Ids, capabilities and errors, as both services read and write them.
+//! Parses ids and capabilities, and converts errors, for both the controller service and the node service.
 //!
-//! The id of a volume that the controller has made is its name below the root. That of a static volume is its path.
+//! The id of a dynamically provisioned volume is its directory name below the volume root. The id of a static volume is
+//! its absolute path.
 
 use std::collections::HashMap;
 
@@ -14,14 +15,15 @@ use crate::proto::{Capabilities, Capability, Number, VolumeCapability};
 pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
 pub(crate) type Answer<T> = Result<Response<T>>;
 
-/// The options of a mount that a storage class may set. The others would lead to other servers, or to files of the node.
+/// The mount options that a storage class may set. Other options are forbidden, because they could point the mount at
+/// other servers or at files on the node.
 const MOUNT_OPTIONS: &str = "async cache_size= defaults dev dirsync exec no_read_leases no_write_leases noatime nodev \
                              nodiratime noexec nosuid relatime ro rw suid sync";
 
-/// `SINGLE_NODE_READER_ONLY` and `MULTI_NODE_READER_ONLY`.
+/// The numbers of the CSI access modes `SINGLE_NODE_READER_ONLY` and `MULTI_NODE_READER_ONLY`.
 const READER_ONLY: [i32; 2] = [2, 3];
 
-/// The one map from errors of the cluster to statuses.
+/// Converts a cluster error into a gRPC status.
 pub(crate) fn status(error: Error) -> Status {
     let code = match (&error, error.reason()) {
         (_, Some(Reason::QuotaExceeded | Reason::NoSpace | Reason::LimitReached)) => Code::ResourceExhausted,
@@ -33,7 +35,8 @@ pub(crate) fn status(error: Error) -> Status {
         // With this code, Kubernetes repeats the call until it knows the outcome.
         (Error::Unavailable(_) | Error::OutcomeUnknown(_) | Error::Server { .. }, _) => Code::Unavailable,
     };
-    // It becomes an event of a claim or a pod, whose reader may not know the addresses in it.
+    // Name MinFS in the message. It appears in the events of a claim or pod, whose reader may not recognize the server
+    // addresses.
     match error {
         Error::Unavailable(_) => Status::new(
             code,
@@ -47,7 +50,7 @@ pub(crate) fn failed(error: std::io::Error) -> Status {
     Status::internal(error.to_string())
 }
 
-/// A change that has happened already is no error.
+/// Turns a "not found" error into `None`, so that repeating a deletion succeeds.
 pub(crate) fn unless_missing<T>(result: minfs_client::Result<T>) -> Result<Option<T>> {
     match result {
         Err(Error::NotFound(_)) => Ok(None),
@@ -80,12 +83,13 @@ pub(crate) fn hash(bytes: &[u8]) -> String {
     minfs_security::hex(&digest(&SHA256, bytes).as_ref()[..16])
 }
 
-/// Whether it can be an id that the controller has given. Its own directories begin with a dot.
+/// Returns whether `id` has the form of an id that the controller assigns. This excludes the controller's internal
+/// directories, whose names begin with a dot.
 pub(crate) fn is_own(id: &str) -> bool {
     id.len() <= 128 && minfs_client::proto::object_keys::is_bucket_name(id)
 }
 
-/// The id of the volume or the snapshot with this name, which can be any text.
+/// Returns the id for a volume or snapshot name. A name that is not usable as an id is hashed.
 pub(crate) fn id_of(name: &str) -> String {
     match is_own(name) {
         true => name.to_owned(),
@@ -93,7 +97,8 @@ pub(crate) fn id_of(name: &str) -> String {
     }
 }
 
-/// The path of a volume. The attribute `path` lets several static volumes have the same one.
+/// Returns the cluster path of a volume. The volume attribute `path` overrides the id, so that several static volumes
+/// can use the same directory.
 pub(crate) fn path_of(
     root: &CleanPath,
     id: &str,
@@ -105,7 +110,8 @@ pub(crate) fn path_of(
         .and_then(|context| context.get("path"))
         .map_or(id, String::as_str)
     {
-        // The controller gets only the id, and would copy that path.
+        // Reject an id and an attribute with different paths. Snapshots and clones receive only the id, so they would
+        // copy the wrong directory.
         path if id.starts_with('/') && path != id => Err(Status::invalid_argument(format!(
             "the volume {id} names another path, {path}"
         ))),
@@ -119,7 +125,8 @@ pub(crate) fn path_of(
     }
 }
 
-/// The directory of a volume. A pod may have put a link on the way to a static one, and that is not followed.
+/// Looks up a volume's directory without following symbolic links, which a pod could have placed in the path of a
+/// static volume.
 pub(crate) async fn directory(client: &Client, path: &CleanPath) -> Result<Node> {
     client.directory_below("/", path.as_str()).await.map_err(status)
 }
@@ -139,7 +146,7 @@ pub(crate) fn check_parameters(parameters: &HashMap<String, String>, known: &[&s
     }
 }
 
-/// The options of the mount that a capability asks for.
+/// Validates a volume capability, and returns its mount options.
 pub(crate) fn options_of(capability: Option<&VolumeCapability>) -> Result<Vec<String>> {
     let refused = |why: &str| Err(Status::invalid_argument(why));
     let Some(VolumeCapability {
@@ -170,7 +177,7 @@ pub(crate) fn options_of(capability: Option<&VolumeCapability>) -> Result<Vec<St
             .map(str::to_owned),
     );
     for option in &options {
-        // The value may be a secret.
+        // Use only the option's name in error messages, because its value may be a secret.
         let name = option
             .split_inclusive('=')
             .next()

@@ -1,6 +1,8 @@
-//! The snapshots of volumes. Each is a snapshot of the cluster, and an empty file in `ROOT/.snapshots` that names its volume.
+//! Implements volume snapshots. Each consists of a snapshot of the whole cluster, and an empty marker file in
+//! `ROOT/.snapshots` whose attributes name the volume.
 //!
-//! Invariant: both appear in one step. A snapshot without that file is somebody else's, and is never deleted.
+//! Invariant: the snapshot and its marker are created atomically. A cluster snapshot without a marker was not created
+//! by this driver, and the driver never deletes it.
 
 use std::collections::HashMap;
 
@@ -12,11 +14,11 @@ use tonic::Status;
 use crate::proto::{ListSnapshotsRequest, ListSnapshotsResponse, Snapshot, SnapshotEntry};
 use crate::request::{Result, directory, is_own, path_of, status, unless_missing};
 
-/// The extended attributes of the file: the id of the volume, and its bytes.
+/// The extended attributes of a marker file: the source volume's id, and its size in bytes.
 const VOLUME: &str = "csi.volume";
 const BYTES: &str = "csi.bytes";
 
-/// The token of a page is this, and the last id before it.
+/// The prefix of a pagination token. It is followed by the last id of the previous page.
 const AFTER: &str = "after:";
 
 pub(crate) struct Snapshots {
@@ -75,7 +77,7 @@ impl Snapshots {
         Ok(found.map(|(record, at)| (snapshot(&record, at), at)))
     }
 
-    /// Where and when its content is.
+    /// Returns the path and the moment at which the content of the snapshot `id` can be read.
     pub(crate) async fn content_of(&self, id: &str) -> Result<(CleanPath, Moment)> {
         let missing = || Status::not_found(format!("there is no snapshot {id:?}"));
         let (snapshot, at) = self.find(id).await?.ok_or_else(missing)?;
@@ -85,7 +87,7 @@ impl Snapshots {
     pub(crate) async fn create(&self, id: &str, volume: &str) -> Result<Snapshot> {
         if self.find(id).await?.is_none() {
             if self.record(id).await?.is_some() && self.moment_of(id).await?.is_none() {
-                // Somebody has deleted the snapshot of the cluster.
+                // The marker file exists, but its cluster snapshot was deleted. Remove the marker and start again.
                 unless_missing(self.client.delete(&self.records.child_text(id), false).await)?;
             }
             let source = directory(&self.client, &path_of(&self.root, volume, None)?).await?;

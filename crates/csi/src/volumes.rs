@@ -1,11 +1,13 @@
-//! The volumes that a node has mounted: which mounts run, and at which targets pods see them.
+//! Tracks the volumes on a node: which mounts are running, and at which target directories pods see them.
 //!
-//! The pods of a node share one mount of a volume, so that they share its page cache. A pod that asks for other options gets a second
-//! mount. The [mounter](crate::mounter) runs the mounts, and [`kernel`] binds them to the targets.
+//! All pods on a node share one mount of a volume, and therefore its page cache. A pod that needs different mount
+//! options gets a separate mount. The [mounter](crate::mounter) runs the mounts, and [`kernel`] binds them to the
+//! targets.
 //!
 //! Invariants:
-//! - A target is in its record before it is mounted, so that the next driver finds it.
-//! - Removing a target never waits for a call that waits for the cluster.
+//!
+//! - A target is saved in its mount's record before it is mounted, so that the driver finds it after a restart.
+//! - Removing a target is never blocked by another call that is waiting for the cluster.
 //! - Nothing is deleted recursively.
 
 use std::collections::{BTreeMap, HashMap};
@@ -34,10 +36,10 @@ use crate::request::{self, Result, failed};
 /// How often the mounts and the node's credentials are checked.
 const TICK: Duration = Duration::from_millis(250);
 
-/// The pause after a repair, so that a mount that ends at once is not started all the time.
+/// The pause after restarting a mount, so that a mount that keeps crashing is not restarted in a tight loop.
 const AFTER_REPAIR: Duration = Duration::from_secs(1);
 
-/// What is stored of one mount of a volume. Later releases must read it.
+/// The persistent record of one mount of a volume. Later releases must remain able to read this format.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) id: String,
@@ -46,19 +48,20 @@ pub(crate) struct Record {
     pub(crate) options: Vec<String>,
     /// Each target, and whether it is read-only.
     pub(crate) targets: BTreeMap<PathBuf, bool>,
-    /// `None`: the release 0.5.0 has written it, whose mounts ended with their driver.
+    /// The mount's working directory. It is `None` in records from release 0.5.0, whose mounts exited together with the
+    /// driver.
     #[serde(default)]
     pub(crate) mount: Option<MountDir>,
     /// The inode of the mounted directory.
     #[serde(default)]
     pub(crate) inode: u64,
-    /// Whether it may hold buffered writes of more than one pod.
+    /// Whether the mount may hold buffered writes from more than one pod.
     #[serde(default)]
     pub(crate) has_several_writers: bool,
-    /// Whether this process knows that each target shows the mount.
+    /// Whether this process has verified that the mount is bound at every target.
     #[serde(skip)]
     pub(crate) is_placed: bool,
-    /// The node's token from which this process has made that of the mount.
+    /// The node's token from which the mount's restricted token was last derived.
     #[serde(skip)]
     pub(crate) token: Option<String>,
 }
@@ -75,7 +78,7 @@ impl Record {
             .count()
     }
 
-    /// Stores it in `file`. Without a target, it removes that file.
+    /// Writes this record to `file`, or deletes the file if no targets are left.
     fn save(&self, file: &Path) -> Result<()> {
         if self.targets.is_empty() {
             return unless_gone(file, fs::remove_file(file));
@@ -93,7 +96,7 @@ fn unless_gone(path: &Path, removed: io::Result<()>) -> Result<()> {
     }
 }
 
-/// The records in the `state` directory, by their files.
+/// Loads the records in the `state` directory, keyed by their file paths.
 fn load(state: &Path) -> io::Result<BTreeMap<PathBuf, Record>> {
     let mut records = BTreeMap::new();
     for file in fs::read_dir(state)? {
@@ -101,7 +104,7 @@ fn load(state: &Path) -> io::Result<BTreeMap<PathBuf, Record>> {
         if file.extension().is_some_and(|it| it == "json") {
             match serde_json::from_slice(&fs::read(&file)?) {
                 Ok(record) => drop(records.insert(file, record)),
-                // The other volumes must be served.
+                // Skip a corrupt record, so that the other volumes keep working.
                 Err(why) => log::error!("{}: {why}; replace the pods of its volume", file.display()),
             }
         }
@@ -117,7 +120,7 @@ fn copy_program(state: &Path) -> io::Result<PathBuf> {
     Ok(program)
 }
 
-/// See the [module](self).
+/// Manages the mounts of one node, and their bind mounts into pods.
 pub(crate) struct Volumes {
     pub(crate) client: Client,
     settings: NodeSettings,
@@ -125,12 +128,13 @@ pub(crate) struct Volumes {
     shared: PathBuf,
     program: Option<PathBuf>,
     records: Mutex<BTreeMap<PathBuf, Record>>,
-    /// By the ids of volumes. Whoever starts or binds a mount holds one, so that two pods do not get a mount each.
+    /// One lock per volume id. It is held while a mount is started or bound, so that two pods starting together share
+    /// one mount.
     turns: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 impl Volumes {
-    /// The caller has locked the state directory.
+    /// Loads the saved records, and starts the maintenance task. The caller must hold the lock on the state directory.
     pub(crate) fn start(client: Client, settings: NodeSettings, shared: PathBuf) -> io::Result<Arc<Self>> {
         let copied = settings.mounts.as_ref().map(|_| copy_program(&settings.state));
         let warn = |why: &io::Error| log::warn!("new mounts will have the mounter's version: {why}");
@@ -164,13 +168,15 @@ impl Volumes {
         turn
     }
 
-    /// The mounts cannot see the files of the driver's container.
+    /// Copies the certificates into the shared directory, because the mounts cannot see the files in the driver's
+    /// container.
     fn copy_certificates(&self) -> io::Result<()> {
         let copy = |from: &PathBuf| secret_files::copy(from, &self.shared.join("security")).map(drop);
         self.settings.security.as_ref().map_or(Ok(()), copy)
     }
 
-    /// Gives a mount a token that reaches only its volume, unless it has one from the node's present token.
+    /// Writes a token for the mount that is restricted to its volume. Does nothing if the node's token has not changed
+    /// since the last call.
     fn renew_token(&self, record: &mut Record) -> io::Result<()> {
         let latest = self.client.options().token.as_ref().map(Token::latest);
         if let (Some(text), Some(mount)) = (latest.as_ref().filter(|_| latest != record.token), &record.mount)
@@ -192,7 +198,8 @@ impl Volumes {
         Ok(request::directory(&self.client, &path).await?.inode)
     }
 
-    /// Starts a mount for `record`, and waits until it is ready. It is not retired until the returned claim is dropped.
+    /// Starts a mount for `record`, and waits until it is ready. The returned file keeps the mount from being stopped
+    /// as unused until the file is dropped.
     async fn mount(&self, record: &mut Record) -> Result<(MountDir, File)> {
         let directory = MountDir::create(&self.shared).map_err(failed)?;
         let claim = directory.claim().map_err(failed)?;
@@ -224,10 +231,11 @@ impl Volumes {
         Ok((job.directory, claim))
     }
 
-    /// Shows the volume of `wanted` at a new target.
+    /// Mounts the volume that `wanted` describes at `target`, reusing a running mount if one matches.
     pub(crate) async fn publish(&self, mut wanted: Record, target: &Path, is_read_only: bool) -> Result<()> {
         let _turn = self.turn(&wanted.id).lock_owned().await;
-        // A mount follows its directory. A new pod must not get that one if another has taken its path.
+        // Compare inodes too. A running mount stays with its directory after a rename, but a new pod must get the
+        // directory that is at this path at present.
         wanted.inode = self.inode_of(&wanted).await?;
         let key = |it: &Record| (it.id.clone(), it.path.clone(), it.options.clone(), it.inode);
         let is_same = |it: &(&PathBuf, &Record)| key(it.1) == key(&wanted);
@@ -245,7 +253,7 @@ impl Volumes {
         let (mount, _claim) = self.running_mount(&file, record).await?;
 
         let mut records = self.records();
-        // The target may have had another mount, which has crashed.
+        // Remove the target from other records. It may have belonged to another mount that crashed.
         for (other, record) in records.iter_mut().filter(|(other, _)| **other != file) {
             if record.targets.remove(target).is_some() {
                 record.save(other)?;
@@ -261,14 +269,15 @@ impl Volumes {
         Ok(())
     }
 
-    /// Starts the mount of a record unless it runs, and lists the record under `file`. The caller has the turn of the volume.
+    /// Starts the mount of `record` unless it is running, and saves the record as `file`. The caller must hold the
+    /// volume's lock.
     async fn running_mount(&self, file: &Path, mut record: Record) -> Result<(MountDir, File)> {
         if let Some(mount) = record.running() {
             return Ok((mount.clone(), mount.claim().map_err(failed)?));
         }
         let started = self.mount(&mut record).await?;
         let mut records = self.records();
-        // Pods may have ended meanwhile.
+        // Reload the targets, because pods may have terminated while the mount was starting.
         record.targets = records.remove(file).map(|it| it.targets).unwrap_or_default();
         record.is_placed = record.targets.is_empty();
         record.save(file)?;
@@ -276,7 +285,8 @@ impl Volumes {
         Ok(started)
     }
 
-    /// Unmounts all layers of a target, and removes its empty directory. `is_stored`: the mount has just stored all its writes.
+    /// Unmounts the volume and the guard from `target`, and removes the empty directory. `is_stored` is true if the
+    /// mount has just been synced.
     pub(crate) fn unpublish(&self, target: &Path, is_stored: bool) -> Result<()> {
         let is_ours = |mounts: Mounts| {
             mounts
@@ -297,7 +307,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Renews credentials, repairs the mounts that have ended, and retires those that no pod needs.
+    /// The maintenance loop: renews credentials, restarts crashed mounts, and stops mounts that no pod uses.
     async fn tend(self: Arc<Self>) {
         let mut last_problem = String::new();
         loop {
@@ -343,11 +353,13 @@ impl Volumes {
         drop(turn);
     }
 
-    /// Gives each target of a record a mount that runs. Returns whether one has needed that.
+    /// Ensures that every target of a record is bound to a running mount. Returns whether any target had to be
+    /// repaired.
     async fn repair(&self, file: &Path) -> Result<bool> {
         let mounts = Mounts::read().map_err(failed)?;
         let record = self.records().get_mut(file).map(|record| {
-            // After a restart of the machine nothing is mounted, and the kubelet publishes what it needs.
+            // Forget targets without any mount, as after a reboot. The kubelet publishes again the ones that it still
+            // needs.
             record.targets.retain(|target, _| mounts.top(target).is_some());
             record.clone()
         });
@@ -365,7 +377,8 @@ impl Volumes {
         record
             .targets
             .retain(|target, _| mounts.top(target).map(|it| &it.device) != live.as_ref());
-        // The dead targets name the dead devices. So they are replaced last, in case this process is killed.
+        // Replace the `subPath` mounts first and the targets last. If this process is killed in between, the dead
+        // targets still tell its successor which devices have crashed.
         for target in record.targets.keys() {
             let (root, dead) = (mount.root(), mounts.top(target).map(|it| it.device.clone()));
             let replaced =
@@ -396,7 +409,7 @@ impl Volumes {
         }
         let mounts = Mounts::read()?;
         for mount in unused {
-            // Its record may be lost. Pods keep their mount all the same.
+            // Keep a running mount that is still bound into a pod, even if its record has been lost.
             let is_bound = |root: &kernel::Layer| {
                 mounts
                     .of(&root.device)
@@ -409,7 +422,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Whether `device` is that of a mount that runs.
+    /// Returns whether `device` belongs to a mount whose process is still running.
     pub(crate) fn is_running(&self, mounts: &Mounts, device: &str) -> bool {
         let mut roots = mounts.of(device).filter_map(|it| it.mount_point.parent());
         roots.any(|it| it.starts_with(&self.shared) && MountDir(it.to_owned()).is_running())

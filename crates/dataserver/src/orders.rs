@@ -1,11 +1,14 @@
-//! Carries out the leader's orders in the background: copy a block or a shard from another DataServer, make one, or
-//! delete one.
+//! Executes the leader's orders in the background. An order copies a block or shard from another DataServer, computes
+//! one from the block's other replicas or shards, or deletes one.
 //!
-//! The heartbeat task adds orders ([`Orders::enqueue`]); worker tasks carry them out. The leader repeats an
-//! order until a block report shows the result, so a dropped or failed order is not lost.
+//! The heartbeat task adds orders ([`Orders::enqueue`]), and worker tasks execute them. The leader repeats an order
+//! until a block report shows its result, so it is safe to drop an order or to let it fail.
 //!
-//! Invariants: an order waits or runs once, however often it is repeated; at most one order per block runs,
-//! and the last order for a block wins; at most [`MAX_WAITING`] blocks have orders.
+//! Invariants:
+//!
+//! - A repeated order is not queued a second time while the first is waiting or running.
+//! - At most one order runs for each block, and the newest order for a block wins.
+//! - At most [`MAX_WAITING`] blocks have pending orders.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,23 +34,23 @@ use super::peers::Peers;
 /// The maximum number of blocks with orders. Further orders are dropped.
 const MAX_WAITING: usize = 10_000;
 
-/// The number of workers that delete, and of blocks that each one deletes at once. Small blocks share a flush.
+/// The number of worker tasks that delete blocks.
 const DELETE_WORKERS: usize = 2;
-/// See [`DELETE_WORKERS`].
+/// The maximum number of blocks that a worker deletes in one batch. The small blocks of a batch share one flush.
 const MAX_DELETES: usize = 256;
 
 /// An order for one block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Order {
-    /// From this address, with the ticket for the DataServer there.
+    /// Copy the block from the DataServer at this address, presenting this ticket.
     CopyFrom(String, Bytes),
-    /// From the block's other form.
+    /// Compute this shard or replica from the block's existing replicas or shards.
     Rebuild {
-        /// For a MetaServer that says where that is.
+        /// The ticket with which to ask a MetaServer where the block's data is.
         ticket: Bytes,
-        /// The further shards, which go to other DataServers.
+        /// Additional shards of the same block to compute and send to other DataServers.
         others: Vec<Delivery>,
-        /// It has had its [delay](super::conversion_pace).
+        /// Whether the order has already waited for its [rate limit](super::conversion_pace).
         has_waited: bool,
     },
     Delete,
@@ -68,7 +71,8 @@ impl Order {
     }
 }
 
-/// What is left of an order that has not failed: nothing, or an order that must wait for so long.
+/// The result of an order that did not fail: `None` if it is finished, or a delay and the order to run after that
+/// delay.
 type Postponed = Option<(Duration, Order)>;
 
 /// The orders for one block.
@@ -161,7 +165,7 @@ struct Shared {
     store: BlockStore,
     peers: Peers,
     assembler: Assembler,
-    /// Shared with `CopyBlock`.
+    /// Limits concurrent copies. The `CopyBlock` RPC uses the same permits.
     copies: Arc<Semaphore>,
     stall_timeout: Duration,
     tickets: TicketKeys,
@@ -210,7 +214,7 @@ impl Orders {
         Orders { shared }
     }
 
-    /// Adds `minfs_orders_total`.
+    /// Registers the metric `minfs_orders_total`.
     pub fn register(&self, registry: &mut Registry) {
         let (copied, deleted) = (&self.shared.copied, &self.shared.deleted);
         let counts = [
@@ -227,8 +231,8 @@ impl Orders {
         registry.register("orders", "Orders of the leader that were carried out", counts);
     }
 
-    /// The blocks whose deletes wait or run. Reports leave them out: the leader must not delete another form of a block because
-    /// this one seems to stay.
+    /// Returns the blocks whose deletion is queued or running. Reports must omit them. Otherwise the leader could
+    /// delete a block's shards while trusting a replica that is about to disappear, or the reverse.
     pub fn doomed(&self) -> BTreeSet<u64> {
         let queue = self.shared.queue();
         let is_doomed = |it: &Pending| it.running == Some(Kind::Delete) || it.next == Some(Order::Delete);
@@ -312,7 +316,7 @@ impl Shared {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns false when the queue is full.
+    /// Queues an order and wakes a worker. Returns `false` if the queue is full.
     fn add(&self, block: BlockId, order: Order) -> bool {
         let (kind, is_added) = (order.kind(), self.queue().add(block, order));
         self.wake(kind).notify_one();

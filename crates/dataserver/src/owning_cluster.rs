@@ -1,10 +1,14 @@
-//! The cluster that the blocks belong to, stored in `<data dir>/cluster`.
+//! Records which cluster owns the blocks, in `<data dir>/cluster`.
 //!
-//! The first MetaServer that names its cluster sets it. The heartbeat task checks every answer with it: it
-//! never carries out orders of another cluster, because that cluster would delete all blocks here as orphans.
+//! The id is taken from the first MetaServer that reports one. The heartbeat task checks every response against it, and
+//! never executes the orders of another cluster. That cluster would delete all blocks here, because none of its files
+//! use them.
 //!
-//! Invariant: a DataServer returns to an epoch that it has left only at the operator's word. `<data dir>/former-epochs` lists them. The numbers of the
-//! epochs cannot tell their order, because they come from clocks.
+//! Each recovery or restore of a cluster starts a new *epoch*, which is part of the id. Epoch numbers come from clocks,
+//! so they do not reliably show which epoch is newer. Therefore `<data dir>/former-epochs` lists the epochs that this
+//! DataServer has left.
+//!
+//! Invariant: a DataServer returns to an epoch that it has left only if the operator passes `--return-to`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,13 +19,13 @@ use minfs_proto::cluster_id::{may_be_later_epoch, without_epoch};
 /// The maximum length of a cluster name, in characters. Longer names are truncated.
 const MAX_NAME_CHARS: usize = 256;
 
-/// The file with the epochs that were left.
+/// The name of the file that lists the cluster epochs that this DataServer has left.
 const FORMER_EPOCHS: &str = "former-epochs";
 
-/// Whether a MetaServer belongs to the cluster of the blocks.
+/// Whether a MetaServer belongs to the cluster that owns the blocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ClusterCheck {
-    /// The same cluster, or it named none.
+    /// The MetaServer belongs to the owning cluster, or is too old to report a cluster id.
     Same,
     /// Another cluster. The blocks belong to `own`.
     Other { own: String },
@@ -32,7 +36,7 @@ pub(super) enum ClusterCheck {
 pub(super) struct OwningCluster {
     path: PathBuf,
     cluster: Option<String>,
-    /// The epochs that were left, one cluster id in each line.
+    /// The cluster ids of the epochs that this DataServer has left, one per line.
     former: String,
 }
 
@@ -40,7 +44,7 @@ impl OwningCluster {
     /// Reads the stored cluster name.
     ///
     /// # Errors
-    /// Those of the operating system, with the file name.
+    /// Fails with an I/O error that names the file.
     pub fn open(dir: &Path) -> io::Result<OwningCluster> {
         let path = dir.join("cluster");
         let cluster = Some(read_or_empty(&path)?.trim().to_owned()).filter(|name| !name.is_empty());
@@ -58,15 +62,15 @@ impl OwningCluster {
             .is_none_or(|own| own == named || !self.has_left(named) && may_be_later_epoch(named, own))
     }
 
-    /// Whether this DataServer has followed the epoch `named`, and follows another one now.
+    /// Returns whether this DataServer once belonged to the epoch `named`, and has since switched to another.
     pub fn has_left(&self, named: &str) -> bool {
         self.cluster() != Some(named) && self.former.lines().any(|former| former == named)
     }
 
-    /// Follows an epoch again that this DataServer has left, and never again the present one.
+    /// Switches back to an epoch that this DataServer has left, and records the current epoch as left.
     ///
     /// # Errors
-    /// It has never followed that epoch, or the files cannot be written.
+    /// Fails if this DataServer never belonged to that epoch, or if the files cannot be written.
     pub fn return_to(&mut self, named: &str) -> io::Result<()> {
         if self.cluster() == Some(named) {
             return Ok(());
@@ -94,12 +98,13 @@ impl OwningCluster {
         Ok(())
     }
 
-    /// The cluster; `None` until a MetaServer has named it.
+    /// Returns the id of the owning cluster, or `None` if no MetaServer has reported one yet.
     pub fn cluster(&self) -> Option<&str> {
         self.cluster.as_deref()
     }
 
-    /// Forgets the cluster if `named` is another one that was restored or recovered. One that was formed by mistake has no epoch.
+    /// Forgets the owning cluster if `named` is a different cluster that was restored or recovered. A cluster that was
+    /// newly formed by mistake does not qualify, because its id has no epoch.
     pub fn leave_for(&mut self, named: &str) {
         let other = without_epoch(named);
         self.cluster
@@ -110,7 +115,7 @@ impl OwningCluster {
     /// Old MetaServers send an empty name, which is accepted.
     ///
     /// # Errors
-    /// The name cannot be stored. The cluster stays unknown then.
+    /// Fails if the name cannot be written to disk. The recorded cluster is then unchanged.
     pub fn check(&mut self, named: &str) -> io::Result<ClusterCheck> {
         let named: String = named.trim().chars().take(MAX_NAME_CHARS).collect();
         match &self.cluster {

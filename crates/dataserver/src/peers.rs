@@ -25,7 +25,8 @@ pub(super) type Peer = DataServerServiceClient<Channel>;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval of keep-alive pings, which end the connection to a host that is gone.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
-/// How long a ping may take. It waits behind the blocks on a slow link, and each call notices silence by itself.
+/// The timeout of a keep-alive ping. It is long because a ping queues behind block data on a slow link. Calls do not
+/// depend on it, because they have their own stall timeouts.
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control windows in bytes, per stream and per connection. Many blocks share a connection, and a
 /// stalled stream must not block the others.
@@ -66,9 +67,9 @@ impl OwnAddress {
 pub(super) struct Peers {
     own_address: Arc<OwnAddress>,
     channels: Channels,
-    /// These do not know the service for small blocks.
+    /// The peers that are too old to support the batch service for small blocks.
     pub old: OldServers,
-    /// An address that a client names must be one of these.
+    /// The cluster's DataServers. Clients may ask this server to connect only to these addresses.
     pub members: Members,
     pub hangs: HangDetector,
     pub direct: DirectWrites,
@@ -100,7 +101,7 @@ impl Peers {
     /// The addresses in `replicas` that are not this server, without duplicates, in the same order.
     ///
     /// # Errors
-    /// The first invalid address.
+    /// Fails if any of the addresses is invalid.
     pub fn others(&self, replicas: &[String]) -> Result<Vec<String>, InvalidAddress> {
         let mut others: Vec<String> = Vec::new();
         for addr in replicas {
@@ -120,7 +121,7 @@ impl Peers {
         self.channels.get(addr).map(Peer::new)
     }
 
-    /// The same for its service for small blocks.
+    /// Returns a client for the small-block batch service of the DataServer at `addr`.
     ///
     /// # Errors
     /// `addr` is not a valid address.

@@ -1,17 +1,17 @@
-//! Writes one block to several disks at once: to this server's disk and to other DataServers.
+//! Writes one block to several destinations at once: this server's disk and other DataServers.
 //!
-//! The service feeds a [`Pipeline`] with the data as they arrive. Each destination (a [`Sink`]) has its own
-//! task and a short queue; the queues share the bytes. The slowest destination sets the pace. A destination
-//! without progress, also on its link, for `stall_timeout` is dropped, so that it cannot block the others. One that hangs is
-//! dropped after about a second, if enough others go on (`liveness`).
+//! The service feeds data into a [`Pipeline`] as it arrives. Each destination (a [`Sink`]) has its own task and a short
+//! queue, so the slowest destination sets the pace. A destination is dropped if neither it nor its network link makes
+//! progress for `stall_timeout`. A destination that `liveness` finds hanging is dropped after about a second, if enough
+//! others remain.
 //!
-//! Memory: a sink holds up to [`QUEUE`] bytes in its queue (the same ones for all sinks), plus [`BATCH`]
-//! bytes on the way to the disk, or a whole block that is small enough for a pack, or up to 1 MiB in hyper's buffers on the
-//! way to another server. That is about 1 MiB per destination for a block of any size.
+//! A write needs about 1 MiB of memory per destination, whatever the block's size. The queues share up to [`QUEUE`]
+//! bytes. The local sink also buffers [`BATCH`] bytes, or a whole block if that is small enough for a pack. A remote
+//! sink has up to 1 MiB in hyper's buffers.
 //!
-//! Invariant: a destination considers the block complete only after [`Pipeline::finish`]. If the pipeline is
-//! dropped earlier, the local file is removed, and the calls to other servers are cancelled. They must not
-//! end regularly, because that would mean a complete block.
+//! Invariant: a destination considers the block complete only after [`Pipeline::finish`]. If the pipeline is dropped
+//! earlier, the local file is removed and the calls to other servers are cancelled. Those calls must not end normally,
+//! because the receiver would then store a truncated block.
 
 use std::io;
 use std::sync::Arc;
@@ -63,7 +63,8 @@ pub(super) enum Failure {
     Cancelled,
 }
 
-/// Converts an error of the local disk, and logs it unless the disk is full or known to take nothing.
+/// Converts an error of the local disk into a `Failure`. Logs it, unless the disk is full or is already known to reject
+/// writes.
 pub(super) fn disk_failure(error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Failure::DiskFull(error.to_string()),
@@ -89,7 +90,7 @@ struct Sink {
     /// `None` when the sink accepts no more data.
     feed: Option<mpsc::Sender<Part>>,
     task: AbortOnDrop,
-    /// Why the pipeline has dropped it.
+    /// The reason why the pipeline gave up on this destination, if it did.
     dropped: Option<Failure>,
 }
 
@@ -107,7 +108,7 @@ pub(super) struct Pipeline {
     sinks: Vec<Sink>,
     stall_timeout: Duration,
     liveness: Liveness,
-    /// The most bytes that are fed at once.
+    /// The maximum size of one piece of data passed to `feed`, in bytes.
     piece: usize,
 }
 
@@ -133,7 +134,8 @@ impl Pipeline {
         self.add(addr, |feed| store(writer, feed));
     }
 
-    /// Adds another server. It stores the block and does not forward it. It gets a direct write if that is possible.
+    /// Adds another DataServer as a destination. That server stores the block without forwarding it. The direct write
+    /// protocol is used if possible, and gRPC otherwise.
     pub fn add_replica(
         &mut self,
         addr: &str,
@@ -155,7 +157,8 @@ impl Pipeline {
         });
     }
 
-    /// Adds a destination that has the block already. A write to it that has begun is cancelled.
+    /// Adds a destination that already stores the block, and so counts as successful. Cancels any running write to that
+    /// destination.
     pub fn add_stored(&mut self, addr: &str) {
         self.sinks.retain(|sink| sink.addr != addr);
         self.add(addr, |mut feed| async move {
@@ -191,7 +194,7 @@ impl Pipeline {
         });
     }
 
-    /// Sends data to every destination that still accepts some. Returns whether there is one.
+    /// Sends data to every destination that has not failed. Returns whether any destination is left.
     pub async fn feed(&mut self, data: &Bytes) -> bool {
         self.send(Part::Data(data.clone())).await;
         self.sinks.iter().any(|sink| sink.feed.is_some())
@@ -203,7 +206,7 @@ impl Pipeline {
             match sink.feed.as_ref().map(|feed| feed.try_send(part.clone())) {
                 Some(Ok(())) => took += 1,
                 Some(Err(TrySendError::Full(_))) => full.push(at),
-                // The task has ended and returns the reason.
+                // The sink's task has exited. Its result will report the reason.
                 Some(Err(TrySendError::Closed(_))) | None => sink.feed = None,
             }
         }
@@ -358,8 +361,8 @@ async fn forward(
     }
 }
 
-/// The messages of one call. The stream ends only when the block is complete. Otherwise it stays open, and
-/// `abandon` tells the caller to cancel the call.
+/// Returns the request stream of a forwarding call. The stream ends only when the block is complete. If the write is
+/// aborted, the stream stays open, and `abandon` tells the caller to cancel the call.
 fn body(
     metadata: WriteBlockMetadata,
     feed: mpsc::Receiver<Part>,

@@ -15,9 +15,9 @@ use tokio::time::{Instant, timeout};
 use minfs_etcd::{EtcdError, Link};
 use minfs_security::Tls;
 
-/// The lease time that the contract gives.
+/// The time to live of the etcd lease, as the registration protocol specifies it.
 const TTL: Duration = Duration::from_secs(5);
-/// Timeout of an etcd request. It is shorter than the rest of a lease at its renewal.
+/// The timeout of an etcd request. It is shorter than the time that a lease has left when it is renewed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limit for removing the key at a clean stop.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,7 +25,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// The value of the key.
+/// The JSON value that is stored under this DataServer's etcd key.
 #[derive(Serialize)]
 struct Record<'a> {
     id: &'a str,

@@ -1,6 +1,8 @@
-//! Writes files anew, as the leader orders: those that old clients cannot read, and those of many pieces.
+//! Rewrites (defragments) files on the leader's orders. The leader chooses files that are highly fragmented, or whose
+//! block layout old clients cannot read.
 //!
-//! Invariant: one small and one large file are written at a time, one block of each. So no small file waits for a large one.
+//! Invariant: one small file and one large file are rewritten at a time, each block by block. So a small file never
+//! waits behind a large one.
 
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
@@ -8,16 +10,17 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 
-/// The largest small file, and the largest file, in bytes. The leader orders no larger one, but a file may change meanwhile.
+/// The size limits of the two workers, in bytes. The leader never orders a file larger than `LARGEST`, but a file may
+/// grow after the order.
 const SMALL: u64 = 256 << 20;
 const LARGEST: u64 = 1 << 40;
 
-/// The most files that wait, of each kind. Further orders are dropped: the leader repeats them.
+/// The length of each worker's queue. Further orders are dropped, which is safe because the leader repeats them.
 const MAX_WAITING: usize = 1024;
 
 type Order = (Client, String);
 
-/// Takes the orders.
+/// A handle for queueing rewrite orders.
 pub(super) struct Rewriter {
     orders: mpsc::Sender<Order>,
 }
@@ -34,7 +37,7 @@ impl Rewriter {
         Rewriter { orders }
     }
 
-    /// Writes the file at `path` anew, later; nothing if `path` is empty.
+    /// Queues the file at `path` for rewriting. Does nothing if `path` is empty.
     pub fn write_anew(&self, client: &Client, path: String) {
         if !path.is_empty() {
             drop(self.orders.try_send((client.clone(), path)));
@@ -45,7 +48,7 @@ impl Rewriter {
 /// Carries out the orders for files of up to `most` bytes, and gives the others to `too_large`.
 async fn work(mut orders: mpsc::Receiver<Order>, most: u64, too_large: impl Fn(Order)) {
     while let Some((client, path)) = orders.recv().await {
-        // A DataServer may locate such a file, but has no right to `Stat`.
+        // Get the size by opening the file: a DataServer is allowed to locate its blocks, but not to call `Stat`.
         let files = Files::new(client.clone(), TransferOptions::default());
         match files.open_paged(path.as_str()).await.map(|file| file.node().size) {
             Ok(size) if size > most => too_large((client, path)),

@@ -1,7 +1,8 @@
-//! Reads all blocks regularly at a low rate. This finds silent damage while good replicas still exist.
+//! Reads all blocks regularly at a low rate, to find silent corruption while good replicas still exist.
 //!
-//! `DataServer` starts it. The block reader quarantines damaged blocks. A pass over a large disk takes weeks, so
-//! `<data dir>/scrub` says where it is. That file is not flushed: without it, the pass begins again.
+//! `DataServer` starts this task, and the block reader quarantines any damaged block. A pass over a large disk takes
+//! weeks, so its progress is saved in `<data dir>/scrub`. That file is not flushed: if it is lost, the pass simply
+//! starts again.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -14,27 +15,28 @@ use tokio::time::Instant;
 use super::block_store::{BlockReader, BlockStore, ReadError};
 use super::pipeline::BATCH;
 
-/// The time between two looks at a disk that cannot be read.
+/// How often the scrubber checks whether an unreadable disk has recovered.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 const FILE: &str = "scrub";
 
-/// A block counts for at least so many bytes, because a small one costs a seek, too.
+/// For the rate limit, each block counts as at least this many bytes, because even a small block costs a seek.
 const MIN_BLOCK_BYTES: usize = 32 << 10;
 
-/// A step reads small blocks until it has so many bytes, or a tenth of those of a second.
+/// The number of bytes that one step reads before it pauses. At low rates, a step reads only a tenth of a second's
+/// worth.
 const STEP_BYTES: usize = 1 << 20;
 
-/// The shortest time between two writes of the file.
+/// The minimum interval between two saves of the scrub's progress.
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Where the scrub is. Times are Unix seconds.
+/// The progress of the scrub. Times are in Unix seconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Position {
-    /// The last block that this pass has read. 0: none.
+    /// The last block that the current pass has verified, or 0 at the start of a pass.
     last: u64,
     began: u64,
-    /// All blocks were read or written since then: the beginning of the last whole pass.
+    /// The start time of the last complete pass. Every block has been verified or written since then.
     checked: u64,
 }
 
@@ -54,16 +56,17 @@ impl Position {
             .map_while(|word| word.parse().ok())
             .collect();
         let [last, began, checked] = numbers.try_into().unwrap_or_else(|_| {
-            // No block is older than the directory's id.
+            // Without saved progress, use the time at which the `id` file was written, because no block is older than
+            // that.
             let made = store.dir().join("id").metadata().and_then(|file| file.modified());
             [0, now(), made.map_or_else(|_| now(), seconds)]
         });
-        // A clock may have been ahead.
+        // Clamp times in the future, which a wrong clock may have written.
         let [began, checked] = [began, checked].map(|time| time.min(now()));
         Position { last, began, checked }
     }
 
-    /// For how many seconds a block may not have been checked.
+    /// Returns an upper bound on the time since any block was last verified, in seconds.
     pub fn oldest_unchecked(&self) -> u64 {
         now().saturating_sub(self.checked)
     }
@@ -71,9 +74,9 @@ impl Position {
     async fn save(self, store: &BlockStore) {
         let store = store.clone();
         let write = move || {
-            // A file in a mount point would make it look used.
+            // Do not write into the mount point of an unmounted disk, which would then look like a used data directory.
             if store.failure().is_none() && !store.disk().is_replaced() {
-                // It is overwritten in place, which works on a full disk.
+                // Overwrite the file in place, which works even on a full disk.
                 let file = File::options()
                     .create(true)
                     .truncate(false)
@@ -94,7 +97,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// `rate` is in bytes per second, more than 0.
+    /// Creates a limiter for `rate` bytes per second. The rate must be positive.
     pub fn new(rate: u64) -> Pace {
         Pace { rate: rate.max(1) }
     }
@@ -111,7 +114,7 @@ pub(super) async fn run(store: BlockStore, rate: u64, interval: Duration, positi
     let pace = Pace::new(rate);
     loop {
         let (began, mut saved, mut at) = (Instant::now(), Instant::now(), *position.borrow());
-        // The rest of an interrupted pass is followed by a whole one.
+        // After finishing a pass that a restart interrupted, start the next full pass without a pause.
         let pause = if at.last == 0 { interval } else { Duration::ZERO };
         if at.last == 0 {
             at.began = now();
@@ -157,12 +160,12 @@ pub(super) async fn run(store: BlockStore, rate: u64, interval: Duration, positi
     }
 }
 
-/// A pass between two of its steps.
+/// The state of a scrub pass, carried from one step to the next.
 #[derive(Default)]
 struct Scrub {
     /// The last block that was read to its end.
     last: u64,
-    /// The block behind it, if a part of it was read.
+    /// The block after `last`, with its reader, if it has been read only in part.
     reading: Option<(BlockId, BlockReader)>,
     is_done: bool,
     read: u64,
@@ -170,7 +173,7 @@ struct Scrub {
 }
 
 impl Scrub {
-    /// Reads about `most` bytes, and blocks meanwhile. Returns for how many bytes that counts.
+    /// Verifies about `most` bytes, blocking the thread. Returns the number of bytes to count towards the rate limit.
     fn step(&mut self, store: &BlockStore, most: usize) -> usize {
         let mut counted = 0;
         while counted <= most && store.disk().failure().is_none_or(|failure| failure.readable) {

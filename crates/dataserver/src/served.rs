@@ -1,9 +1,11 @@
-//! The last position of the cluster's state that this DataServer has served, stored in `<data dir>/served`.
+//! Remembers the newest position of the cluster's state that this DataServer has seen, in `<data dir>/served`.
 //!
-//! Old directories of the MetaServers have the id of the cluster, and take its newer blocks for unused. So each call to a
-//! MetaServer has the position, and one whose state lacks it does not answer.
+//! MetaServers that are started from outdated copies of their directories have the right cluster id, but would treat
+//! all newer blocks as unused. So every call to a MetaServer carries this position, and a MetaServer whose state does
+//! not include the position rejects the call.
 //!
-//! Invariant: the stored position may be behind, but never ahead. So no heartbeat waits for the disk.
+//! Invariant: the position on disk may lag, but is never ahead. So it can be saved in the background, and no heartbeat
+//! waits for the disk.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -19,7 +21,8 @@ const FILE: &str = "served";
 /// The shortest time between two writes of the file.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Clones share the position. It begins with the cluster's id, and only MetaServers read the rest.
+/// The newest known position of the cluster's state, shared between clones. The text begins with the cluster's id, and
+/// only MetaServers interpret the rest.
 #[derive(Clone)]
 pub(super) struct Served(watch::Sender<String>);
 
@@ -33,8 +36,10 @@ impl Served {
         self.0.subscribe()
     }
 
-    /// Takes the `position` in an answer of `cluster`. Returns false if the answer must not be obeyed: a release that checks no
-    /// position cannot read a state that has named one, so it runs on an old directory.
+    /// Records the `position` from a response of `cluster`. Returns `false` if the response must be ignored.
+    ///
+    /// That is the case if the response has no position although this cluster has sent one before. The sender is then
+    /// an old release, which cannot read the current state, so it must be running on an outdated data directory.
     pub fn advance(&self, cluster: &str, position: &str) -> bool {
         if position.is_empty() {
             return !self.0.borrow().starts_with(&format!("{cluster} "));
@@ -45,14 +50,15 @@ impl Served {
         true
     }
 
-    /// Stores the position when it has changed.
+    /// Saves the position to disk whenever it changes. Never returns.
     pub async fn store(self, store: BlockStore) -> Infallible {
         let mut served = self.subscribe();
         while served.changed().await.is_ok() {
             let text = format!("{}\n", *served.borrow_and_update());
             let (path, disk) = (store.dir().join(FILE), store.disk().clone());
             let stored = tokio::task::spawn_blocking(move || {
-                // A file in a mount point would make it look used.
+                // Do not write into the mount point of an unmounted disk, which would then look like a used data
+                // directory.
                 let works = disk.failure().is_none() && !disk.is_replaced();
                 works && durable::replace_file(&path, text.as_bytes()).is_ok()
             });

@@ -34,12 +34,13 @@ use super::pipeline::{Failure, Outcome, Pipeline, disk_failure};
 use super::shares::{Party, Share, Shares};
 use super::upload::{Body, Upload};
 
-/// The memory for all connections and calls, in bytes. With many concurrent writes it is [`MEMORY_PER_WRITE`] for each.
+/// The memory budget for all connections and calls, in bytes. It is raised if necessary to give each allowed concurrent
+/// write [`MEMORY_PER_WRITE`].
 const MEMORY: usize = 768 << 20;
 const MEMORY_PER_WRITE: usize = 3 << 20;
-/// What the data of one block may take on their way to the disk, or from there to a slow client, in bytes.
+/// The buffer memory that is reserved for writing one block to disk, or for sending it to a slow client, in bytes.
 pub(super) const BLOCK_BUFFERS: usize = 1280 << 10;
-/// The same on their way to one other DataServer.
+/// The buffer memory that is reserved for forwarding one block to one other DataServer, in bytes.
 const REPLICA_BUFFERS: usize = 512 << 10;
 /// The maximum number of concurrent reads. Further ones are refused.
 const MAX_READS: usize = 1024;
@@ -62,7 +63,7 @@ pub(super) struct Service {
     pub(super) writes: Shares,
     pub(super) reads: Shares,
     deletes: Arc<Semaphore>,
-    /// Shared with the leader's orders.
+    /// Limits concurrent copies. The leader's copy orders use the same permits.
     copies: Arc<Semaphore>,
     pub(super) stall_timeout: Duration,
     pub(super) guard: Guard,
@@ -100,7 +101,8 @@ impl Service {
         }
     }
 
-    /// The same for the port of old clients: `peers` are the others' ports for these.
+    /// Returns a copy of this service for the port of old clients. `peers` connects to the corresponding ports of the
+    /// other DataServers.
     pub fn for_old_clients(&self, peers: Peers) -> Service {
         Service {
             liveness: Liveness::new(self.store.disk().clone(), &peers),
@@ -115,7 +117,7 @@ impl Service {
 
     /// The DataServers among `replicas` that are not this one.
     pub(super) fn others(&self, block: BlockId, replicas: &[String]) -> Result<Vec<String>, Status> {
-        // The list may have this server, too.
+        // Allow one extra entry, because the list may include this server.
         if replicas.len() > MAX_REPLICAS + 1 {
             return Err(too_many_replicas(block, replicas.len()));
         }
@@ -128,15 +130,18 @@ impl Service {
         }
     }
 
-    /// Whether a reader of this block may need the assembler. Who holds a shard, or has held a replica, serves a coded block.
+    /// Returns whether reading `block` may require assembling it from extents or shards. Clients can request an
+    /// erasure-coded block from any server that stores one of its shards or once stored a replica.
     pub(super) fn may_assemble(&self, block: BlockId) -> bool {
-        // The leader may not have answered yet.
+        // Until the leader has answered, `may_be_coded` knows nothing. So also check whether this disk stores any
+        // shards.
         let has_shards = || block.0 < ID_LIMIT && self.store.next_after(BlockId(ID_LIMIT)).is_some();
         block.is_patched()
             || !self.store.has(block) && (self.guard.states.may_be_coded(block) || has_shards())
     }
 
-    /// The block, if it is patched or coded. `None`: the store has it, or says why not.
+    /// Locates the parts of a patched or erasure-coded block. Returns `None` for any other block, which the caller then
+    /// reads from the local store.
     pub(super) async fn assembled(&self, block: BlockId, ticket: Bytes) -> Result<Option<Assembled>, Status> {
         if !self.may_assemble(block) {
             return Ok(None);
@@ -148,7 +153,8 @@ impl Service {
         }
     }
 
-    /// Checks a write, and passes its data to the local disk and to the other replicas. `place` is its share of the writes.
+    /// Checks a write, and passes its data to the local disk and to the other replicas. `place` is the write's slot in
+    /// the limit of concurrent writes.
     pub(super) async fn write<B: Body>(
         &self,
         caller: Option<&Caller>,
@@ -214,7 +220,8 @@ impl Service {
         let may_store = !once.is_stored() || once.may_replace();
         let is_rarely_read = match block.shard() {
             Some(shard) => shard.index >= shard.scheme.data(),
-            // It was forwarded. Readers ask the DataServer first that the writer asked first.
+            // An empty list means that another DataServer forwarded this block. Readers try that server first, so this
+            // replica is rarely read.
             None => metadata.replica_locations.is_empty(),
         };
         match may_store.then(|| accepted.and_then(|()| self.store.write(block, expected))) {
@@ -412,8 +419,8 @@ impl DeclarationCheck {
     fn finish(&self) -> Result<(), Status> {
         match (self.declared_length, self.declared_crc) {
             (Some(declared), _) if self.length != declared => Err(self.wrong_length(declared, "")),
-            // A client that fails before it sends data looks like this. No client writes an empty block
-            // without declaring it.
+            // Reject an undeclared empty block. It comes from a client that failed before sending any data, because a
+            // client that intends an empty block declares its length.
             (None, _) if self.length == 0 => Err(Status::invalid_argument(format!(
                 "block {} has no data",
                 self.block
@@ -487,12 +494,13 @@ pub(super) fn write_response(block: BlockId, outcomes: Vec<Outcome>) -> Result<W
     })
 }
 
-/// A busy DataServer answers with the same code, so the status names its cause.
+/// Builds the status for a full disk. An overloaded DataServer uses the same gRPC code, so the status also carries the
+/// cause.
 fn disk_full(message: String) -> Status {
     Cause::DiskFull.mark(Status::resource_exhausted(message))
 }
 
-/// Who sends a request, and its message.
+/// Splits a request into its caller and its message.
 pub(super) fn split<T>(mut request: Request<T>) -> (Option<Caller>, T) {
     (request.extensions_mut().remove(), request.into_inner())
 }

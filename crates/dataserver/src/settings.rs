@@ -62,7 +62,7 @@ pub struct Arguments {
     /// Time between two heartbeats to the leader, such as 500ms or 5s
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
     pub heartbeat_interval: Duration,
-    /// How it uses its disk.
+    /// The options for scrubbing, reserved space and concurrency.
     #[command(flatten)]
     pub tuning: Tuning,
     /// The encryption of connections.
@@ -71,17 +71,19 @@ pub struct Arguments {
     /// The encryption of the data directory.
     #[command(flatten)]
     pub encryption: at_rest::Arguments,
-    /// Networks of old clients, such as 10.1.0.0/16: they have no TLS and use a port of their own, 2,000 above
-    /// --port. The other DataServers must be in these networks, too
+    /// Networks from which old clients may connect without TLS, such as 10.1.0.0/16; they use a separate port, 2,000
+    /// above --port. The other DataServers must be in these networks, too
     #[arg(long, value_name = "NETWORK[,…]", value_delimiter = ',', value_parser = parse_network)]
     pub legacy_networks: Vec<IpNet>,
     /// HTTP port for /metrics, /live and /ready; 0 turns it off [default: 3,000 above --port]
     #[arg(long, value_name = "PORT")]
     pub monitoring_port: Option<u16>,
-    /// Follow this restored or recovered cluster again, after the DataServer has followed another restore by mistake; its log names the id
+    /// Rejoin this cluster after the DataServer has switched to another restored cluster by mistake; the DataServer's
+    /// log shows the id to use
     #[arg(long, value_name = "CLUSTER")]
     pub return_to: Option<String>,
-    /// Only make a file of each small block, so that release 0.2.0 or older can use the data directory, and end
+    /// Convert all packed small blocks into separate files and exit, so that release 0.2.0 or older can use the data
+    /// directory
     #[arg(long)]
     pub unpack: bool,
     /// Log level (error, warn, info, debug, trace), or directives as in RUST_LOG
@@ -90,7 +92,7 @@ pub struct Arguments {
     /// File that receives the log in addition to stderr; it is appended to
     #[arg(long, value_name = "FILE")]
     pub log_file: Option<PathBuf>,
-    /// Audit log: this file gets a line for each refused connection and ticket; it is rotated
+    /// File for the audit log, which records each rejected connection and ticket; the file is rotated
     #[arg(long, value_name = "FILE")]
     pub record: Option<PathBuf>,
 }
@@ -98,31 +100,31 @@ pub struct Arguments {
 /// The validated settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The id. `None`: the one in the data directory, or a generated one at the first start.
+    /// The DataServer's id. If `None`, the id is read from the data directory, or generated at the first start.
     pub id: Option<String>,
-    /// The failure domain, for example a rack. Empty: none.
+    /// The failure domain, for example a rack, or an empty string for none.
     pub zone: String,
     /// The listen address. Port 0 chooses a free port.
     pub listen: SocketAddr,
-    /// The advertised address, `host:port`. `None`: the listen address.
+    /// The advertised address, as `host:port`. If `None`, the listen address is advertised.
     pub advertise: Option<String>,
     /// The data directory.
     pub data_dir: PathBuf,
-    /// The id of a cluster that the data directory has left, and follows again from this start on.
+    /// The id of a cluster epoch that the data directory has left and should rejoin (`--return-to`).
     pub return_to: Option<String>,
-    /// How it is encrypted.
+    /// The encryption at rest of the data directory.
     pub at_rest: AtRest,
-    /// The addresses of the MetaServers. Empty: those in etcd.
+    /// The addresses of the MetaServers. If the list is empty, they are discovered through etcd.
     pub metaservers: Vec<String>,
-    /// The addresses of etcd. Empty: no etcd.
+    /// The addresses of etcd. If the list is empty, etcd is not used.
     pub etcd: Vec<String>,
     /// The prefix of the key in etcd, with the slash at its end.
     pub etcd_prefix: String,
     /// How connections are secured.
     pub security: security::Settings,
-    /// The networks of old clients. Empty: there is no port for them.
+    /// The networks from which old clients may connect. If the list is empty, no port is opened for old clients.
     pub legacy_networks: Vec<IpNet>,
-    /// The file for refused connections and tickets.
+    /// The path of the audit log, which records rejected connections and tickets.
     pub record: Option<PathBuf>,
     /// The time between two heartbeats.
     pub heartbeat_interval: Duration,
@@ -132,7 +134,7 @@ pub struct Settings {
     pub scrub_rate: u64,
     /// The minimum time between the starts of two scrubber passes.
     pub scrub_interval: Duration,
-    /// The disk space to keep free, in bytes. `None`: the default of [`super::block_store::space`].
+    /// The disk space to keep free, in bytes, or `None` for the default of [`super::block_store::space`].
     pub reserved_space: Option<u64>,
     /// The maximum number of concurrent copies from other DataServers.
     pub max_copies: usize,
@@ -176,7 +178,7 @@ impl Settings {
         }
     }
 
-    /// The same with these options.
+    /// Returns these settings with the values from `tuning` applied.
     pub fn tuned(self, tuning: Tuning) -> Settings {
         Settings {
             rescan_interval: tuning.rescan_interval,
@@ -199,7 +201,7 @@ pub struct UsageError {
 }
 
 impl Arguments {
-    /// Warnings for the log about a command line that is valid.
+    /// Returns warnings to log about arguments that are valid but probably not what the user meant.
     pub fn warnings(matches: &ArgMatches) -> Vec<String> {
         let durations = matches
             .ids()
@@ -215,7 +217,7 @@ impl Arguments {
     /// Validates the arguments. Also returns the logging settings.
     ///
     /// # Errors
-    /// The first invalid argument.
+    /// Fails with a description of the first invalid argument.
     pub fn settings(self) -> Result<(Settings, Logging), UsageError> {
         let wrong = |argument| move |what: String| UsageError { argument, what };
         let list = |argument, text: Option<&str>, port| match text {
@@ -293,7 +295,7 @@ fn advertised(text: &str, port: Option<u16>) -> Result<String, String> {
 
 /// Parses `--listen`: the IP address, and the port if it has one.
 fn listened(text: &str) -> Result<(IpAddr, Option<u16>), String> {
-    // An IPv6 address whose end looks like a port has none here.
+    // Try a bare IP address first, so that the last group of an IPv6 address is not mistaken for a port.
     if let Ok(ip) = text.parse() {
         return Ok((ip, None));
     }

@@ -1,7 +1,9 @@
-//! Divides something of which a DataServer has a fixed amount between its clients: memory, and the places for reads and writes.
+//! Divides a DataServer's limited resources fairly between its clients: memory, and slots for concurrent reads and
+//! writes.
 //!
-//! Invariants: no more than the total is taken. In a secured cluster a party takes at most half of what the others leave, and all
-//! parties without a certificate take at most three quarters together: one host can have many addresses.
+//! Invariants: the total is never exceeded. In a secured cluster, one client (a *party*) can use at most half of what
+//! the other clients leave free. All unauthenticated parties together can use at most three quarters of the total,
+//! because one host can have many addresses.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -13,18 +15,19 @@ use minfs_security::accounts::Account;
 use minfs_security::tickets::fingerprint;
 use tonic::Status;
 
-/// Whose share something counts against.
+/// The client to which resource usage is attributed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Party {
-    /// The fingerprint of the name in a certificate or a ticket. 0: the owner of `minfs server`.
+    /// An authenticated client, identified by the fingerprint of the name in its certificate or ticket. The owner of
+    /// `minfs server` is 0.
     Named(u64),
-    /// Somebody who has not proven a name.
+    /// An unauthenticated client, identified by its IP address.
     Anonymous(Option<IpAddr>),
 }
 
 impl Party {
     pub fn of(caller: Option<&Caller>) -> Party {
-        // All old clients have the same user.
+        // All old clients share one user, so tell them apart by address instead.
         let proven = caller.filter(|caller| !caller.is_old);
         match proven.and_then(|caller| caller.identity.as_ref()) {
             Some(identity) => Party::Named(fingerprint(&identity.name)),
@@ -34,16 +37,16 @@ impl Party {
     }
 }
 
-/// One such amount. Clones share it.
+/// The pool of one limited resource. Clones refer to the same pool.
 #[derive(Debug, Clone)]
 pub(super) struct Shares(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     total: usize,
-    /// An open cluster has no users to protect from each other.
+    /// Whether per-client limits apply. An unsecured cluster has no users to protect from each other.
     is_secured: bool,
-    /// What a refusal says.
+    /// The error message for when the resource is exhausted.
     refusal: &'static str,
     taken: Mutex<Taken>,
 }
@@ -69,10 +72,10 @@ impl Shares {
         self.0.total
     }
 
-    /// Takes `amount` until the result is dropped.
+    /// Reserves `amount` for `party` until the returned guard is dropped.
     ///
     /// # Errors
-    /// `RESOURCE_EXHAUSTED`.
+    /// Fails with `RESOURCE_EXHAUSTED` if the total or the party's limit would be exceeded.
     pub fn take(&self, party: Party, amount: usize) -> Result<Share, Status> {
         let share = Share {
             shares: self.clone(),
@@ -83,12 +86,12 @@ impl Shares {
     }
 
     fn taken(&self) -> MutexGuard<'_, Taken> {
-        // Nothing panics while it is held.
+        // Poisoning can be ignored, because no code panics while it holds this mutex.
         self.0.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What one call or connection has taken.
+/// The amount that one call or connection has reserved. Dropping this guard releases it.
 #[derive(Debug)]
 pub(super) struct Share {
     shares: Shares,
@@ -97,10 +100,10 @@ pub(super) struct Share {
 }
 
 impl Share {
-    /// Takes `more`.
+    /// Increases this reservation by `more`.
     ///
     /// # Errors
-    /// `RESOURCE_EXHAUSTED`.
+    /// Fails with `RESOURCE_EXHAUSTED` if the total or the party's limit would be exceeded.
     pub fn grow(&self, more: usize) -> Result<(), Status> {
         let Inner {
             total,
@@ -128,10 +131,10 @@ impl Share {
         Ok(())
     }
 
-    /// Lets the same amount count against another party.
+    /// Transfers this reservation to another party.
     ///
     /// # Errors
-    /// `RESOURCE_EXHAUSTED`.
+    /// Fails with `RESOURCE_EXHAUSTED` if the new party cannot reserve that much.
     pub fn pass_to(self, party: Party) -> Result<Share, Status> {
         if party == self.party {
             return Ok(self);

@@ -1,10 +1,10 @@
-//! The gRPC service `Blocks`: several small blocks in one call.
+//! The gRPC service `Blocks`, which reads or writes several small blocks in one call.
 //!
-//! Each block has a result of its own. A write has the same guarantees as `WriteBlock` in `service`: data that differ from
-//! their checksum are stored nowhere, and a block is acknowledged when it is flushed. All blocks for another DataServer go
-//! there in one call.
+//! Each block gets its own result. A write gives the same guarantees as `WriteBlock` in `service`: data that does not
+//! match its checksum is never stored, and a block is acknowledged only after it is flushed. All blocks for one other
+//! DataServer are forwarded in a single call.
 //!
-//! Memory: a call counts as one write or read, and has [`MAX_BYTES`] of blocks at most.
+//! For the concurrency limits, a call counts as one write or read. It carries at most [`MAX_BYTES`] of block data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,20 +36,20 @@ use super::service::{
 };
 use super::shares::Party;
 
-/// The memory for a call to another DataServer without its data, in bytes.
+/// The memory that is reserved for a forwarding call in addition to its data, in bytes.
 const FORWARDED_CALL: usize = 32 << 10;
 
-/// The service. It shares the disk and the limits of the other one.
+/// Implements the service `Blocks`. It shares the store and the resource limits of the main `Service`.
 pub(super) struct SmallBlocks(pub Arc<Service>);
 
-/// A sound block of a call.
+/// A block of a write call that has passed all checks.
 struct Accepted<'w> {
     once: WriteOnce<'w>,
     id: BlockId,
     data: Bytes,
     crc32c: u32,
     ticket: Bytes,
-    /// The addresses of the other DataServers that shall have it.
+    /// The addresses of the other DataServers to which the block must be forwarded.
     others: Vec<String>,
     outcomes: Vec<Outcome>,
 }
@@ -163,7 +163,7 @@ impl Blocks for SmallBlocks {
 }
 
 impl SmallBlocks {
-    /// Reads a whole patched block.
+    /// Assembles a whole patched or erasure-coded block.
     async fn assemble(&self, id: BlockId, ticket: Bytes, room: &mut Room) -> Result<Bytes, Status> {
         room.check(id)?;
         let missing = || read_status(&ReadError::Missing(id));
@@ -213,7 +213,8 @@ impl SmallBlocks {
         }
     }
 
-    /// Stores blocks here and on the others at the same time. Adds the outcome at each place.
+    /// Stores the blocks locally and forwards them to the other DataServers concurrently. Appends each destination's
+    /// result to the block's `outcomes`.
     async fn store_and_forward(
         &self,
         mut blocks: Vec<&mut Accepted<'_>>,
@@ -253,7 +254,7 @@ impl SmallBlocks {
         }
         let count = blocks.len();
         let results = self.0.liveness.join(work, |results| {
-            // For each block: how many have it, and whether somebody still works on it.
+            // For each block, count the successful copies, and note whether any destination is still working on it.
             let mut copies = vec![(0, false); count];
             stored.iter().for_each(|index| copies[*index].0 += 1);
             for ((_, indices), results) in places.iter().zip(results) {
@@ -365,7 +366,8 @@ fn check_count(blocks: usize) -> Result<(), Status> {
     }
 }
 
-/// The block for one DataServer, which does not forward it.
+/// Returns the message that sends `block` to one DataServer. Its replica list is empty, so that server does not forward
+/// it further.
 fn copy_of(block: &Accepted<'_>) -> NewBlock {
     NewBlock {
         id: block.id.0,
@@ -388,10 +390,11 @@ fn results_of(answer: WriteResponse, count: usize) -> Vec<Result<(), Failure>> {
         .collect()
 }
 
-/// What the blocks of a call have left, and have cost in vain, in bytes.
+/// The byte budget of one read call. `answer` is the space that is left in the response.
 struct Room {
     answer: usize,
-    /// A packed block is read before its length is known.
+    /// The total size of the blocks that were opened but did not fit. This is limited too, because opening a packed
+    /// block already reads it.
     wasted: usize,
 }
 
@@ -404,7 +407,7 @@ impl Room {
         }
     }
 
-    /// Takes the room for a block of `length` bytes.
+    /// Reserves space in the response for a block of `length` bytes.
     fn take(&mut self, id: BlockId, length: u64) -> Result<(), Status> {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         if length > MAX_BLOCK_BYTES {

@@ -1,9 +1,10 @@
-//! Removes the bytes of a block that its file does not have.
+//! Truncates blocks that are longer than their file needs, so that clients cannot evade quotas.
 //!
-//! A client can allocate a megabyte, write it, and finalize one byte. A quota then counts one byte. So this server asks the
-//! MetaServers for the size of each block that was written with a client's ticket, until its write has ended.
+//! A client could allocate and write a megabyte, and then finalize the file with a size of one byte. The quota would
+//! count only that byte. So for each block written with a client's ticket, this server polls the MetaServers until the
+//! write has ended, and then removes any excess.
 //!
-//! Invariant: a block is cut only to the size that the replicated state has for it. That size never changes.
+//! Invariant: a block is truncated only to the size that the MetaServers have recorded for it. That size never changes.
 
 use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
@@ -19,39 +20,42 @@ use tokio::time::{Instant, sleep};
 
 use super::block_store::BlockStore;
 
-/// The time between two questions, and the same while new blocks wait.
+/// The interval between size queries: `INTERVAL` normally, and `BUSY_INTERVAL` while many new blocks are waiting.
 const INTERVAL: Duration = Duration::from_millis(500);
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The pause after a question without an answer. A MetaServer may not know the call.
+/// The pause after a failed query. It is long because an old MetaServer may not support the call at all.
 const AFTER_FAILURE: Duration = Duration::from_secs(10);
 
-/// A block is added before the disk has it. So one with surplus bytes is cut again and again until it is this old.
+/// The longest time that a disk write is assumed to take. A block is registered before it reaches the disk, so its
+/// truncation is repeated for this long.
 const SLOWEST_DISK: Duration = Duration::from_secs(30);
 
-/// The most blocks that wait. Further ones are not checked.
+/// The maximum number of blocks that wait for their check. Blocks beyond this limit are not checked.
 const MAX_WAITING: usize = 1 << 20;
 
-/// The blocks that are not checked yet. Clones share them.
+/// The set of blocks whose size has yet to be checked. Clones share the same set.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Surplus(Arc<Mutex<Waiting>>);
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// The most bytes that each has here, and since when. Each is in one of the queues, or in the present question.
+    /// For each block, its maximum stored length and when it was registered. Each block is in one of the two queues, or
+    /// in the running query.
     blocks: HashMap<BlockId, (u64, Instant)>,
     new: VecDeque<BlockId>,
-    /// Those that were asked for before. A long upload must not delay the new blocks.
+    /// The blocks that must be queried again. They have their own queue, so that a long upload does not delay the check
+    /// of new blocks.
     again: VecDeque<BlockId>,
 }
 
 impl Surplus {
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        // Nothing panics while it is held.
+        // Poisoning can be ignored, because no code panics while it holds this mutex.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A client is about to store a block of at most `length` bytes.
+    /// Registers a block that a client is about to store, with at most `length` bytes.
     pub fn add(&self, block: BlockId, length: u64) {
         let Waiting { blocks, new, .. } = &mut *self.waiting();
         if let Some(known) = blocks.get_mut(&block) {
@@ -62,7 +66,7 @@ impl Surplus {
         }
     }
 
-    /// The blocks for the next question.
+    /// Takes the blocks for the next size query from the queues.
     fn next(&self) -> Vec<BlockId> {
         let Waiting { new, again, .. } = &mut *self.waiting();
         let mut next: Vec<_> = new.drain(..new.len().min(MAX_BLOCK_SIZES * 3 / 4)).collect();
@@ -70,7 +74,8 @@ impl Surplus {
         next
     }
 
-    /// Takes the answer for a block. Returns the bytes that it must be cut to.
+    /// Processes the MetaServer's response for one block. Returns the length to truncate the block to, if it is too
+    /// long.
     fn settle(&self, block: BlockId, size: BlockSize) -> Option<u64> {
         let Waiting { blocks, again, .. } = &mut *self.waiting();
         let (length, since) = *blocks.get(&block)?;
@@ -85,7 +90,7 @@ impl Surplus {
         has_surplus.then_some(bytes)
     }
 
-    /// Checks the blocks as they come.
+    /// Checks registered blocks, and truncates those that are too long. Never returns.
     pub async fn remove(self, client: &Client, store: BlockStore) -> Infallible {
         loop {
             let is_busy = self.waiting().new.len() >= MAX_BLOCK_SIZES / 2;
@@ -103,7 +108,7 @@ impl Surplus {
                     Vec::new()
                 }
             };
-            // Without an answer a block counts as open.
+            // If the query failed, treat the blocks as still being written, so that they are queried again.
             for (block, size) in blocks
                 .into_iter()
                 .zip(sizes.into_iter().chain(repeat(BlockSize::default())))

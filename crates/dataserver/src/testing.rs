@@ -392,7 +392,7 @@ pub fn metadata(block_id: u64, replicas: &[&str]) -> WriteBlockMetadata {
     }
 }
 
-/// The same with the length and the checksum of the data.
+/// Returns the metadata of a write as current clients send it, with the length and checksum of `data`.
 pub fn declared(block_id: u64, replicas: &[&str], data: &[u8]) -> WriteBlockMetadata {
     WriteBlockMetadata {
         length: Some(data.len() as u64),
@@ -462,11 +462,11 @@ pub fn some_bytes(length: usize, seed: u8) -> Vec<u8> {
         .collect()
 }
 
-/// The least size of a block that has a file of its own.
+/// The smallest block size that is stored as a separate file instead of in a pack.
 pub const WITH_FILE: usize = crate::block_store::PACKED_BELOW as usize;
 
-/// The blocks in a data directory, and the file of each one. It is a pack if the block is small. A DataServer may use the
-/// directory meanwhile.
+/// Lists the blocks in a data directory, each with the path of its file or pack. This works while a DataServer is using
+/// the directory.
 pub fn stored_blocks(dir: &Path) -> BTreeMap<u64, PathBuf> {
     // The directory may not exist yet.
     crate::block_store::list(dir).unwrap_or_default()

@@ -1,6 +1,8 @@
-//! The data of one write: how long the client may take, and in which pieces they go on. [`Upload`] gets them from a `WriteBlock` call.
+//! Receives the data of one block write, enforces a minimum transfer rate, and splits the data into uniform pieces.
+//! [`Upload`] does this for a `WriteBlock` call.
 //!
-//! Invariant: the memory and the duration of a write do not depend on how the client cuts its data into messages.
+//! Invariant: the memory use and the time limit of a write do not depend on how the client splits its data into
+//! messages.
 
 use std::time::Duration;
 
@@ -13,28 +15,29 @@ use tonic::{Status, Streaming};
 use super::admission::{Charge, MIN_RATE};
 use super::block_store::CHUNK;
 
-/// Where the data of a write come from.
+/// The source of a write's data: a gRPC stream or a direct connection.
 pub(super) trait Body: Send {
-    /// The most bytes of a piece.
+    /// The maximum size of a piece that `piece` returns, in bytes.
     const PIECE: usize;
 
-    /// Whether a shard may come this way.
+    /// Whether erasure-coded shards may be written through this protocol.
     const TAKES_SHARDS: bool;
 
-    /// The next bytes, as they have arrived. `None`: the block is complete.
+    /// Waits for more data. Returns `None` when the block is complete.
     fn data(&mut self) -> impl Future<Output = Result<Option<Bytes>, Status>> + Send;
 
-    /// Takes the next piece from the beginning of `data`. `None`: `data` is used up. The body keeps bytes that are too few for a piece,
-    /// and puts them before the next data.
+    /// Removes the next piece from the start of `data`. Returns `None` when `data` is used up. A remainder that is too
+    /// short for a piece is kept, and prepended to the next data.
     fn piece(&mut self, data: &mut Bytes) -> Option<Bytes>;
 
-    /// The data after the last piece.
+    /// Returns the remainder that was too short for a whole piece.
     fn rest(&mut self) -> Bytes;
 }
 
-/// How long the next bytes may take. Waiting uses it up, and data give it back.
+/// A time budget that enforces a minimum transfer rate. Waiting for data consumes the budget, and received data refills
+/// it.
 pub(super) struct Allowance {
-    /// The longest silence.
+    /// The maximum budget, which is the longest time that a client may send nothing.
     limit: Duration,
     left: Duration,
 }
@@ -48,7 +51,7 @@ impl Allowance {
         self.left
     }
 
-    /// So many bytes have come after a wait since `began`.
+    /// Updates the budget after `bytes` have arrived at the end of a wait that started at `began`.
     pub fn settle(&mut self, began: Instant, bytes: usize) {
         let earned = Duration::from_secs(bytes as u64) / MIN_RATE;
         self.left = (self.left.saturating_sub(began.elapsed()) + earned).min(self.limit);
@@ -62,14 +65,14 @@ impl Allowance {
     }
 }
 
-/// Receives the messages.
+/// Receives the messages of one `WriteBlock` call.
 pub(super) struct Upload {
     stream: Streaming<WriteBlockRequest>,
     charge: Charge,
     allowance: Allowance,
-    /// The number of the block, for messages.
+    /// The block's id, for use in error messages.
     block: u64,
-    /// The beginning of the next chunk.
+    /// Received data that does not fill a whole chunk yet.
     begun: Vec<u8>,
 }
 
@@ -84,7 +87,7 @@ impl Upload {
         }
     }
 
-    /// The first message.
+    /// Receives the first message, which must contain the write's metadata.
     pub async fn metadata(&mut self) -> Result<WriteBlockMetadata, Status> {
         let Some(Content::Metadata(metadata)) = self.message().await?.and_then(|first| first.content) else {
             return Err(Status::invalid_argument("the first message must be the metadata"));
@@ -124,7 +127,8 @@ impl Body for Upload {
         }
     }
 
-    /// The data of a message keep its whole buffer alive. So they are copied, unless the message is one chunk and little else.
+    /// A slice of a message would keep its whole receive buffer in memory. So this copies the data, unless the message
+    /// is exactly one chunk and the buffer is not much larger.
     fn piece(&mut self, data: &mut Bytes) -> Option<Bytes> {
         if self.begun.is_empty() && data.len() == CHUNK && self.charge.largest_message() < 2 * CHUNK {
             return Some(std::mem::take(data));

@@ -68,7 +68,7 @@ impl BlockStore {
     /// This also works on a full disk, because it may use the reserved space.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Fails if the operating system reports an I/O error.
     pub async fn truncate(&self, block: BlockId, length: u64) -> io::Result<()> {
         let store = self.clone();
         let mut reader = match on_thread(move || Ok(store.read(block))).await? {
@@ -109,7 +109,7 @@ impl BlockStore {
     /// block may exist again, and the leader repeats the order. A failed disk deletes nothing, and stops reporting the blocks.
     ///
     /// # Errors
-    /// Those of the operating system, with the file name.
+    /// Fails with an I/O error that names the file.
     pub async fn delete_all(&self, blocks: Vec<BlockId>) -> Vec<io::Result<bool>> {
         let store = self.inner.clone();
         if let failed @ Err(_) = store.disk.check() {
@@ -155,7 +155,7 @@ impl BlockStore {
     /// Deletes one block. See [`delete_all`](Self::delete_all).
     ///
     /// # Errors
-    /// Those of the operating system, with the file name.
+    /// Fails with an I/O error that names the file.
     pub async fn delete(&self, block: BlockId) -> io::Result<bool> {
         self.delete_all(vec![block]).await.remove(0)
     }

@@ -226,7 +226,7 @@ impl BlockStore {
     /// Returns the total and free disk space. For a failed disk, reports no free space without accessing the disk.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Fails if the operating system reports an I/O error.
     pub fn space(&self) -> io::Result<Space> {
         match self.inner.disk.failure() {
             Some(_) => Ok(self.no_space()),
@@ -284,7 +284,7 @@ impl BlockStore {
     /// Compares the directories with the index. See [`Rescanned`].
     ///
     /// # Errors
-    /// Those of the operating system, with the directory name.
+    /// Fails with an I/O error that names the directory.
     pub fn rescan(&self) -> io::Result<Rescanned> {
         self.inner.rescan()
     }
@@ -293,7 +293,7 @@ impl BlockStore {
     /// enough dead data. At most one compaction may run at a time.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Fails if the operating system reports an I/O error.
     pub fn compact(&self) -> io::Result<Option<Compaction>> {
         match self.inner.disk.failure() {
             Some(_) => Ok(None),

@@ -27,7 +27,7 @@ pub struct Space {
 /// or 5% of a disk under 20 GiB.
 ///
 /// # Errors
-/// Those of the operating system, with the directory name.
+/// Fails with an I/O error that names the directory.
 pub fn space(dir: &Path, reserve: Option<u64>) -> io::Result<Space> {
     let FreeSpace {
         size: total,
