@@ -1,8 +1,9 @@
 //! The fuzz targets: functions that take any bytes and panic if an invariant is violated.
 //!
-//! Other crates have such a module, too. `fuzz/` has the libFuzzer program for all targets, and `scripts/checks/fuzz.sh` builds and runs
-//! it. The tests run every input in `fuzz/seeds/`, so that a mended fault stays mended. Servers do not contain these modules: they
-//! need the feature `fuzzing`, or a test build.
+//! Several other crates have a `fuzzing` module as well. `fuzz/` contains the libFuzzer program for all targets, and
+//! `scripts/checks/fuzz.sh` builds and runs it. The unit tests replay every input in `fuzz/seeds/` to catch
+//! regressions. These modules are compiled only for tests or with the feature `fuzzing`, so released servers do not
+//! contain them.
 
 use minfs_proto::codec::refused;
 use minfs_proto::dfs;
@@ -17,7 +18,7 @@ use crate::actors::data_servers::block_report::BlockReport;
 use crate::domain::command::RequestId;
 use crate::domain::upkeep::block_set::BlockSet;
 
-/// Takes any bytes. Panics if an invariant is violated.
+/// A fuzz target: a function that accepts arbitrary bytes, and panics if an invariant is violated.
 pub type Target = fn(&[u8]);
 
 /// The targets of this crate, by name.
@@ -30,10 +31,10 @@ pub const TARGETS: [(&str, Target); 6] = [
     ("log_tail", log_tail),
 ];
 
-/// The longest message of a refusal, in bytes. gRPC sends it in a header.
+/// The maximum length of an error message in bytes. It must be short, because gRPC sends it in a header.
 const MAX_MESSAGE_BYTES: usize = 4096;
 
-/// Cleans a path. The result must be the same as that of a second, simple implementation.
+/// Fuzzes path normalization, by comparing the result with a second, simple implementation.
 pub fn path(data: &[u8]) {
     let Ok(raw) = std::str::from_utf8(data) else {
         return;
@@ -103,7 +104,7 @@ fn clean_slowly(raw: &str) -> Option<String> {
     Some(clean)
 }
 
-/// Requests of clients. The first byte selects the message type.
+/// Fuzzes the decoding of client requests. The first byte selects the message type.
 pub fn client_requests(data: &[u8]) {
     let Some((kind, message)) = data.split_first() else {
         return;
@@ -133,7 +134,8 @@ fn with_path<M: Message + Default + PartialEq>(message: &[u8], path_of: impl Fn(
     }
 }
 
-/// Decodes a message. If that fails, the error for the client must be short and say so.
+/// Decodes a message, and checks that it survives a round trip. If decoding fails, checks that the client would get a
+/// short `InvalidArgument` error.
 fn decoded<M: Message + Default + PartialEq>(message: &[u8]) -> Option<M> {
     match M::decode(message) {
         Ok(decoded) => {
@@ -153,7 +155,7 @@ fn decoded<M: Message + Default + PartialEq>(message: &[u8]) -> Option<M> {
     }
 }
 
-/// Block reports keep their invariants after any earlier report.
+/// Checks that a block report is stored correctly when it replaces a different, earlier report.
 fn block_reports(heartbeat: &dfs::HeartbeatRequest) {
     let (sent, corrupt) = (&heartbeat.block_ids_report, &heartbeat.corrupt_block_ids);
     let blocks = sent.numbers();

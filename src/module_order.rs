@@ -1,5 +1,8 @@
-//! Checks the module lists in the documentation of `lib.rs`, the state, the domain and the command: they are complete, and every module
-//! imports only modules above it. Also checks that the lower crates depend on no crate above them.
+//! Tests the layering of the code.
+//!
+//! The root crate, `minfs-state`, its `domain` module and `minfs-cli` each list their modules in their documentation.
+//! The tests check that these lists are complete, and that every module imports only modules listed above it. They also
+//! check that no crate depends on a crate of a higher layer.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -81,7 +84,8 @@ fn the_modules_in_a_folder_of_the_command_import_each_other_in_no_circle() {
                 imports.extend(found.map(|(_, import)| (module.clone(), import)));
             }
         }
-        // An import of a module that imports nothing is in no circle.
+        // Repeatedly drop the imports of modules that import nothing themselves. Anything that remains indicates a
+        // cycle.
         for _ in &files {
             let importers: BTreeSet<_> = imports.iter().map(|(from, _)| from.clone()).collect();
             imports.retain(|(from, to)| from != to && importers.contains(to));
@@ -137,7 +141,8 @@ fn no_crate_depends_on_a_floor_above_it() {
     }
 }
 
-/// `list` is the file with the list, and `prefix` is what stands before its modules in a path.
+/// Checks the module list in the file `list`. `prefix` is the path prefix, such as `crate::`, with which those modules
+/// are imported.
 fn check_order(list: &str, prefix: &str) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(list);
     let (src, lib) = (file.parent().unwrap(), fs::read_to_string(&file).unwrap());

@@ -1,9 +1,10 @@
-//! What a MetaServer shows for monitoring: its metrics, and whether it can serve.
+//! The metrics and the readiness check of a MetaServer.
 //!
-//! [`Monitor`] owns nothing. At each request it asks the owners of the numbers, as the operators' service does. What only the
-//! leader knows about the cluster, only the leader shows: so a sum over all MetaServers is the value of the cluster.
+//! [`Monitor`] stores no numbers itself. For each request it asks the actors that own them, as the admin service does.
+//! Only the leader exports cluster-wide metrics, so their sum over all MetaServers is the correct value for the
+//! cluster.
 //!
-//! To add a metric, register it in the function of its subject below. `ops/` has the alerts and the dashboard.
+//! To add a metric, register it in the function for its topic below. The alerts and the dashboard are in `ops/`.
 
 use std::time::{Duration, Instant};
 
@@ -33,45 +34,45 @@ use crate::domain::tables::ReadTables;
 use crate::domain::upkeep::tolerance::Tolerance;
 use crate::storage::{StateReader, StorageError};
 
-/// How long an actor may take to answer. Otherwise its metrics are missing this time.
+/// How long to wait for an actor. If the actor does not answer in time, its metrics are omitted from this response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the monitoring of a MetaServer asks.
+/// The sources from which a MetaServer's metrics and readiness are read.
 #[derive(Clone)]
 pub struct Monitor {
-    /// Who leads, as the Raft node publishes it.
+    /// The current leader, as the Raft node actor publishes it.
     pub leadership: watch::Receiver<LeadershipChanged>,
-    /// The Raft node: permits reads.
+    /// Asks the Raft node actor whether this node can serve a read.
     pub await_read: Recipient<AwaitRead>,
-    /// The Raft node: its status.
+    /// Asks the Raft node actor for its status.
     pub get_status: Recipient<GetStatus>,
-    /// The DataServer registry: the reports.
+    /// Asks the DataServer registry for the latest report of each DataServer.
     pub get_reports: Recipient<GetDataServerReports>,
-    /// The DataServer registry: the orders.
+    /// Asks the DataServer registry how many repairs are running and waiting.
     pub get_orders: Recipient<GetOrders>,
-    /// The scheduler: what its last passes found.
+    /// Asks the scheduler for the results of its latest repair and garbage collection passes.
     pub get_upkeep: Recipient<GetUpkeepStatus>,
-    /// The surveyor: which losses the cluster survives.
+    /// Asks the surveyor actor how many failures the cluster can survive.
     pub get_tolerance: Recipient<GetTolerance>,
-    /// The state of this node.
+    /// Read access to this node's copy of the metadata.
     pub state: StateReader,
-    /// The requests to the gateway.
+    /// The metrics of the gRPC requests that this node serves.
     pub calls: Calls,
-    /// The certificates.
+    /// The TLS configuration, for monitoring when the certificates expire.
     pub tls: Tls,
     /// How the data directory is encrypted.
     pub at_rest: minfs_daemon::at_rest::AtRest,
-    /// The flushes of the Raft log.
+    /// The durations of the Raft log's disk flushes.
     pub log_flushes: Durations,
-    /// `history.keep`.
+    /// How long deleted files are kept, from `history.keep`.
     pub keep_past: Duration,
-    /// The backups of the schedule; `None` if there is none, or if this node does not lead.
+    /// The status of scheduled backups. It is `None` if no backups are scheduled, or if this node is not the leader.
     pub backups: watch::Receiver<Option<BackupStatus>>,
 }
 
 impl Monitored for Monitor {
-    /// A node can serve when it knows a leader and gets a read permit: then a majority answers, and this node has applied
-    /// what the majority has.
+    /// A node is ready when it knows a leader and Raft permits it to serve a read. That shows that a majority is
+    /// reachable, and that this node has caught up with the majority.
     fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
             self.tls.check_expiry()?;
@@ -137,7 +138,7 @@ impl Monitored for Monitor {
 }
 
 impl Monitor {
-    /// Files, present and past.
+    /// Registers the metrics for current files and for the history.
     fn files(&self, registry: &mut Registry, upkeep: &UpkeepStatus) -> Result<(), StorageError> {
         let (root, counters) = self
             .state
@@ -158,7 +159,7 @@ impl Monitor {
             "For how long deleted files are kept (history.keep)",
             self.keep_past.as_secs_f64(),
         );
-        // Before anything has expired, the whole past is readable, and there is no such moment.
+        // Omit this metric until some history has expired, because until then the history has no start time.
         if counters.horizon.0 > 0 {
             seconds(
                 registry,
@@ -306,7 +307,7 @@ fn replicas(registry: &mut Registry, orders: &OrderCounts, upkeep: &UpkeepStatus
         upkeep.relocations as u64,
     );
     let Some(fsck) = upkeep.fsck else {
-        return; // This node leads since a moment ago.
+        return; // This node has just become the leader, and has not checked the blocks yet.
     };
     let counts = fsck.counts;
     for (name, help, value) in [
@@ -380,13 +381,13 @@ fn seconds(registry: &mut Registry, name: &str, help: &str, value: f64) {
     registry.register_with_unit(name, help, Unit::Seconds, ConstGauge::new(value));
 }
 
-/// The answer of an actor, if there is one in time.
+/// Sends `question` to an actor. Returns `None` if the actor does not answer in time.
 fn ask<M>(actor: &Recipient<M>, question: M) -> impl Future<Output = Option<M::Result>> + Send + use<M>
 where
     M: Message + Send + 'static,
     M::Result: Send,
 {
-    // One clone for each question: actix wakes a sender only once when it has met a full mailbox.
+    // Use a separate clone for each message: when a mailbox is full, actix wakes each waiting sender only once.
     let actor = actor.clone();
     async move { timeout(ANSWER_TIMEOUT, actor.send(question)).await.ok()?.ok() }
 }

@@ -1,9 +1,11 @@
-//! Builds, starts and stops one MetaServer.
+//! Builds, starts and stops one MetaServer. The programs `metaserver` and `minfs server` both use it.
 //!
-//! [`Node::start`] starts the parts in the order in which they need each other: `core` opens the data directory, the state
-//! and Raft; `actors` starts the actors around them; last come the servers and the tasks, so no request arrives before
-//! there is an actor for it. [`Node::stop`] goes the other way. It hands leadership over first, while clients are still
-//! served.
+//! Begin with [`Node::start`], which starts the parts in dependency order. First, `core` opens the data directory, the
+//! state and Raft. Then `actors` starts the actors. The network servers and background tasks start last, so no request
+//! arrives before its actor exists. [`Node::stop`] reverses this order, but first hands over leadership while clients
+//! are still being served.
+//!
+//! [`recover`] and [`restore`] work on a stopped node, and rebuild a cluster after a disaster.
 
 use std::io;
 use std::path::PathBuf;
@@ -57,7 +59,7 @@ use self::core::{Core, Listeners, listen, lock_data_dir};
 /// How long a clean stop may take to hand leadership over.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(3);
 
-/// How many changes of the members may wait.
+/// The maximum number of queued requests to change the membership.
 const MAX_MEMBER_CHANGES: usize = 16;
 
 /// Why a MetaServer did not start, or stopped by itself.
@@ -66,17 +68,17 @@ pub enum NodeError {
     /// The data directory cannot be used.
     #[error("data directory {dir}: {source}")]
     Data {
-        /// Which one.
+        /// The path of the data directory.
         dir: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// An address cannot be listened on.
     #[error("cannot listen on {addr}: {source}")]
     Listen {
-        /// Which one.
+        /// The address that could not be bound.
         addr: String,
-        /// Why.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// The port for monitoring cannot be listened on.
@@ -88,7 +90,7 @@ pub enum NodeError {
     /// The threads that serve connections cannot be started.
     #[error("cannot start server.grpc_threads: {0}")]
     Threads(io::Error),
-    /// The record cannot be written.
+    /// The audit log cannot be written.
     #[error("{0} (logging.record)")]
     Record(LoggingError),
     /// The keys of users cannot be decrypted.
@@ -100,12 +102,13 @@ pub enum NodeError {
     /// The node stopped by itself rather than answer from a state it cannot trust.
     #[error("the node cannot go on: {0}")]
     Fatal(String),
-    /// Likewise, and its disk is full: started again, it waits until there is space.
+    /// The node stopped after a fatal error while its disk was full. After a restart, it waits until there is free
+    /// space.
     #[error("the node cannot go on, its disk is full ({free}): {why}")]
     DiskFull {
-        /// What failed.
+        /// A description of the fatal error.
         why: String,
-        /// How little space there is, and where.
+        /// A description of the remaining free space, with the directory.
         free: String,
     },
 }
@@ -121,7 +124,7 @@ pub struct Node {
     peer_server: JoinHandle<()>,
     /// Serves `/metrics`, `/live` and `/ready`.
     monitoring: JoinHandle<()>,
-    /// They use Raft, and are ended before it stops.
+    /// The background tasks that use Raft. They are aborted before Raft shuts down.
     tasks: Vec<JoinHandle<()>>,
     space_monitor: SpaceMonitor,
     record: Recorder,
@@ -133,16 +136,19 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a MetaServer in the current actix system. With `bootstrap` it forms a cluster of `raft.peers` unless there
-    /// is one. On a full disk it waits, and writes nothing, until there is enough space to start.
+    /// Starts a MetaServer in the current actix system. If `bootstrap` is set and no cluster exists yet, it forms one
+    /// from `raft.peers`. If the disk is full, this function waits, without writing anything, until there is enough
+    /// space.
     ///
     /// # Errors
-    /// The data directory or an address cannot be used, or the data cannot be read. The directory is a copy.
+    /// Fails if the data directory or an address cannot be used, if the data cannot be read, or if the directory turns
+    /// out to be a copy of another MetaServer's directory.
     pub async fn start(settings: NodeSettings, bootstrap: bool) -> Result<Node, NodeError> {
         Node::start_as(settings, bootstrap, false).await
     }
 
-    /// Starts the MetaServer of `minfs server`, whose DataServer is copied and moved together with it.
+    /// Starts a MetaServer as a part of `minfs server`. There, the MetaServer and its DataServer share a directory, and
+    /// are always copied or moved together.
     pub(crate) async fn start_standalone(settings: NodeSettings, bootstrap: bool) -> Result<Node, NodeError> {
         Node::start_as(settings, bootstrap, true).await
     }
@@ -238,12 +244,12 @@ impl Node {
         })
     }
 
-    /// Reads its state.
+    /// Returns a handle for reading this node's copy of the metadata.
     pub fn state(&self) -> StateReader {
         self.state.clone()
     }
 
-    /// Proposes upkeep commands while it leads.
+    /// Returns a handle for proposing maintenance commands, which works while this node is the leader.
     pub fn proposer(&self) -> Proposer {
         Proposer::new(self.raft_node.clone().recipient())
     }
@@ -252,18 +258,18 @@ impl Node {
     pub fn removed(&self) -> impl Future<Output = ()> + use<> {
         let mut removed = self.removed.clone();
         async move {
-            // Without a sender the node is stopping already.
+            // A closed channel means that the node is already stopping, not that it was removed.
             if removed.wait_for(|removed| *removed).await.is_err() {
                 std::future::pending().await
             }
         }
     }
 
-    /// Waits until the node cannot go on, and says why: an I/O error in the log or the state.
+    /// Waits for a fatal error, such as an I/O error in the Raft log or the state, and returns it.
     pub async fn failed(&mut self) -> NodeError {
         let why = self.fatal.recv().await;
         let why = why.unwrap_or_else(|| "Raft has stopped".to_owned());
-        // It may have filled up since the last look.
+        // Measure the free space again, because the disk may have filled up since the last periodic check.
         match self.space_monitor.measure(None) {
             Ok(space) if space.is_exhausted() => {
                 let (free, dir) = (mebibytes(space.measured.free), space.measured.dir.display());
@@ -278,7 +284,7 @@ impl Node {
     /// takes the node out of discovery, and flushes the state.
     pub async fn stop(self) {
         log::info!("stopping");
-        // Load balancers send no more requests.
+        // Stop answering health checks first, so that load balancers send no more requests.
         self.monitoring.abort();
         match self
             .raft_node
@@ -298,7 +304,8 @@ impl Node {
         if let Err(error) = self.registrar.send(Unregister).await {
             log::warn!("not taken out of discovery: {error}");
         }
-        // Whoever uses Raft goes first. Peers' streams never end by themselves: nobody waits for them.
+        // Stop everything that uses Raft before Raft itself. Abort the peer server instead of waiting, because the
+        // peers' streams never end on their own.
         self.tasks.iter().for_each(JoinHandle::abort);
         self.peer_server.abort();
         if let Err(error) = self.raft.shutdown().await {
@@ -312,7 +319,9 @@ impl Node {
     }
 }
 
-/// `None`: a copy may run beside its original, because it knows no server outside of its own process.
+/// Creates the check that stops this node if its directory is a copy of another node's. Returns `None` for a
+/// self-contained `minfs server`: its copy can safely run next to the original, because it contacts no server outside
+/// its own process.
 async fn copy_check(core: &Core, standalone: bool) -> io::Result<Option<CopyCheck>> {
     let check = CopyCheck::new(core.raft.clone(), core.peers.clone(), &core.settings).await?;
     if standalone && check.is_alone() && core.settings.config.etcd.endpoints.is_empty() {
@@ -329,7 +338,7 @@ async fn stop_if_copy(
     failed: mpsc::Sender<String>,
 ) {
     if let Err(error) = check.while_running(moves).await {
-        // Fails when the node is being stopped.
+        // The send fails only if the node is already stopping.
         let _ = failed.send(error.to_string()).await;
     }
 }
@@ -412,7 +421,8 @@ fn serve_peers(
     let routes = Routes::default()
         .with(Limited::new(raft_server.into_service(), admission.clone()))
         .with(Limited::new(peer_server, admission));
-    // Without excess connections: peers retry by themselves, and need no status that tells them why.
+    // This port does not accept extra connections just to refuse them with a status, because peers retry by themselves
+    // and need no explanation.
     let port = Port::new("raft", listener, MAX_CONNECTIONS, &core.connections);
     let grpc = Grpc::new(tls, routes, connection_limits(calls));
     Ok(tokio::spawn(port.serve(grpc, Box::pin(std::future::pending()))))
@@ -465,7 +475,7 @@ fn start_tasks(
         actix::spawn(membership.run(bootstrap, config.bootstrap_wait)),
         actix::spawn(snapshots),
         actix::spawn(async move {
-            // Fails when the node is being stopped.
+            // The send fails only if the node is already stopping.
             let _ = failed.send(watch_raft.await).await;
         }),
     ];

@@ -1,6 +1,8 @@
-//! The program `metaserver --config config.yaml --port 9090 --raft-port 10090 [--bootstrap]`.
+//! The main function of the program `metaserver`, as in `metaserver --config config.yaml --port 9090 --raft-port 10090
+//! [--bootstrap]`.
 //!
-//! It is in the library, because the crate that polls a future compiles it: in `src/bin/`, the whole node would be compiled twice.
+//! This code is in the library to save build time. Rust compiles a future in the crate that polls it, so in `src/bin/`
+//! the whole node would be compiled a second time.
 
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -47,7 +49,8 @@ pub fn main() -> ExitCode {
             };
             let bootstrap = bootstrap || bootstrap_with_peers && settings.config.raft.peers.len() > 1;
             let exit = system.block_on(serve(settings, bootstrap));
-            // The node has closed its files. To drop the runtime would wait for lookups of host names, which may hang.
+            // Leak the runtime, because dropping it would wait for DNS lookups, which may hang. The node has already
+            // closed its files.
             std::mem::forget(system);
             return exit;
         }
@@ -103,7 +106,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// The settings, and warnings for the log.
+/// The result of reading the configuration: the node's settings, and warnings to log.
 type Read = Result<(NodeSettings, Vec<String>), Box<dyn std::error::Error>>;
 
 fn settings(arguments: NodeArguments) -> Read {
@@ -114,7 +117,7 @@ fn settings(arguments: NodeArguments) -> Read {
     Ok((settings, warnings))
 }
 
-/// The same with the data directory opened, which may be encrypted.
+/// Reads the settings, and opens the data directory, unlocking it if it is encrypted.
 fn opened(arguments: NodeArguments) -> Read {
     let encryption = arguments.encryption.clone();
     let (mut settings, warnings) = settings(arguments)?;
@@ -123,7 +126,8 @@ fn opened(arguments: NodeArguments) -> Read {
     Ok((settings, [warnings, opened.warnings].concat()))
 }
 
-/// For a command without a log: prints the warnings, or the error.
+/// Returns the settings for a maintenance command. Such a command has no log, so warnings and errors are printed to
+/// stderr.
 fn settings_for(command: &str, read: Read) -> Option<NodeSettings> {
     let read = read.inspect_err(|error| eprintln!("metaserver {command}: {error}"));
     let (settings, warnings) = read.ok()?;
@@ -133,7 +137,7 @@ fn settings_for(command: &str, read: Read) -> Option<NodeSettings> {
     Some(settings)
 }
 
-/// `--check-config`. It writes no file.
+/// Implements `--check-config`, without writing any file.
 fn print_settings(arguments: NodeArguments) -> ExitCode {
     let encryption = arguments.encryption.clone();
     let read = settings(arguments).and_then(|read| Ok(encryption.unlock(&read.0.data_dir).map(|_| read)?));
@@ -166,7 +170,7 @@ fn start_logging(
     Ok(settings)
 }
 
-/// Asks the operator whether to go on.
+/// Asks the operator for confirmation, unless `yes` is set.
 fn confirmed(yes: bool) -> io::Result<bool> {
     if yes {
         return Ok(true);
@@ -182,7 +186,7 @@ fn confirmed(yes: bool) -> io::Result<bool> {
     Ok(confirmed)
 }
 
-/// Says how the operator goes on after a recovery, a restore or a conversion.
+/// Prints the operator's next steps after a recovery, a restore or a conversion.
 fn cluster_began(cluster: impl std::fmt::Display) -> ExitCode {
     println!(
         "\nThis is cluster {cluster} now. Start this MetaServer. Then start the others with empty data directories."
@@ -190,7 +194,7 @@ fn cluster_began(cluster: impl std::fmt::Display) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Shows what is left, asks, and makes it a cluster of its own.
+/// Runs `metaserver recover`: describes the surviving data, asks for confirmation, and makes this node the only voter.
 async fn recover(
     data_dir: &Path,
     (security, encryption): (&security::Arguments, &at_rest::Arguments),
@@ -208,7 +212,7 @@ async fn recover(
     Ok(cluster_began(cluster))
 }
 
-/// Shows the backup, asks, and makes the data of the cluster's first node.
+/// Runs `metaserver restore`: describes the backup, asks for confirmation, and restores it into the data directory.
 async fn restore(
     settings: NodeSettings,
     yes: bool,
@@ -226,7 +230,7 @@ async fn restore(
     Ok(exit)
 }
 
-/// Shows the old directories, asks, and makes the data of the cluster's first node.
+/// Runs `metaserver convert`: describes the old directories, asks for confirmation, and converts them.
 async fn convert(
     settings: NodeSettings,
     yes: bool,
@@ -274,7 +278,7 @@ async fn serve(settings: NodeSettings, bootstrap: bool) -> ExitCode {
         }
     };
     let mut stop_signal = std::pin::pin!(stop_signal);
-    // The start can take long: it waits for disk space.
+    // Handle signals during the start too, because the start may wait a long time for disk space.
     let started = tokio::select! {
         started = Node::start(settings, bootstrap) => started,
         () = &mut stop_signal => return ExitCode::SUCCESS,

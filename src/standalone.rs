@@ -1,17 +1,22 @@
-//! All servers in one process: `minfs server --data DIR`.
+//! `minfs server --data DIR`: runs all servers of MinFS on one machine.
 //!
-//! [`run`] is the whole program. The MetaServer has a thread of its own for its actors, as in `metaserver`. The DataServer,
-//! the S3 gateway and the console share the threads of another runtime. The main thread only waits for signals, so they work at every moment.
+//! The program `minfs` calls [`run`]. Begin with `serve_single`, which runs everything in one process for a single data
+//! directory. The MetaServer's actors have their own thread, as in `metaserver`. The DataServer, the S3 gateway and the
+//! console share a multi-threaded runtime. The main thread only waits for signals, so it can always react to them.
 //!
-//! - `directory`: the data directory and its settings. With them, `metaserver` starts the same MetaServer alone, so the directory
-//!   can become the first node of a cluster (`docs/guides/standalone.md`). `credentials`: the first key for S3.
-//! - `ports`, `meta_server`, `ready`: the start. `restore`: the start from a backup.
-//! - `disk`: watches the directory, and keeps a reserve for a full disk. `doors`: S3, `console` and `mount`.
-//! - `network`, `relay`: the certificates and the port for other machines.
-//! - `disks`: the same with several directories, each in a process of its own.
+//! - `directory` manages the data directory and its settings. The same settings work for `metaserver`, so the directory
+//!   can become the first node of a cluster (`docs/guides/standalone.md`).
+//! - `credentials` provides the server's own S3 key.
+//! - `ports`, `meta_server` and `ready` choose the ports, start the MetaServer, and wait until the servers work.
+//! - `restore` fills a new directory from a backup.
+//! - `disk` watches the directory for failures, and keeps reserve space for a full disk.
+//! - `doors` starts the interfaces for users: the S3 gateway, the `console` and the `mount`.
+//! - `network` and `relay` provide the certificates and the port for other machines.
+//! - `disks` runs a server with several data directories, with one child process for each.
 //!
-//! Invariants: unless `security.open_to_all` is set, only the account that runs it and root get files without a key or a token.
-//! If one server of a single directory cannot work, the process ends and says why.
+//! Invariants: unless `security.open_to_all` is set, only root and the account that runs the server can access files
+//! without a key or token. With a single directory, the process exits and prints the reason if any of its servers
+//! fails.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -59,16 +64,18 @@ use self::ready::Servers;
 use self::relay::Targets;
 use self::restore::Restore;
 
-/// How long requests to S3 and the mount's last writes may go on after a signal, and how long the whole stop may take. Container runtimes kill after 10 s.
+/// How long running S3 requests and the mount's last writes may continue after a stop signal.
 const REQUESTS_END_WITHIN: Duration = Duration::from_secs(5);
+/// The time limit for the whole shutdown. Container runtimes kill the process after 10 s.
 const STOP_WITHIN: Duration = Duration::from_secs(9);
 
-/// Advice in messages of the MetaServer that is wrong without peers.
+/// The start of a hint in the MetaServer's error messages. The hint is cut off, because it does not apply to a server
+/// without peers.
 const REFILL: &str = "; to refill this node from its peers";
 
 type Result<T, E = Box<dyn Error + Send + Sync>> = std::result::Result<T, E>;
 
-/// Runs all servers until the process gets SIGINT or SIGTERM, or until one of them fails. Prints where they are.
+/// Runs all servers and prints their addresses. Returns on SIGINT or SIGTERM, or when one of the servers fails.
 pub fn run(arguments: ServerArguments) -> ExitCode {
     private::set_umask();
     let runtime = Builder::new_current_thread().enable_all().build();
@@ -83,14 +90,16 @@ pub fn run(arguments: ServerArguments) -> ExitCode {
     }
 }
 
-/// Tells the operator, and the log: that is in a file that few read.
+/// Prints a message for the operator on stderr, and also logs it. The log alone is not enough, because it goes to a
+/// file that is rarely read.
 fn say(message: &str) {
-    // A closed terminal does not end the servers.
+    // Ignore write errors, so that a closed terminal does not stop the servers.
     let _ = writeln!(io::stderr(), "minfs server: {message}");
     log::warn!("{message}");
 }
 
-/// Runs the servers in other threads, and waits for their end or for signals. Ending without a clean stop loses nothing.
+/// Runs the servers on other threads, and waits until they end or a signal arrives. It may return before the servers
+/// have stopped cleanly, which loses no stored data.
 async fn supervise(arguments: ServerArguments) -> Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut signalled = async || {
@@ -125,7 +134,8 @@ async fn supervise(arguments: ServerArguments) -> Result<()> {
     }
 }
 
-/// Reads the settings of a data directory, and starts its log. `own`: see [`Directory::settings`].
+/// Reads the settings of a data directory, and starts logging. If the directory is one of several disks, `own` is its
+/// MetaServer's name and addresses.
 fn open(dir: &Directory, own: Option<Peer>) -> Result<NodeSettings> {
     let reserve = Reserve::of(&dir.path);
     reserve.make_room()?;
@@ -160,7 +170,7 @@ fn open(dir: &Directory, own: Option<Peer>) -> Result<NodeSettings> {
     Ok(settings)
 }
 
-/// The account that needs no key. `None`: no account needs one.
+/// Returns the Unix account that may connect without a token, or `None` if every account may.
 fn owner_by(settings: &NodeSettings) -> Result<Option<Owner>> {
     if settings.config.security.open_to_all {
         log::warn!(
@@ -181,11 +191,11 @@ async fn serve(
     if let ([path], true) = (&*paths, arguments.as_disk) {
         return disks::serve_one((path, encryption), is_ready, stop).await;
     }
-    // A wrong file must not leave a half-made directory.
+    // Read the options' files first, so that an invalid file does not leave a half-initialized data directory behind.
     let startup = arguments.startup()?;
     let secret = Restore::prepare(arguments, &paths).await?;
     match &*paths {
-        // The second one to start must not touch the settings.
+        // Lock the directory first, so that a second server on the same directory fails before it touches the settings.
         [path] if disks::is_single(path, encryption).await? => {
             serve_single(
                 (arguments, startup),
@@ -200,7 +210,8 @@ async fn serve(
     }
 }
 
-/// Makes nothing in a directory that lacks a part. A new one gets the `secret` of a backup.
+/// Runs the server with a single data directory. If a part of an existing directory is missing, fails without
+/// recreating it. A new directory adopts `secret`, the `secrets.key` of the backup being restored.
 async fn serve_single(
     (arguments, startup): (&ServerArguments, Startup),
     dir: Directory,
@@ -275,14 +286,15 @@ async fn serve_single(
         condition: &of_disks,
         targets: Box::new(move || targets.clone()),
     };
-    // After a failure nothing more is written, so there is no clean stop.
+    // On failure, `?` deliberately skips the clean shutdown below, because nothing more should be written.
     let unmounted = doors.serve(backend, is_ready, until).await?;
     data_server.stop().await;
     meta_server.stop().await;
     unmounted
 }
 
-/// Starts the DataServer when the state is complete and fits its directory. Returns when it takes blocks.
+/// Waits for the MetaServer, checks that the stored blocks match the metadata, and starts the DataServer. Returns once
+/// the DataServer accepts blocks.
 async fn start_data_server(dir: &Directory, servers: &Servers<'_>, tuning: Tuning) -> Result<DataServer> {
     servers.wait_for_meta_server().await?;
     dir.check_blocks(&servers.state)?;
@@ -299,7 +311,7 @@ async fn start_data_server(dir: &Directory, servers: &Servers<'_>, tuning: Tunin
     Ok(data_server)
 }
 
-/// For the DataServer whose port goes with the MetaServer's address `beside`.
+/// Returns the settings of the DataServer in `dir`. Its port is derived from the MetaServer address `beside`.
 fn data_server_settings(
     dir: &Directory,
     beside: &str,

@@ -1,10 +1,11 @@
-//! The state of format 3 in memory, and what the commands of its log do to it.
+//! Holds a state of format 3 in memory, and applies the commands of the old Raft log to it.
 //!
-//! Invariant: a command gives out the same numbers, and is refused in the same cases, as in revision 7fa99fd, because later
-//! commands name these numbers. A rule returns `None` for a refusal, before it has changed anything.
+//! Invariant: each command allocates the same inode and block numbers, and is refused in the same cases, as in revision
+//! 7fa99fd, because later commands refer to these numbers. The function for a command returns `None` to refuse it, and
+//! does so before changing anything.
 //!
-//! The sizes of directories are not kept: `export` computes them. The runs of deleted files stay in `runs`: `export` makes
-//! garbage of every run that no file has.
+//! Directory sizes are not tracked here, because `export` computes them. The block runs of deleted files stay in
+//! `runs`, and `export` turns every unused run into garbage.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
@@ -14,7 +15,7 @@ use super::messages::{
     Allocate, Command, Counters, Entry, Finalize, Garbage, MoveReplica, Moved, Op, OpenWrite, Run, Server,
 };
 
-/// For how long, in milliseconds, request ids are kept, and how many at most.
+/// How long request ids are remembered to detect retries, in milliseconds. The next constant limits their number.
 const REMEMBER_MS: i64 = 10 * 60 * 1000;
 const REMEMBER_MAX: usize = 200_000;
 
@@ -26,27 +27,28 @@ pub const ROOT: Place = (0, String::new());
 #[derive(Default)]
 pub struct State {
     pub entries: BTreeMap<Place, Entry>,
-    /// By the first block.
+    /// The block runs, keyed by their first block number.
     pub runs: BTreeMap<u64, Run>,
     pub garbage: BTreeMap<u64, Garbage>,
     pub moved: BTreeMap<u64, Moved>,
     pub servers: BTreeMap<u32, Server>,
     pub counters: Counters,
     requests: HashSet<Vec<u8>>,
-    /// The same with their times, the oldest first.
+    /// The ids in `requests` with their times, oldest first.
     request_order: VecDeque<(Vec<u8>, i64)>,
 }
 
-/// A place in a directory that exists.
+/// The result of looking up a path whose parent directory exists. `entry` is `None` if the last component does not
+/// exist.
 struct Found {
-    /// The place of the directory.
+    /// The key of the parent directory's own entry.
     above: Place,
     place: Place,
     entry: Option<Entry>,
 }
 
 impl State {
-    /// Has only the root.
+    /// Returns a state that contains only the root directory.
     pub fn new() -> State {
         let root = Entry {
             inode: 1,
@@ -69,7 +71,7 @@ impl State {
         self.request_order.push_back((id, time_ms));
     }
 
-    /// Applies a command, unless it is a repeat.
+    /// Applies a command, unless its request id shows that it was applied before.
     pub fn apply(&mut self, command: Command) {
         let Command {
             time_ms,
@@ -121,7 +123,8 @@ impl State {
                 .blocks
                 .iter()
                 .for_each(|first| drop(self.garbage.remove(first))),
-            // They only make garbage: of deleted files, and of blocks without a record. The new cluster finds both again.
+            // These commands only mark the blocks of deleted files and orphan blocks as garbage. They can be skipped,
+            // because the new cluster finds that garbage again.
             Op::Reclaim(()) | Op::Condemn(()) => {}
         }
         Some(())
@@ -132,7 +135,8 @@ impl State {
         from.take_while(move |((parent, _), _)| *parent == directory)
     }
 
-    /// Paths in the log are clean. `None`: it is the root, or its directory is missing.
+    /// Looks up a path from the log, which is already normalized. Returns `None` for the root, or if the parent
+    /// directory does not exist.
     fn find(&self, path: &str) -> Option<Found> {
         let (mut above, mut place) = (None, ROOT);
         for name in path.split('/').filter(|name| !name.is_empty()) {
@@ -147,7 +151,7 @@ impl State {
         })
     }
 
-    /// The same for a place that has no directory.
+    /// Looks up a path like `find`, but returns `None` if the path is a directory.
     fn find_file(&self, path: &str) -> Option<Found> {
         self.find(path)
             .filter(|found| found.entry.as_ref().is_none_or(|entry| !entry.directory))
@@ -175,7 +179,8 @@ impl State {
         self.touch(&found.above, now);
     }
 
-    /// A plain allocation empties the file at once. A staged one gets an inode that is not in the tree.
+    /// Allocates blocks for a write. A plain write truncates the file immediately. A staged write gets a new inode,
+    /// which stays outside the tree until it is finalized.
     fn allocate(&mut self, allocate: Allocate, now: i64) -> Option<()> {
         let Allocate {
             path,
@@ -287,7 +292,8 @@ impl State {
         Some(())
     }
 
-    /// Ends a write that was not finalized. A file that names its run has no blocks then.
+    /// Abandons an unfinished write, and turns its block run into garbage. A file that refers to that run is left
+    /// without blocks.
     fn abandon(&mut self, first: u64) {
         if self.runs.get(&first).is_some_and(|run| run.open.is_some()) {
             let run = self.runs.remove(&first).and_then(|owned| owned.run);

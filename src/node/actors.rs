@@ -1,4 +1,4 @@
-//! The actors of a node, and which of them know each other.
+//! Creates the actors of a MetaServer, and connects them to each other.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -36,7 +36,8 @@ use crate::monitoring::Monitor;
 /// How often the leader's upkeep checks for work that cannot wait for the next pass.
 const UPKEEP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The running actors. The store belongs to [`Core`]; the auditor needs no messages of the node.
+/// The addresses of the running actors. The store actor is in [`Core`]. The auditor is omitted, because the node sends
+/// it no messages.
 pub(super) struct Actors {
     pub raft_node: Addr<RaftNodeActor>,
     pub data_servers: Addr<DataServersActor>,
@@ -47,8 +48,8 @@ pub(super) struct Actors {
 }
 
 impl Actors {
-    /// Starts the actors. The gateway comes last: it serves on `listeners` and `threads` at once. `failed` gets the reason
-    /// when the node must stop.
+    /// Starts all actors. The gateway actor starts last, because it immediately begins to serve clients on `listeners`.
+    /// An actor reports a fatal error by sending it to `failed`.
     pub fn start(
         core: &Core,
         listeners: (TcpListener, Option<(TcpListener, OldClients)>),
@@ -152,7 +153,7 @@ fn start_raft_node(
     (raft_node, data_servers, leadership)
 }
 
-/// Starts to give DataServers the contents that only the MetaServers have.
+/// Starts the task that moves the content of small files from the MetaServers to the DataServers.
 fn start_deliveries(
     core: &Core,
     raft_node: &Addr<RaftNodeActor>,
@@ -209,7 +210,7 @@ fn start_scheduler(
         fsck_interval: config.scheduler.fsck_interval,
         gc_interval: config.scheduler.gc_interval,
         write_lease: config.scheduler.write_lease,
-        // As long again for a slow upload, and for the clocks of the DataServers.
+        // Allow twice a ticket's lifetime, to cover a slow upload and clock skew on the DataServers.
         late_writes: core
             .tickets
             .period()
@@ -291,10 +292,12 @@ fn start_registrar(core: &Core, data_servers: &Addr<DataServersActor>) -> Addr<R
         .start()
 }
 
-/// `raft.peers` may name fewer nodes than the cluster has.
+/// The minimum number of members to assume when sizing queues, because `raft.peers` may list fewer nodes than the
+/// cluster has.
 const USUAL_MEMBERS: usize = 5;
 
-/// How many proposals or reads may wait at the leader: those of its own clients, and those of the other nodes' clients.
+/// Returns how many proposals or reads may be queued at the leader. The limit covers the clients of all nodes, because
+/// followers forward to the leader.
 pub(super) fn max_waiting(config: &Config) -> usize {
     connections::FairBudget::with_reserve(config.server.max_in_flight)
         * config.raft.peers.len().max(USUAL_MEMBERS)

@@ -1,4 +1,5 @@
-//! What a node is built on: its data directory, its state, Raft and its disk space.
+//! Opens the foundations of a MetaServer: the data directory, the state, Raft, the listening sockets and the disk space
+//! monitor.
 
 use std::io;
 use std::net::SocketAddr;
@@ -38,19 +39,20 @@ use crate::space::{self, SpaceMonitor, SpaceStatus};
 use crate::storage::costs::ApplyCosts;
 use crate::storage::{StateReader, Storage, StorageOptions, UnverifiedState};
 
-/// What the actors, servers and tasks of a node use.
+/// The resources that the actors, network servers and background tasks of one node share.
 pub(super) struct Core {
     pub settings: NodeSettings,
     pub identity: Identity,
     /// The connections to the other MetaServers.
     pub channels: Channels,
-    /// Makes the tickets for blocks.
+    /// Issues the tickets with which clients may read or write blocks on DataServers.
     pub tickets: TicketOffice,
     /// The members that serve clients.
     pub members: MembersWatch,
     pub peers: GrpcPeers,
     pub raft: Raft,
-    /// Raft stands for no election until this allows it.
+    /// The lease that this node may have granted to a leader before a restart. The node starts no election until that
+    /// lease has expired.
     pub lease: GrantedLease,
     pub patience: Patience,
     pub confirmations: Confirmations,
@@ -66,14 +68,15 @@ pub(super) struct Core {
     pub space_monitor: SpaceMonitor,
     /// The free disk space, published several times a second.
     pub space: watch::Sender<SpaceStatus>,
-    /// Who may ask, and the record.
+    /// The settings for authenticating callers, and the audit log.
     pub security: Security,
-    /// Whether it is a part of `minfs server`.
+    /// Whether this MetaServer runs as a part of `minfs server`.
     pub is_standalone: bool,
 }
 
 impl Core {
-    /// Opens the state and the log, and starts Raft on them. A large state is returned to be verified while it is served.
+    /// Opens the state and the Raft log, and starts Raft. If the state is too large to verify now, also returns it so
+    /// that the caller can verify it in the background.
     pub async fn open(
         settings: NodeSettings,
         identity: Identity,
@@ -81,7 +84,8 @@ impl Core {
         let data = |source| data_error(&settings, source);
         let tls = Tls::open_server(&settings.security(), Role::MetaServer, Some(&settings.name))?;
         let security = security(&settings, &tls)?;
-        // Other accounts need tickets for blocks. Without the secret they cannot have a token either.
+        // In `minfs server`, accounts other than the owner need tickets to access blocks, even without TLS. Without
+        // `secrets.key` they cannot have a token, so they need no tickets either.
         let has_tokens = settings.owner.is_some() && security.secrets.is_some();
         let tickets = match tls.mode() {
             Mode::Off if !has_tokens => TicketOffice::closed(),
@@ -114,7 +118,7 @@ impl Core {
         let confirmations = network.confirmations();
         let (raft, lease, log) = start_raft(&settings, &identity, network, &store).await?;
 
-        // An operator may have mounted a file system of its own at each of these directories.
+        // Monitor each directory separately, because an operator may have put them on different file systems.
         let dirs = vec![
             options.dir.join("lmdb"),
             log_dir(&options.dir),
@@ -154,7 +158,7 @@ impl Core {
     }
 }
 
-/// Opens the record and the key that encrypts those of users.
+/// Opens the audit log, and loads the secret that encrypts the users' access keys.
 fn security(settings: &NodeSettings, tls: &Tls) -> Result<Security, NodeError> {
     let logging = &settings.config.logging;
     let required = tls.mode() == Mode::Required;
@@ -185,13 +189,13 @@ pub(super) async fn lock_data_dir(settings: &NodeSettings) -> Result<Identity, N
     Identity::open(&settings.data_dir, &settings.name).map_err(data)
 }
 
-/// The addresses of a node, and the threads that serve its clients.
+/// The listening sockets of a node, and the threads that serve its clients.
 pub(super) struct Listeners {
     pub grpc: TcpListener,
     pub raft: TcpListener,
-    /// For old clients of a secured cluster, if there are any.
+    /// The separate port for old clients without TLS, if it is configured.
     pub for_old_clients: Option<(TcpListener, OldClients)>,
-    /// For `/metrics`, `/live` and `/ready`.
+    /// The HTTP port for `/metrics`, `/live` and `/ready`, unless it is turned off.
     pub monitoring: Option<TcpListener>,
     pub threads: Threads,
 }
@@ -238,7 +242,8 @@ pub(super) async fn listen(addr: &str) -> Result<TcpListener, NodeError> {
     })
 }
 
-/// The threads that serve clients. Without a `configured` number it depends on the processors that this process may use.
+/// Starts the threads that serve clients. If no number is `configured`, it is derived from the number of CPUs available
+/// to this process.
 fn grpc_threads(configured: Option<usize>) -> io::Result<Threads> {
     let count = match (configured, available_parallelism()) {
         (Some(count), _) => count,
@@ -251,7 +256,7 @@ fn grpc_threads(configured: Option<usize>) -> io::Result<Threads> {
     Threads::start(count, "grpc")
 }
 
-/// The store, as Raft uses it.
+/// Returns the recipients through which Raft's state machine calls the store actor.
 pub(super) fn state_port(store: &Addr<StoreActor>) -> StateMachinePort {
     StateMachinePort {
         applied: store.clone().recipient(),

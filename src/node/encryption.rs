@@ -1,4 +1,5 @@
-//! Stops a member that breaks the rule of encryption: it has all names, and would go on to write them as plaintext.
+//! Stops an unencrypted MetaServer when the cluster requires encryption at rest. The MetaServer receives all metadata,
+//! and would otherwise keep writing it to disk as plaintext.
 
 use std::time::{Duration, Instant};
 
@@ -24,8 +25,9 @@ pub(super) fn broken(why: &str) -> String {
     format!("this cluster requires encryption at rest, but {why}")
 }
 
-/// Fails before the node takes any entry if its state has the rule, unless another member says that the rule has ended. If the
-/// state is older than the rule, the leader's first call stops the node.
+/// Refuses to start an unencrypted node whose state requires encryption, unless another member reports that the
+/// requirement was lifted. The check runs before the node accepts any log entry. If the node's state predates the
+/// requirement, the leader's first request stops the node instead.
 pub(super) async fn check_before_start(core: &Core) -> Result<(), String> {
     let lacks = core.settings.lacks_encryption();
     let Some(why) = lacks.filter(|_| is_required(&core.reader)) else {
@@ -50,7 +52,8 @@ pub(super) async fn check_before_start(core: &Core) -> Result<(), String> {
     }
 }
 
-/// The task that does it where [`check_before_start`] could not tell; `None` if this node keeps the rule.
+/// Returns a task that stops this node once the cluster requires encryption, for the cases that [`check_before_start`]
+/// cannot decide. Returns `None` if this node meets the requirement anyway.
 pub(super) fn stop_if_required(
     core: &Core,
     raft_node: Recipient<AwaitRead>,
@@ -59,7 +62,8 @@ pub(super) fn stop_if_required(
     let (why, state) = (core.settings.lacks_encryption()?, core.reader.clone());
     Some(async move {
         loop {
-            // The rule may have ended in a part of the log that this node lacks.
+            // Catch up with the leader and check again before stopping: a log entry that this node has not applied yet
+            // may lift the requirement.
             let read = AwaitRead {
                 is_linearizable: true,
                 deadline: Instant::now() + 5 * INTERVAL,

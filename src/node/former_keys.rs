@@ -1,7 +1,8 @@
-//! Carries the keys of users over when `minfs server` has grown into a secured cluster.
+//! Re-encrypts the users' access keys after a `minfs server` has grown into a secured cluster.
 //!
-//! The keys are encrypted with the secret in the directory of `minfs server`. The cluster has the secret of its CA. Only the
-//! MetaServer of that directory has both, so it encrypts the keys again for all.
+//! The stored keys are encrypted with the `secrets.key` of the former `minfs server`, but the cluster uses the
+//! `secrets.key` that was created with its CA. Only the MetaServer that runs in the former server's directory has both
+//! secrets, so it re-encrypts the keys for the whole cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,15 +19,16 @@ use crate::domain::state::User;
 use crate::domain::tables::ReadTables;
 use crate::storage::StateReader;
 
-/// The pause while keys are left, and the time until the next look otherwise: this node may be behind the others.
+/// The pause between passes: short while keys remain to be re-encrypted, and long otherwise. The passes never end,
+/// because a lagging node may receive more keys later.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
-/// The task that does it; `None` if this node has no former secret.
+/// Returns the task that re-encrypts the users' keys, or `None` if this node has no secret of a former `minfs server`.
 pub(super) fn carry_over(
     core: &Core,
     raft_node: Recipient<Propose>,
 ) -> Option<impl Future<Output = ()> + use<>> {
-    // Without certificates nothing proves that `security.dir` is that of the cluster.
+    // Require TLS: only a certificate proves that `security.dir` holds the cluster's secret.
     let is_secured = core.channels.tls().mode() != Mode::Off;
     let secrets = core.security.secrets.clone().filter(|_| is_secured)?;
     let data_dir = Some(&core.settings.data_dir).filter(|dir| dir.ends_with("meta"))?;
@@ -36,7 +38,7 @@ pub(super) fn carry_over(
 
 async fn run(state: StateReader, (former, secrets): (Secrets, Arc<Secrets>), raft_node: Recipient<Propose>) {
     loop {
-        // A state that cannot be read stops the node.
+        // A read error can be ignored here, because an unreadable state stops the node anyway.
         let users = state.read(|view| view.users()).unwrap_or_default();
         let commands = resealed(&users, &former, &secrets);
         let pause = if commands.is_empty() { PAUSE.1 } else { PAUSE.0 };
@@ -58,7 +60,7 @@ async fn run(state: StateReader, (former, secrets): (Secrets, Arc<Secrets>), raf
     }
 }
 
-/// A command for each key that only the `former` secret decrypts.
+/// Returns a re-encryption command for each key that the `former` secret can decrypt but the current one cannot.
 fn resealed(users: &[User], former: &Secrets, secrets: &Secrets) -> Vec<(String, UpkeepOp)> {
     let keys = users
         .iter()

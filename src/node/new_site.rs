@@ -1,6 +1,8 @@
-//! Fits the state of a backup to the machines that get it: other DataServers, another number of them, another secret.
+//! Adapts the metadata of a backup to the site at which it is restored. That site may have different DataServers, a
+//! different replication factor and a different `secrets.key`.
 //!
-//! It changes the state before the first node starts, so there is no log entry for it.
+//! `restore.rs` calls these functions before the first MetaServer starts, so they write to the state directly and not
+//! through the Raft log.
 
 use std::io;
 use std::path::Path;
@@ -16,7 +18,8 @@ use crate::domain::tables::{ReadTables, Tables};
 use crate::storage::tables::with_replication;
 use crate::storage::{Storage, StorageError};
 
-/// Writes records of the backup. `defaults`: `cluster.default_replication` of the old cluster and of the new one.
+/// Writes records of the backup to `storage`. If `defaults` gives the `cluster.default_replication` of the old and the
+/// new cluster, the replication factors are adjusted.
 pub(super) fn put_records(
     storage: &mut Storage,
     records: &Records,
@@ -35,7 +38,8 @@ pub(super) fn put_records(
     )
 }
 
-/// Files with the default follow it. Others keep their number, unless the new cluster is smaller.
+/// Returns the new replication factor for a file that had the factor `own`. A file that had the `old` default gets the
+/// `new` default. Any other file keeps its factor, but is capped at `new` if the default has decreased.
 fn replication(own: u32, old: u32, new: u32) -> u32 {
     if own == old || new < old.min(own) {
         new
@@ -44,12 +48,12 @@ fn replication(own: u32, old: u32, new: u32) -> u32 {
     }
 }
 
-/// Removes the snapshot that kept the blocks while they were copied, and forgets the DataServers if they `are_lost`. One that reports
-/// all the same is back.
+/// Removes the temporary snapshot that protected the blocks during the backup. If `are_lost` is set, also marks all
+/// DataServers as forgotten. A forgotten DataServer that does send a heartbeat is registered again.
 pub(super) fn leave_behind(storage: &mut Storage, are_lost: bool) -> Result<(), StorageError> {
     let applied = storage.progress()?.applied.unwrap_or_default();
     storage.fill(&applied, |txn| {
-        // Nothing has ended since that moment, so it keeps nothing.
+        // A snapshot of the state's last change keeps no deleted entries alive, so it can simply be removed.
         let now = txn.counters()?.last_stamp;
         for snapshot in txn.snapshots()? {
             if snapshot.at == now && Hold::parse(&snapshot.name).is_some() {
@@ -58,7 +62,8 @@ pub(super) fn leave_behind(storage: &mut Storage, are_lost: bool) -> Result<(), 
         }
         for server in txn.servers()?.into_iter().filter(|_| are_lost) {
             txn.put_server(&DataServer {
-                // A DataServer of another cluster may have it here, and other blocks with the same numbers.
+                // Clear the address. At this site it may belong to another cluster's DataServer, which stores different
+                // blocks under the same numbers.
                 addr: String::new(),
                 status: ServerStatus::Down,
                 mode: ServerMode::Forgotten,
@@ -69,7 +74,8 @@ pub(super) fn leave_behind(storage: &mut Storage, are_lost: bool) -> Result<(), 
     })
 }
 
-/// Returns whether there was such a rule. After a disaster, a backup must be restorable on any disk.
+/// Lifts the requirement for encryption at rest, and returns whether it was set. After a disaster, a backup must be
+/// restorable even on a disk that cannot encrypt.
 pub(super) fn end_rule_of_encryption(storage: &mut Storage) -> io::Result<bool> {
     let mut counters = storage.reader().read(|view| view.counters())?;
     let was_required = std::mem::take(&mut counters.encryption_required);
@@ -80,7 +86,9 @@ pub(super) fn end_rule_of_encryption(storage: &mut Storage) -> io::Result<bool> 
     Ok(was_required)
 }
 
-/// Lets the keys of users work. `former` is the `secrets.key` of the backup. A `security` directory without one gets it.
+/// Makes the users' access keys usable at the new site. `former` is the backup's `secrets.key`. If the directory
+/// `security` has no secret yet, `former` is stored there; otherwise the keys are re-encrypted with the existing
+/// secret.
 pub(super) fn carry_keys_over(storage: &mut Storage, former: Vec<u8>, security: &Path) -> io::Result<()> {
     let Some(secrets) = Secrets::open(security).map_err(io::Error::other)? else {
         durable::create_dir_all(security)?;

@@ -1,7 +1,34 @@
-//! Recovery from a lost majority: makes the one MetaServer that is left a cluster of its own.
+//! `metaserver recover`: rebuilds a cluster from one surviving MetaServer, after the majority is permanently lost.
 //!
-//! [`Remains::open`] opens the data of a stopped node and says how far they go. [`Remains::recover`] changes them. The
-//! program `metaserver recover` asks the operator in between.
+//! Raft needs a majority for every change, including a change of the membership. So a lone survivor can neither serve
+//! nor remove the lost members. Recovery therefore edits the survivor's data while it is stopped, and makes it the only
+//! voter. That creates two dangers. The lost members may have allocated block numbers that the survivor never heard of,
+//! and reusing such a number would destroy data. And a member that was believed lost may return with a conflicting log.
+//!
+//! Recovery prevents both by beginning a new *epoch* (see [`crate::raft::epoch`]). The counters for block and inode
+//! numbers jump ahead by at least 2^40, and the cluster id gets a new epoch number, so members with data of the old
+//! epoch are refused. For example:
+//!
+//! ```text
+//! A and B (lost)   log up to entry 120, which allocated block 500
+//! C (survivor)     log up to entry 100; its next block would be 480
+//!
+//! after recovery   C is the only voter, and keeps entries 1 to 100
+//!                  the changes of entries 101 to 120 are lost
+//!                  new blocks start above 2^40, so blocks 480 to 500 are never reused
+//!                  A and B rejoin with empty directories, and receive C's state
+//! ```
+//!
+//! [`Remains::open`] reads the survivor's data, and contacts the other voters. It refuses to continue if they still
+//! form a majority with the survivor, because a normal start would then lose nothing. `metaserver recover` shows the
+//! findings to the operator, and calls [`Remains::recover`] after confirmation. A `minfs server` with two disks makes
+//! the same calls automatically when one disk fails.
+//!
+//! Invariant: the survivor keeps its whole log. That includes entries that it does not know to be committed, because
+//! clients may have been told that they succeeded.
+//!
+//! Trade-off: changes that only the lost members stored are gone, and nobody can tell how many there were. Their blocks
+//! stay on the DataServers as orphans, which garbage collection holds back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -35,7 +62,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many log entries are read at once.
 const ENTRIES: u64 = 256;
 
-/// The data of a stopped node.
+/// The opened data directory of the surviving MetaServer, which must be stopped.
 pub struct Remains {
     identity: Identity,
     cluster: ClusterId,
@@ -52,11 +79,12 @@ pub struct Remains {
 }
 
 impl Remains {
-    /// Opens the data in `dir`. `tls` is for the question who else is left. Call it in an actix system.
+    /// Opens the data in `dir`, and checks that a recovery is necessary. `tls` is used to contact the other members.
+    /// Call this function inside an actix system.
     ///
     /// # Errors
-    /// A MetaServer uses the directory, or it has no data of a cluster, or they are damaged. Or a majority of the members
-    /// still has its data.
+    /// Fails if a MetaServer is using the directory, if the directory has no cluster data or damaged data, or if a
+    /// majority of the members still has its data.
     pub async fn open(dir: &Path, tls: &Tls) -> io::Result<Remains> {
         let no_data =
             |why: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("{}: {why}", dir.display()));
@@ -110,7 +138,8 @@ impl Remains {
         Ok(remains)
     }
 
-    /// Refuses a recovery that is not needed: this node and others are a majority of the voters, and have their data.
+    /// Refuses an unnecessary recovery: fails if this node and the reachable voters that still have their data form a
+    /// majority.
     async fn check_majority(&self, tls: &Tls) -> io::Result<()> {
         let me = self.identity.incarnation();
         let mut alive = Vec::new();
@@ -125,7 +154,8 @@ impl Remains {
                 alive.push(node.to_string());
             }
         }
-        // The only voter needs a new epoch if its directory is older than what the DataServers have served.
+        // Allow the recovery even for a cluster with a single voter. That node needs a new epoch if its directory is
+        // older than the state that the DataServers have seen.
         if alive.is_empty() || (alive.len() + 1) * 2 <= self.voters.len() {
             return Ok(());
         }
@@ -147,7 +177,8 @@ impl Remains {
         let purged = self.log.get_log_state().await?.last_purged_log_id;
         let first = purged.map_or(0, |purged| purged.index + 1);
         let applied = self.applied.map_or(0, |applied| applied.index + 1);
-        // Some entries more than those that are not applied: the state does not know when it changed last.
+        // Start a little before the first unapplied entry, because the time of the last change must come from the log
+        // and not from the state.
         let mut next = applied.saturating_sub(ENTRIES).max(first);
         while next <= self.last.index {
             let entries = self.log.limited_get_log_entries(next, next + ENTRIES).await?;
@@ -170,7 +201,7 @@ impl Remains {
     /// Makes this node the only voter of its cluster, in a new epoch. Returns the cluster's new id.
     ///
     /// # Errors
-    /// The disk. The call can be repeated after another [`Remains::open`].
+    /// Fails on a disk error. To try again, call [`Remains::open`] first.
     pub async fn recover(mut self) -> io::Result<ClusterId> {
         let members = std::mem::take(&mut self.members);
         let cluster = begin_epoch(
@@ -188,7 +219,7 @@ impl Remains {
 }
 
 impl fmt::Display for Remains {
-    /// What an operator must know before the recovery.
+    /// Describes the surviving data and the possible losses to the operator, who must confirm the recovery.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, last) = (self.identity.name(), self.last.index);
         let voters = self.voters.len();

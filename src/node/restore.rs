@@ -1,10 +1,35 @@
-//! Begins a cluster from a backup: makes the data directory of its first MetaServer.
+//! `metaserver restore`: creates the data directory of a cluster's first MetaServer from a backup.
 //!
-//! [`Restoration::prepare`] reads the manifest and refuses what would harm. [`Restoration::run`] makes the directory. The
-//! program `metaserver restore` asks the operator in between.
+//! Loading the backup's records is not enough. The old cluster kept running after the backup, so it allocated block
+//! numbers that the backup does not know, and some of its servers may still exist. The new site may also have different
+//! DataServers and secrets. A restore therefore takes these steps:
 //!
-//! The data are made in the folder `restoring` and move to their places when they are complete. So a crash in between leaves
-//! nothing that a node would start with. As after a recovery, an epoch begins ([`crate::raft::epoch`]).
+//! 1. [`Restoration::prepare`] chooses the backup. It refuses to continue if the data directory is not empty, if a
+//!    MetaServer with data still answers, or if encrypted data would become plaintext. The operator then confirms.
+//! 2. [`Restoration::run`] loads the records into a new database in the subdirectory `restoring`, and `new_site` adapts
+//!    them. If the backup includes content, the old DataServers are by default marked as lost, and files get the new
+//!    default replication factor.
+//! 3. It builds a Raft snapshot, which verifies the loaded state, and begins a new epoch ([`crate::raft::epoch`]) with
+//!    this node as the only voter. In a new epoch, block and inode numbers jump far ahead, and old members are refused.
+//! 4. It moves the finished data into place. Other MetaServers then join with empty directories.
+//!
+//! The restore itself copies no file content. Either the DataServers have survived, or `minfs backup repair` uploads
+//! the blocks afterwards. For example:
+//!
+//! ```text
+//! 02:00  A backup with content is made. /a has block 7.
+//! 09:00  /b is written, and gets block 8.
+//! 10:00  The site burns down.
+//! later  metaserver restore    /a exists, but block 7 has no replica. /b is lost.
+//!        minfs backup repair   Block 7 is uploaded to the new DataServers, so /a can be read.
+//!        minfs put             The new file gets a block above 2^40. If an old disk turns up,
+//!                              its block 8 cannot be mistaken for this file's content.
+//! ```
+//!
+//! Invariant: a crash never leaves partial data with which a MetaServer would start.
+//!
+//! Trade-off: every change after the backup is lost. If even one MetaServer has survived, `metaserver recover` loses
+//! less.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -42,29 +67,29 @@ use crate::storage::{Storage, StorageOptions};
 /// How long another MetaServer may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The folder in which the data are made.
+/// The subdirectory in which the new data is built before it is moved into place.
 const WORK: &str = "restoring";
 
-/// A backup, and the node that gets its state.
+/// A prepared restore: the chosen backup, and the MetaServer that will receive its metadata.
 pub struct Restoration {
     node: FirstNode,
     place: Place,
     manifest: Manifest,
-    /// Says whether a newer backup exists.
+    /// A sentence for the operator that tells whether a newer backup exists.
     standing: String,
     cluster: ClusterId,
-    /// The DataServers of the backup count as lost.
+    /// Whether the DataServers that the backup lists are treated as lost.
     is_new_site: bool,
 }
 
 /// How a backup is restored.
 #[derive(Debug, Default)]
 pub struct RestoreOptions {
-    /// `None`: `backup.key_file`.
+    /// The file with the key of an encrypted backup. If `None`, `backup.key_file` is used.
     pub key_file: Option<PathBuf>,
-    /// The DataServers still have their blocks. That goes without saying for a backup without content.
+    /// Whether the DataServers have survived with their blocks. This is always assumed for a metadata-only backup.
     pub keeps_data_servers: bool,
-    /// The backup of an encrypted site may become plaintext here.
+    /// Whether the backup of an encrypted site may be restored without encryption at rest.
     pub without_encryption: bool,
 }
 
@@ -80,8 +105,9 @@ fn check_readable(place: &Place, manifest: &Manifest) -> io::Result<()> {
     })
 }
 
-/// Fails if the site of a backup has encrypted what a restore would write as plaintext. It writes nothing. `refused`: the least that
-/// this server breaks, and why.
+/// Fails if the backed-up site used encryption at rest that this server would not provide. Only reads the backup.
+/// `refused` holds the lowest level of encryption that this server fails to meet, and the explanation for the error
+/// message.
 pub(crate) async fn check_encryption(
     place: &Place,
     manifest: &Manifest,
@@ -109,24 +135,25 @@ pub(crate) async fn check_encryption(
     }
 }
 
-/// For [`check_encryption`], if the data directory is not encrypted.
+/// The `refused` argument of [`check_encryption`] for a server whose data directory is not encrypted.
 pub(crate) const PLAIN_DISK: (AskedEncryption, &str) = (
     AskedEncryption::Key,
     "this server would write plaintext: give --encryption-key-file, or --encrypted-volume",
 );
 
-/// A node with an empty data directory, which begins a cluster with a state from elsewhere.
+/// A MetaServer with an empty, locked data directory. It starts a cluster with metadata from a backup or a conversion.
 pub(crate) struct FirstNode {
     pub settings: NodeSettings,
     _lock: File,
 }
 
 impl Restoration {
-    /// Finds the backup `from` (the newest one, if `from` names only its place) and checks that the node can get its state.
+    /// Finds the backup `from`, and checks that it can be restored on this node. If `from` is only a backup location,
+    /// the newest backup there is used.
     ///
     /// # Errors
-    /// There is no such backup, or it has another format. The data directory has data, or is in use. A MetaServer with data
-    /// answers.
+    /// Fails if the backup does not exist or has an unsupported format, if the data directory is in use or not empty,
+    /// or if a MetaServer with data is still running.
     pub async fn prepare(
         settings: NodeSettings,
         from: &str,
@@ -170,7 +197,8 @@ impl Restoration {
         Ok(restoration)
     }
 
-    /// The same for a node that no DataServer of the old cluster can find, so that one may still run.
+    /// Prepares the restore of a given backup, without checking that the old cluster has stopped. That is safe only if
+    /// the old cluster's DataServers cannot reach this node, as with `minfs server --restore`.
     pub(crate) fn of(settings: NodeSettings, place: Place, manifest: Manifest) -> io::Result<Restoration> {
         check_readable(&place, &manifest)?;
         let name = &manifest.name;
@@ -178,7 +206,7 @@ impl Restoration {
             |why: &dyn fmt::Display| io::Error::new(io::ErrorKind::InvalidInput, format!("{name}: {why}"));
         let cluster = manifest.cluster.parse().map_err(|error| refused(&error))?;
         let node = FirstNode::lock(settings)?;
-        // The database and its snapshot each take at least as much as the records.
+        // Require twice the size of the records: once for the database, and once for its Raft snapshot.
         let (needed, dir) = (2 * manifest.bytes, &node.settings.data_dir);
         let missing = needed.saturating_sub(FreeSpace::of(dir)?.bytes);
         if missing > 0 && !dir.join(WORK).exists() {
@@ -197,7 +225,7 @@ impl Restoration {
         })
     }
 
-    /// What the operator does when all servers run, if anything.
+    /// Returns advice on how to restore the file content afterwards, or `None` if no backup with content is available.
     pub async fn last_step(&self) -> Option<String> {
         let with_content = match self.manifest.content {
             Some(_) => self.manifest.clone(),
@@ -219,10 +247,10 @@ impl Restoration {
         })
     }
 
-    /// Makes the data directory. Returns the cluster's new id.
+    /// Restores the backup into the data directory. Returns the cluster's new id.
     ///
     /// # Errors
-    /// The backup is damaged or cannot be read, or the disk is full. The data directory is empty then.
+    /// Fails if the backup is damaged or unreadable, or if the disk is full. The data directory is then left empty.
     pub async fn run(self) -> io::Result<ClusterId> {
         let settings = &self.node.settings;
         let content = self.manifest.content.as_ref().filter(|_| self.is_new_site);
@@ -255,14 +283,14 @@ impl Restoration {
 }
 
 impl FirstNode {
-    /// Locks the data directory, and refuses one with data.
+    /// Locks the data directory. Fails if it already contains data.
     pub fn lock(settings: NodeSettings) -> io::Result<FirstNode> {
         let _lock = lock_empty(&settings)?;
         Ok(FirstNode { settings, _lock })
     }
 
-    /// The MetaServers that answer and have data, of `raft.peers` and the `known` addresses and names. No second cluster may begin
-    /// beside them: the DataServers would follow the new one.
+    /// Returns the MetaServers that are running and have data, among `raft.peers` and the `known` pairs of address and
+    /// name. A second cluster must not start while they run, because the DataServers would switch to the new cluster.
     pub async fn running<'a>(
         &'a self,
         known: impl Iterator<Item = (&'a String, &'a String)>,
@@ -283,8 +311,8 @@ impl FirstNode {
         Ok(answers.into_iter().flatten().collect())
     }
 
-    /// Makes the data directory with the state that `fill` writes, in a new epoch of `cluster`. Returns the cluster's new id.
-    /// After an error the directory is empty.
+    /// Builds the data directory from the state that `fill` writes, and begins a new epoch of `cluster`. Returns the
+    /// cluster's new id. If building fails, the directory is left empty.
     pub async fn begin(
         self,
         cluster: ClusterId,
@@ -297,7 +325,7 @@ impl FirstNode {
             let _ = fs::remove_dir_all(&work);
             return made;
         }
-        // The state in `lmdb` is made from `raft` if a crash comes in between.
+        // Move `raft` first. After a crash between the two renames, the node rebuilds `lmdb` from the Raft snapshot.
         for part in ["raft", "lmdb"] {
             fs::rename(work.join(part), self.settings.data_dir.join(part))?;
             durable::sync_dir(&self.settings.data_dir)?;
@@ -324,7 +352,8 @@ impl FirstNode {
         begin_epoch(&identity, &mut log, applied, &counters, members, unix_ms()).await
     }
 
-    /// Makes the state, and a Raft snapshot of it. Returns the last log entry in it, and its counters.
+    /// Creates the state with `fill`, and takes a Raft snapshot of it. Returns the id of the last applied log entry,
+    /// and the state's counters.
     async fn make_state(
         &self,
         work: &Path,
@@ -344,8 +373,9 @@ impl FirstNode {
         Ok((applied.transpose().map_err(io::Error::other)?, counters))
     }
 
-    /// This node, and the others of `raft.peers`. Nobody knows the incarnations that these will have; the leader finds out
-    /// when they come, as after a lost disk.
+    /// Returns the initial membership: this node and the other nodes in `raft.peers`. The other nodes get random
+    /// placeholder ids (incarnations). The leader learns their real ids when they join, as it does after a disk
+    /// replacement.
     fn members(&self, me: NodeId) -> BTreeMap<NodeId, Node> {
         let peers = self.settings.config.raft.peers.iter();
         let member = |peer: &Peer| {
@@ -364,7 +394,7 @@ impl FirstNode {
     }
 }
 
-/// Locks the data directory of a node, and refuses one with data.
+/// Locks the data directory of a node. Fails if it already contains data.
 fn lock_empty(settings: &NodeSettings) -> io::Result<File> {
     let dir = &settings.data_dir;
     refuse_first_server(dir, &settings.config.database.dir)?;
@@ -383,7 +413,7 @@ fn lock_empty(settings: &NodeSettings) -> io::Result<File> {
 }
 
 impl fmt::Display for Restoration {
-    /// What an operator must know before the restore.
+    /// Describes the backup and the consequences of restoring it to the operator, who must confirm.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Manifest {
             name,

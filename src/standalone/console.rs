@@ -10,7 +10,8 @@ use tokio::task::JoinHandle;
 
 use super::ports::HttpPort;
 
-/// Serves until `stop` completes. Returns the end of the link that signs in once with `access_key`, and the task.
+/// Starts the console, which serves until `stop` completes. Returns the path of a one-time sign-in link for
+/// `access_key`, and the console's task.
 pub(super) fn start(
     port: HttpPort,
     (client, keys): (&Client, Arc<ClusterKeys>),

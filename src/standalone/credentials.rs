@@ -1,6 +1,8 @@
-//! The first key for S3: from the environment, or made at the first start and kept in the data directory.
+//! The S3 key of `minfs server` itself. It comes from the environment, or is generated at the first start and saved in
+//! the data directory.
 //!
-//! The file has the format of AWS's programs, so they can read it (`AWS_SHARED_CREDENTIALS_FILE`).
+//! The saved file has the format of an AWS credentials file, so AWS tools can read it through
+//! `AWS_SHARED_CREDENTIALS_FILE`.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -20,7 +22,8 @@ const SECRET_KEY: &str = "aws_secret_access_key";
 pub(super) struct Credentials {
     key: AccessKey,
     origin: Origin,
-    /// The key in the directory, beside that of MinIO's variables. These may be set for another program.
+    /// The key from the `credentials` file, if the main key comes from MinIO's variables. It stays valid, because those
+    /// variables may have been set for another program.
     second: Option<AccessKey>,
 }
 
@@ -50,7 +53,8 @@ impl Credentials {
         }
     }
 
-    /// The key of the environment, or that in `dir`. If there is none, it makes one.
+    /// Returns the key from the `environment` if there is one, and otherwise the key saved in `dir`. Generates and
+    /// saves a key if neither exists.
     ///
     /// # Errors
     /// The file cannot be read or written.
@@ -78,12 +82,12 @@ impl Credentials {
         keys.map(move |key| OneKey::new(&key.id, &key.secret, user))
     }
 
-    /// The id of the key that is shown.
+    /// Returns the id of the access key that the server prints at startup.
     pub(super) fn id(&self) -> &str {
         &self.key.id
     }
 
-    /// What a new user tries first.
+    /// Returns the welcome text that the server prints when it is ready: its addresses, its key and example commands.
     pub(super) fn instructions(
         &self,
         endpoint: &str,
@@ -91,7 +95,7 @@ impl Credentials {
         console: Option<&str>,
         network: Option<&Network>,
     ) -> String {
-        // Other accounts can read the journal, so it gets nothing that signs in.
+        // Other accounts can read the systemd journal, so omit the secret and the sign-in link when printing to it.
         let is_logged = prints_to_journal();
         let console = console.map(|link| match link.split_once("login?") {
             Some((address, _)) if is_logged => format!("console  {address}\n"),
@@ -107,7 +111,7 @@ impl Credentials {
                 },
                 format!("AWS_SHARED_CREDENTIALS_FILE={}", quoted(file)),
             ),
-            // The secret stays where it is.
+            // Print only the name of the variable, not the secret itself.
             Origin::Variables([id_in, secret_in]) => (
                 format!("{id}, with the secret in {secret_in}"),
                 format!("AWS_ACCESS_KEY_ID=\"${id_in}\" AWS_SECRET_ACCESS_KEY=\"${secret_in}\""),
@@ -157,13 +161,13 @@ Try it in another terminal:
     }
 }
 
-/// Whether the standard output is the stream to the journal that systemd names.
+/// Returns whether stdout is connected to the systemd journal, according to `JOURNAL_STREAM`.
 fn prints_to_journal() -> bool {
     let output = rustix::fs::fstat(io::stdout()).map(|it| format!("{}:{}", it.st_dev, it.st_ino));
     output.is_ok_and(|output| std::env::var("JOURNAL_STREAM") == Ok(output))
 }
 
-/// A path for a shell.
+/// Quotes a path for use in a shell command.
 fn quoted(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
 }

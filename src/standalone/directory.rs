@@ -1,7 +1,8 @@
-//! The data directory: its settings, and whether it has all its parts.
+//! The data directory of `minfs server`: locks it, reads its settings, and checks that it is complete.
 //!
-//! A part that is missing may be on a disk that is not mounted. Invariant: such a part is never made again, because what is
-//! written to it would be lost when the disk is back. The file `parts` lists what a directory had when it was ready.
+//! The directory has several parts, such as `meta/` and `blocks/`. A missing part may be on a disk that is not mounted.
+//! Invariant: a missing part is never recreated, because data written to the new part would disappear when the disk is
+//! mounted again. The file `parts` records which parts existed at the last successful start.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -30,20 +31,21 @@ const SERVED: &str = "blocks/served";
 const LOG: &str = "minfs.log";
 const LIST: &str = "parts";
 
-/// One of several disks has the list of all in this file, and keeps the data of a MetaServer that was replaced in this directory.
+/// The label file. In a server with several disks, it identifies this disk and lists all disks.
 pub(super) const LABEL: &str = "disks.json";
+/// The directory to which the data of a replaced MetaServer is moved.
 pub(super) const FORMER_META: &str = "meta.former";
 
-/// The line of the first settings that holds only for one disk.
+/// The line in the generated `config.yaml` that is right only for a single disk. It is removed when disks are added.
 pub(super) const ONE_REPLICA: &str = "cluster: { default_replication: 1 }\n";
 
-/// It exists while a backup is restored.
+/// The marker file that exists while a backup is being restored.
 pub(super) const RESTORING: &str = "restoring";
 
-/// The files that tell that a part is there.
+/// One file for each part of the data directory. If the file exists, the part is present.
 pub(super) const PARTS: [&str; 5] = [CONFIG, IDENTITY, DATA_SERVER_ID, SECRET, CREDENTIALS];
 
-/// What the data directory has.
+/// The names of the top-level entries that the server may create in its data directory.
 const ENTRIES: [&str; 11] = [
     LABEL,
     FORMER_META,
@@ -58,17 +60,17 @@ const ENTRIES: [&str; 11] = [
     LIST,
 ];
 
-/// So many runs of blocks are looked at to learn whether a directory of blocks may be empty.
+/// The maximum number of block runs that are inspected to decide whether an empty block directory means missing data.
 const SAMPLE: usize = 10_000;
 
 /// A data directory that this process has locked.
 pub(super) struct Directory {
-    /// As the command line names it, but absolute.
+    /// The directory given on the command line, as an absolute path.
     pub top: PathBuf,
-    /// Where its data are: the same, unless it is encrypted.
+    /// The directory that holds the data. It equals `top`, or is a subdirectory of `top` if the data is encrypted.
     pub path: PathBuf,
     pub at_rest: AtRest,
-    /// About its key.
+    /// Warnings about the directory's encryption key.
     pub warnings: Vec<String>,
     lock: Option<File>,
 }
@@ -118,13 +120,13 @@ impl Directory {
         })
     }
 
-    /// Leaves it to the process of its disk.
+    /// Releases the lock, so that the child process for this disk can take the directory over.
     pub fn unlock(&mut self) {
-        // Its checks of the key end, too.
+        // Dropping `at_rest` also stops this process's checks of the encryption key.
         (self.lock, self.at_rest) = Default::default();
     }
 
-    /// Closes it to other accounts.
+    /// Restricts the directory's permissions, so that other accounts cannot access it.
     pub fn close_to_others(&self) {
         private::close_data_directory(&self.path, &ENTRIES);
     }
@@ -139,12 +141,12 @@ impl Directory {
         }
     }
 
-    /// Whether it has the data of a MetaServer.
+    /// Returns whether the directory contains the data of a MetaServer.
     pub fn has_state(&self) -> io::Result<bool> {
         self.has(IDENTITY)
     }
 
-    /// The beginning of a file. Empty if it is missing.
+    /// Returns up to 64 KiB of a file as trimmed text, or an empty string if the file is missing.
     fn read(&self, name: &str) -> io::Result<String> {
         let (path, mut bytes) = (self.path.join(name), Vec::new());
         if self.has(name)? {
@@ -154,23 +156,26 @@ impl Directory {
         Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
     }
 
-    /// The cluster that the blocks belong to. Empty: none yet.
+    /// Returns the id of the cluster that owns the stored blocks, or an empty string if no cluster has accepted the
+    /// DataServer yet.
     pub fn cluster_of_blocks(&self) -> io::Result<String> {
         self.read(OWNING_CLUSTER)
     }
 
-    /// The last position of the state that the DataServer has served. Empty: none.
+    /// Returns the newest position of the metadata that the DataServer has seen, or an empty string if it has recorded
+    /// none.
     pub fn served(&self) -> io::Result<String> {
         self.read(SERVED)
     }
 
-    /// Lets the DataServer follow a state that lacks that position.
+    /// Deletes the DataServer's record of the newest metadata position, so that it accepts a MetaServer with older
+    /// metadata.
     pub fn forget_served(&self) -> io::Result<()> {
         let path = self.path.join(SERVED);
         fs::remove_file(&path).map_err(|error| durable::with_path(&path, &error))
     }
 
-    /// The id of the DataServer. Empty: it has none yet.
+    /// Returns the id of the DataServer, or an empty string if it has none yet.
     pub fn data_server_id(&self) -> io::Result<String> {
         self.read(DATA_SERVER_ID)
     }
@@ -186,11 +191,13 @@ impl Directory {
         )
     }
 
-    /// Checks that the parts are there and belong together. `needs_credentials`: the environment has no key.
+    /// Checks that every part that this directory once had is still there. The `credentials` file is required only if
+    /// `needs_credentials` is set, which means that the environment has no S3 key.
     pub fn check_parts(&self, needs_credentials: bool) -> Result<()> {
         let list = self.read(LIST)?;
         let mut needed: Vec<_> = list.lines().collect();
-        // Release 0.3.0 wrote no list, and neither does a first start that is interrupted.
+        // Also infer the needed parts from other files, because the `parts` file is missing after release 0.3.0 or an
+        // interrupted first start.
         if self.has(DATA_SERVER_ID)? || self.read(LOG)?.contains("This node is LEADER") {
             needed.push(IDENTITY);
         }
@@ -208,7 +215,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Checks that the blocks are those of this MetaServer, and that the secret of its keys is there.
+    /// Checks that `blocks/` and `meta/` belong to the same cluster, and that `secrets.key` exists.
     pub fn check_owner(&self, settings: &NodeSettings) -> Result<()> {
         if !self.has(IDENTITY)? {
             return Ok(());
@@ -228,7 +235,8 @@ impl Directory {
         }
     }
 
-    /// Says that `meta/` and `blocks/` belong to these clusters.
+    /// Returns the error message for a directory whose `meta/` belongs to the cluster `names`, but whose `blocks/`
+    /// belongs to the cluster `blocks`.
     pub fn other_cluster(&self, names: &str, blocks: &str) -> String {
         format!(
             "meta and blocks in {} do not belong together: their clusters are {names} and {blocks}",
@@ -236,7 +244,8 @@ impl Directory {
         )
     }
 
-    /// Checks that `blocks/` has what the `state` expects there. Before the DataServer starts.
+    /// Checks that `blocks/` is not missing or empty although the metadata expects blocks there. Call this before the
+    /// DataServer starts.
     pub fn check_blocks(&self, state: &StateReader) -> Result<()> {
         if self.has(RESTORING)? {
             return Ok(());
@@ -278,7 +287,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Records which parts it has.
+    /// Adds the parts that exist now to the `parts` file.
     pub fn record_parts(&self) -> io::Result<()> {
         let listed = self.read(LIST)?;
         let mut parts = Vec::new();
@@ -294,8 +303,8 @@ impl Directory {
         }
     }
 
-    /// Reads `config.yaml`. Writes it first, if it is missing. Also returns warnings about it. `own`: the addresses of
-    /// this directory, if it is one of several disks.
+    /// Reads `config.yaml`, first generating it if it is missing, and returns the settings and any warnings. If the
+    /// directory is one of several disks, `own` is its MetaServer's name and addresses.
     pub fn settings(&self, own: Option<Peer>) -> Result<(NodeSettings, Vec<String>)> {
         let path = self.path.join(CONFIG);
         if !path.try_exists()? {
@@ -307,7 +316,7 @@ impl Directory {
         if let Some(own) = own {
             loaded.config.raft.peers = vec![own];
         }
-        // A file that an operator wrote need not name a directory for the secret.
+        // A hand-written `config.yaml` may not set `security.dir`. In that case, keep the secret in the data directory.
         let security = &mut loaded.config.security.dir;
         if *security == Security::default().dir && !security.exists() {
             *security = self.path.join("security");
@@ -336,7 +345,8 @@ impl Directory {
         self.store_secret(&rand::random::<[u8; 32]>())
     }
 
-    /// Gives a new directory the secret of a backup. The server's CA follows from it, so connected machines still trust the server.
+    /// Stores a backup's `secrets.key` in a new directory. The server's CA is derived from this secret, so machines
+    /// that trusted the original server also trust the restored one.
     pub fn adopt_secret(&self, secret: Option<&[u8]>) -> io::Result<()> {
         match secret {
             Some(secret) if !self.has(IDENTITY)? => self.store_secret(secret),
@@ -352,7 +362,8 @@ impl Directory {
         durable::replace_private_file(&self.path.join(SECRET), secret)
     }
 
-    /// Refuses a setting or a link that leads into another data directory: this one is a copy of it.
+    /// Refuses a configured path or symbolic link that points into another data directory. That happens when this
+    /// directory is a copy of the other one.
     fn check_paths(&self, config: &Config) -> Result<()> {
         let own = self.path.canonicalize()?;
         let paths = [

@@ -1,7 +1,8 @@
-//! Watches the disks of the data directory while the servers run, and keeps a reserve for a full one.
+//! Watches the data directory for disk failures while the servers run, and keeps reserve space for a full disk.
 //!
-//! A start and a delete write to the Raft log, so they need space. The file `meta/raft/reserve` holds some, and gives it back in
-//! steps when another program has filled the disk. Empty files in `meta/raft/inodes` do the same for inodes.
+//! Even starting the server or deleting a file needs free space, because both write to the Raft log. The file
+//! `meta/raft/reserve` occupies some space in advance, and is shrunk step by step when another program fills the disk.
+//! Empty files in `meta/raft/inodes` reserve inodes in the same way.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,26 +17,26 @@ use rustix::fs::{FallocateFlags, StatVfsMountFlags, fallocate, statvfs};
 use super::directory::PARTS;
 use crate::space::{START_INODES, can_start_in, has_room, mebibytes};
 
-/// The size of the reserve, or one part in [`RESERVE_SHARE`] of a small disk.
+/// The size of the reserve file. On a small disk, it is limited to the disk's size divided by [`RESERVE_SHARE`].
 const RESERVE: u64 = 16 << 20;
 const RESERVE_SHARE: u64 = 8;
 
-/// The inodes of the reserve.
+/// The number of inodes to keep in reserve.
 const INODES: u64 = 4 * NEEDED_INODES;
 
-/// The reserve keeps so much free.
+/// The number of bytes that the reserve releases at a time.
 const STEP: u64 = 1 << 20;
 
-/// Unless `database.min_free_space` is set, it is at most one part in so many of the disk. The DataServer leaves more free, so
-/// content fills the disk first.
+/// The default of `database.min_free_space` is limited to the disk's size divided by this number. The DataServer leaves
+/// more space free than that, so new content is refused before metadata changes are.
 const MIN_FREE_SHARE: u64 = 50;
 
-/// The time between two checks. The second one applies with less than [`NEARLY_FULL`] bytes free: a write that comes before the
-/// reserve's space may fail, which ends the process.
+/// The normal interval between free space checks, and the shorter one for a disk with less than [`NEARLY_FULL`] bytes
+/// free. The reserve must react quickly there, because a write that fails for lack of space ends the process.
 const INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(5));
 const NEARLY_FULL: u64 = 256 << 20;
 
-/// Directories that the servers write to. Each may be a disk of its own.
+/// The subdirectories that the servers write to. Each may be on a separate file system.
 const WRITTEN: [&str; 7] = [
     "meta/raft",
     "meta/raft/log",
@@ -46,9 +47,9 @@ const WRITTEN: [&str; 7] = [
     "blocks/packs",
 ];
 
-/// The reserve of a data directory.
+/// The space and inodes that a data directory holds in reserve for a full disk.
 pub(super) struct Reserve {
-    /// The nearest directory that exists.
+    /// The nearest existing ancestor of `file`, where the free space is measured.
     disk: PathBuf,
     file: PathBuf,
 }
@@ -66,8 +67,8 @@ impl Reserve {
         FreeSpace::of(&self.disk).map(|disk| (disk.bytes, disk.size))
     }
 
-    /// Gives inodes back if the disk lacks them, or takes them if it has plenty. Returns whether few are free.
-    /// It never gives the first `kept` back.
+    /// Releases reserved inodes if the disk is short of them, but keeps at least `kept`. Refills the reserve if the
+    /// disk has plenty. Returns whether few inodes are free.
     fn adjust_inodes(&self, kept: u64) -> io::Result<bool> {
         let (free, dir) = (
             FreeSpace::of(&self.disk)?.inodes,
@@ -75,7 +76,7 @@ impl Reserve {
         );
         let files = (0..INODES).map(|number| dir.join(number.to_string()));
         if free < START_INODES {
-            // A program that still makes files would take them, too.
+            // Wait briefly, because a program that is still creating files would use up the released inodes too.
             std::thread::sleep(INTERVAL.1);
             let released = files
                 .rev()
@@ -89,19 +90,20 @@ impl Reserve {
         Ok(free < 1024)
     }
 
-    /// `database.min_free_space` for this disk, in place of its `default`.
+    /// Returns the default of `database.min_free_space`, scaled down from `default` if this disk is small.
     pub fn min_free_space(&self, default: u64) -> io::Result<u64> {
         Ok(default.min((self.space()?.1 / MIN_FREE_SHARE).max(2 * STEP)))
     }
 
-    /// Makes room for a start.
+    /// Releases some of the reserve if the disk is too full for the server to start.
     ///
     /// # Errors
-    /// The disk is full and has no reserve.
+    /// Fails if the disk is full and the reserve is used up.
     pub fn make_room(&self) -> io::Result<()> {
         self.adjust_inodes(0)?;
         self.release()?;
-        // The blocks of a disk without a MetaServer can be read and deleted without any space.
+        // A disk without a MetaServer may start even when it is full, because reading and deleting blocks needs no
+        // space.
         let has_only_blocks = self.disk.join("blocks").is_dir();
         match has_only_blocks || can_start_in(&self.disk) {
             true => Ok(()),
@@ -114,14 +116,14 @@ impl Reserve {
         }
     }
 
-    /// Gives a step of the reserve back, if the disk lacks it.
+    /// Shrinks the reserve file by one step if the disk is out of space.
     fn release(&self) -> io::Result<()> {
         let held = fs::metadata(&self.file).map_or(0, |file| file.len());
         if held == 0 || has_room(&self.disk, STEP / 2) {
             return Ok(());
         }
         let file = File::options().write(true).open(&self.file);
-        // Some file systems hand the space out only after a flush.
+        // Some file systems make the freed space available only after a flush.
         let released = file.and_then(|file| {
             file.set_len(held.saturating_sub(STEP))
                 .and_then(|()| file.sync_all())
@@ -133,22 +135,22 @@ impl Reserve {
     pub fn refill(&self) -> io::Result<()> {
         let (free, size) = self.space()?;
         let wanted = RESERVE.min(size / RESERVE_SHARE);
-        // A copy of the directory may have a hole there.
+        // Count the allocated blocks instead of the length, because a copied reserve file may be sparse.
         let held = fs::metadata(&self.file).map_or(0, |file| file.blocks() * 512);
-        // Not every disk of several has a MetaServer.
+        // In a server with several disks, a disk without a MetaServer needs no reserve.
         let is_needed = self.file.parent().is_some_and(Path::is_dir);
         if is_needed && held < wanted && free > 2 * (wanted - held) + 2 * STEP {
             let file = File::options().create(true).append(true).open(&self.file);
             let file = file.map_err(|error| durable::with_path(&self.file, &error))?;
-            // Without this call, a file system has no way to reserve space.
+            // Ignore errors: on a file system without `fallocate`, there is no way to reserve space.
             let _ = fallocate(&file, FallocateFlags::empty(), 0, wanted);
         }
         Ok(())
     }
 
-    /// Gives space back or takes it. Returns the time until the next check.
+    /// Shrinks or refills the reserve, depending on the free space. Returns the time until the next check.
     fn adjust(&self) -> io::Result<Duration> {
-        // A program that takes each free inode must not get those of the next start.
+        // Keep some inodes back for the next start, in case another program consumes every inode that is released.
         let ((free, _), has_few_inodes) = (self.space()?, self.adjust_inodes(2 * NEEDED_INODES)?);
         if free >= STEP / 2 {
             self.refill()?;
@@ -158,33 +160,34 @@ impl Reserve {
                 INTERVAL.0
             });
         }
-        // A program that still writes would take this step, too.
+        // Wait briefly, because a program that is still writing would use up the released space too.
         std::thread::sleep(INTERVAL.1);
         self.release()?;
         Ok(INTERVAL.0)
     }
 }
 
-/// The parts of a data directory as the servers found them.
+/// Detects when a part of the data directory is removed, unmounted or made read-only while the servers run.
 pub(super) struct Watch {
     reserve: Reserve,
-    /// With the device and the inode of each directory.
+    /// The watched directories, each with the device and inode number that it had at the start.
     directories: Vec<(PathBuf, (u64, u64))>,
     /// Files that the servers have open or need at the next start.
     files: Vec<PathBuf>,
-    /// The directory of the packs, and whether it had one. The newest pack is open, and is never removed.
+    /// The directory of pack files, and whether it contained a pack at the last check. It must not become empty again,
+    /// because the DataServer never removes its newest pack.
     packs: (PathBuf, bool),
 }
 
 impl Watch {
-    /// Begins with the parts that `dir` has now.
+    /// Records which directories and files exist in `dir` now, as the baseline for later checks.
     pub fn begin(dir: &Path) -> Watch {
         let directories = WRITTEN.iter().map(|name| dir.join(name));
         let directories = directories.filter_map(|path| {
             let found = fs::metadata(&path).ok()?;
             Some((path, (found.dev(), found.ino())))
         });
-        // An operator may edit the others.
+        // Do not watch the settings and keys, because an operator may edit those files.
         let files = PARTS
             .iter()
             .filter(|part| part.starts_with("meta/") || part.starts_with("blocks/"));
@@ -197,7 +200,8 @@ impl Watch {
         }
     }
 
-    /// Blocks until the directory cannot take writes any more, and says why.
+    /// Checks the directory and maintains the reserve in a blocking loop. Returns the error when the directory becomes
+    /// unusable.
     pub fn run(mut self) -> io::Error {
         let mut due = Instant::now();
         loop {
@@ -222,7 +226,8 @@ impl Watch {
                 "{path} was removed, moved or unmounted while the server ran"
             ))
         };
-        // A file system that has shut down still knows its files, but opens none.
+        // Open the file instead of only calling stat: a file system that has shut down still answers stat, but fails to
+        // open files.
         let find = |path: &Path| {
             File::open(path)
                 .and_then(|file| file.metadata())

@@ -1,4 +1,5 @@
-//! The ways to the files: the S3 gateway, the console, the mount, and the relay for other machines.
+//! Starts and stops the interfaces through which users reach `minfs server`: the S3 gateway, the console, the mount,
+//! and the relay for other machines.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -26,31 +27,31 @@ use super::{REQUESTS_END_WITHIN, Result, console, say};
 use crate::config::NodeSettings;
 use crate::domain::access::rights::ADMIN;
 
-/// The servers behind the doors.
+/// The running MetaServers and DataServers that the interfaces connect to.
 pub(super) struct Backend<'a> {
     pub client: &'a Client,
     /// The addresses of the MetaServers, as `--server` takes them.
     pub servers: &'a str,
     pub directories: &'a [PathBuf],
-    /// What the MetaServers are told about the disks.
+    /// Returns the information about the disks that is reported to the MetaServers.
     pub condition: &'a (dyn Fn() -> Condition + Sync),
     pub targets: Box<dyn Fn() -> Targets + Send + Sync>,
 }
 
-/// The doors, before they serve.
+/// The user-facing interfaces before they start serving. The ports for S3 and the relay are already bound.
 pub(super) struct Doors<'a> {
     arguments: &'a ServerArguments,
     startup: Startup,
     credentials: Credentials,
     s3: HttpPort,
     network: Option<Network>,
-    /// It writes into the audit log of the MetaServer.
+    /// The writer with which S3 and the console add events to the MetaServer's audit log.
     record: Recorder,
     monitoring_port: Option<u16>,
 }
 
 impl<'a> Doors<'a> {
-    /// Takes the ports of S3 and of the relay, so that a start that cannot have them ends early.
+    /// Binds the ports of S3 and of the relay, so that the start fails early if they are in use.
     pub async fn listen(
         (arguments, startup): (&'a ServerArguments, Startup),
         settings: &NodeSettings,
@@ -64,13 +65,14 @@ impl<'a> Doors<'a> {
             credentials,
             s3,
             record: Recorder::beside(settings.config.logging.record.as_deref())?,
-            // A configured port is the MetaServer's. Only "off" holds for the gateway, too.
+            // A configured monitoring port belongs to the MetaServer. Only the value 0 (off) also applies to the S3
+            // gateway.
             monitoring_port: settings.config.monitoring.port.filter(|port| *port == 0),
         })
     }
 
-    /// Serves the files, and prints where. It stops when `until` ends. If `until` succeeds, running requests get time to finish. The
-    /// inner result says whether the unmount worked.
+    /// Starts all interfaces, prints their addresses, and serves until `until` completes. If `until` returns `Ok`,
+    /// running requests get time to finish. The inner result tells whether the unmount succeeded.
     pub async fn serve(
         self,
         backend: Backend<'_>,
@@ -125,7 +127,7 @@ impl<'a> Doors<'a> {
             webhooks: startup.webhooks.clone(),
             problems: problems.clone(),
         };
-        // It chooses its port last, so that it never takes that of another server.
+        // The console binds its port last, so that it cannot take a port that another server needs.
         let console = arguments
             .console
             .as_deref()
@@ -137,7 +139,7 @@ impl<'a> Doors<'a> {
         of_console.s3_port = s3_address.port();
         let s3_url = s3.url(scheme, host)?;
         of_console.s3_endpoint = public_url.or(match host {
-            // On all networks, S3 is on whichever host the browser uses.
+            // If S3 listens on all interfaces, the console uses the host name that the browser connected to.
             _ if s3_address.ip().is_unspecified() => None,
             Some(_) => Some(s3_url.clone()),
             None => Some(format!("{scheme}://{s3_address}")),
@@ -155,7 +157,7 @@ impl<'a> Doors<'a> {
         let link = console_url.zip(link).map(|(url, link)| format!("{url}/{link}"));
         let instructions =
             credentials.instructions(&s3_url, backend.servers, link.as_deref(), network.as_ref());
-        // It ends with the stop, or with the process.
+        // The relay task is not awaited. It ends on the stop signal, or when the process exits.
         if let Some(network) = network {
             tokio::spawn(network.serve(backend.targets, stopped.clone().boxed()));
         }
@@ -170,7 +172,7 @@ impl<'a> Doors<'a> {
         let mut gateway = tokio::spawn(gateway);
         is_ready.store(true, Ordering::SeqCst);
         let mut mount = Mount::start(client, arguments.mount.as_deref(), backend.directories).await?;
-        // A closed terminal does not end the servers.
+        // Ignore write errors, so that a closed terminal does not stop the servers.
         let _ = io::stdout().write_all(instructions.as_bytes());
         let ended = tokio::select! {
             biased;
@@ -181,7 +183,7 @@ impl<'a> Doors<'a> {
             never = reporting => match never {},
         };
         if let Err(why) = ended {
-            // Only the mount point is freed.
+            // After a failure, skip the clean shutdown, but unmount so that the mount point is usable again.
             let _ = mount.stop(Duration::from_millis(500)).await;
             return Err(why);
         }

@@ -1,4 +1,4 @@
-//! The MetaServer in a thread of its own, for its actors.
+//! Runs the MetaServer of `minfs server` on a dedicated thread, which its actors need.
 
 use std::thread;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::config::NodeSettings;
 use crate::node::Node;
 use crate::storage::StateReader;
 
-/// Why a MetaServer cannot go on.
+/// The reason why a MetaServer has stopped by itself.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Ended {
-    /// Its data are not used any more.
+    /// The MetaServer was removed from the cluster, so its data is obsolete.
     #[error("this MetaServer was removed from its cluster")]
     Removed,
     #[error("{0}")]
@@ -26,13 +26,13 @@ pub(super) struct MetaServer {
     pub state: StateReader,
     pub proposer: Proposer,
     stop: oneshot::Sender<()>,
-    /// Gets the reason of a failure. Closes when the thread ends.
+    /// Receives the reason if the MetaServer fails. The channel closes when the thread ends.
     ended: oneshot::Receiver<Ended>,
 }
 
 impl MetaServer {
     pub async fn start(mut settings: NodeSettings, bootstrap: bool) -> Result<MetaServer> {
-        // It is a member of no other cluster.
+        // Do not wait to be contacted by an existing cluster: a new `minfs server` cannot be a member of one.
         settings.config.raft.bootstrap_wait = Duration::ZERO;
         let (started, starting) = oneshot::channel();
         let (stop, stopped) = oneshot::channel();
@@ -43,7 +43,7 @@ impl MetaServer {
                 Err(error) => return drop(started.send(Err(error))),
             };
             let removed = node.removed();
-            // If nobody waits any more, the process ends.
+            // The send fails only if the process is already exiting.
             let _ = started.send(Ok((node.state(), node.proposer())));
             let why = tokio::select! {
                 Ok(()) = stopped => None,
@@ -68,7 +68,7 @@ impl MetaServer {
         })
     }
 
-    /// Waits until it cannot go on, and says why.
+    /// Waits until the MetaServer fails or is removed, and returns the reason.
     pub async fn failed(&mut self) -> Ended {
         let ended = |_| Ended::Failed("the MetaServer ended".to_owned());
         (&mut self.ended).await.unwrap_or_else(ended)

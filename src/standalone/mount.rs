@@ -1,4 +1,4 @@
-//! `--mount`: the files of this server as a directory.
+//! `minfs server --mount`: mounts the server's files at a local directory.
 
 use std::fs;
 use std::future::pending;
@@ -16,14 +16,15 @@ use super::{Result, say};
 pub(super) struct Mount(Option<(Mounted, PathBuf)>);
 
 impl Mount {
-    /// Mounts the root at `directory`, which is created if it is missing. The servers have their files in `data`.
+    /// Mounts the root at `directory`, which is created if it is missing. `data` are the server's data directories,
+    /// which must not overlap with the mount point.
     pub async fn start(client: &Client, directory: Option<&Path>, data: &[PathBuf]) -> Result<Mount> {
         let Some(directory) = directory else {
             return Ok(Mount(None));
         };
-        // The mount says what is wrong with its mount point.
+        // Ignore errors here, because mounting reports an unusable mount point.
         let _ = fs::create_dir_all(directory);
-        // The servers would wait for their own mount.
+        // Refuse nested directories: the servers would deadlock if they accessed their data through their own mount.
         let mut data = data.iter().filter_map(|path| path.canonicalize().ok());
         if let Ok(point) = directory.canonicalize()
             && data.any(|data| data.starts_with(&point) || point.starts_with(&data))
@@ -31,7 +32,8 @@ impl Mount {
             return Err("--mount and --data must not be inside each other".into());
         }
         let files = Files::new(client.clone(), TransferOptions::default());
-        // What this account stores without the mount belongs to the administrator, whose id is 0. No other account gets in.
+        // Files that this account stores through S3 or `minfs` belong to the administrator, whose uid is 0. `map_root`
+        // shows them as the account's own. Other accounts cannot enter the mount.
         let options = Options {
             mount_options: vec!["map_root".to_owned()],
             ..Options::default()
@@ -40,7 +42,8 @@ impl Mount {
         Ok(Mount(Some((mounted, directory.to_owned()))))
     }
 
-    /// Says so when somebody unmounts it. Never returns: the servers go on.
+    /// Tells the operator if the directory gets unmounted. Never returns, because the servers keep running without the
+    /// mount.
     pub async fn watch(&mut self) {
         if let Some((mounted, directory)) = &mut self.0 {
             match mounted.wait().await {
@@ -52,7 +55,7 @@ impl Mount {
         pending().await
     }
 
-    /// Unmounts it, and waits at most `limit` until its buffered writes are stored.
+    /// Unmounts the directory, and waits at most `limit` for buffered writes to be stored.
     pub async fn stop(self, limit: Duration) -> Result<()> {
         let Some((mounted, directory)) = self.0 else {
             return Ok(());

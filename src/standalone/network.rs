@@ -1,7 +1,7 @@
-//! `--network`: what opens this server to other machines.
+//! `minfs server --network`: makes the server reachable from other machines.
 //!
-//! The MetaServers and DataServers stay on loopback. Three ports are on the network, all with TLS: S3, the console and the
-//! [relay](super::relay). Their certificates come from the server's [own CA](OwnAuthority).
+//! The MetaServers and DataServers still listen only on loopback. Three ports are open to the network, all with TLS:
+//! S3, the console and the [relay](super::relay). Their certificates come from the server's [own CA](OwnAuthority).
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -19,29 +19,29 @@ use super::relay::{Relay, Targets};
 use super::{Result, say};
 use crate::config::NodeSettings;
 
-/// The relay listens so far above the port of S3: 9443 for 9000.
+/// The relay's default port is the S3 port plus this offset, such as 9443 for 9000.
 const RELAY_OFFSET: u16 = 443;
 
 /// The names under which programs on the server's own machine reach S3.
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// The open server, before it serves.
+/// The certificates and the bound relay port for `--network`.
 pub(super) struct Network {
-    /// The first of its names, for the URLs that it shows.
+    /// The first host given with `--network`, which is used in the URLs that the server prints.
     pub host: String,
-    /// For S3 and the console.
+    /// The certificates for S3 and the console.
     pub https: Https,
-    /// What invitations say about it.
+    /// The addresses and the CA certificate that go into invitations.
     pub entrance: Entrance,
-    /// The copy of its CA for programs on this machine. `None`: the disk does not take it.
+    /// The file with the CA certificate, for programs on this machine. It is `None` if the file could not be written.
     pub ca_file: Option<std::path::PathBuf>,
     certificate: OwnCertificate,
     listener: TcpListener,
 }
 
 impl Network {
-    /// Makes the certificates, and takes the port of the relay. `https` has the certificate of a public CA, if there is one. `None`:
-    /// the option is not given.
+    /// Creates the certificates and binds the relay's port. Returns `None` if `--network` was not given. `https` holds
+    /// the certificate from a public CA, if there is one.
     pub async fn open(
         arguments: &ServerArguments,
         settings: &NodeSettings,
@@ -71,7 +71,7 @@ impl Network {
         };
         let listener = listen(arguments.relay().as_deref(), s3).await?;
         let port = listener.local_addr()?.port();
-        // If S3 listens only on this machine, an invitation names no address for it.
+        // If S3 listens only on loopback, invitations get no default S3 URL.
         let own = (!s3.ip().is_loopback()).then(|| format!("https://{host}:{}", s3.port()));
         let endpoint = arguments.endpoint()?.or(own).unwrap_or_default();
         let is_endpoint = |host: &&String| {
@@ -99,7 +99,8 @@ impl Network {
             https,
             entrance,
             ca_file: stored.is_ok().then_some(file),
-            // Only this server has certificates of this CA, so clients can accept it at any address, also behind a port forwarding.
+            // The certificate names no host, so it works at any address, even behind port forwarding. That is safe
+            // because only this server has certificates from this CA.
             certificate: authority.certificate(Role::MetaServer, Vec::new())?,
             listener,
         }))
@@ -116,7 +117,7 @@ impl Network {
     }
 }
 
-/// Refuses settings with which the network would get something without a key, or without TLS.
+/// Refuses settings that would give other machines access without authentication or without TLS.
 fn check_is_closed(settings: &NodeSettings) -> Result<()> {
     if settings.config.security.open_to_all {
         return Err(
@@ -138,12 +139,13 @@ fn check_is_closed(settings: &NodeSettings) -> Result<()> {
     }
 }
 
-/// Listens where `--relay` says.
+/// Binds the relay's port, at the address of `--relay` or at a default derived from the S3 address.
 async fn listen(option: Option<&str>, s3: SocketAddr) -> Result<TcpListener> {
     let port = s3.port().checked_add(RELAY_OFFSET).unwrap_or(0);
     let address = match option {
         Some(typed) => parse_listen(typed, port).map_err(|why| format!("{why} (--relay)"))?,
-        // S3 may be behind a proxy on this machine. The relay cannot be.
+        // S3 may listen on loopback because a local proxy is in front of it. The relay cannot use such a proxy, so it
+        // listens on all interfaces.
         None if s3.ip().is_loopback() => SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)).to_string(),
         None => SocketAddr::new(s3.ip(), port).to_string(),
     };

@@ -1,7 +1,7 @@
-//! The ports of the servers.
+//! Chooses, binds and reserves the ports of `minfs server`.
 //!
-//! `localhost` stands for two addresses, and the servers listen on one. Invariant: no other program listens on the second one,
-//! so an address that is printed reaches this process.
+//! `localhost` means both 127.0.0.1 and `::1`, but each server listens on only one of them. Invariant: no other program
+//! listens on the same port of the other address, so a printed `localhost` address always reaches this process.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -22,7 +22,8 @@ use tonic::body::Body;
 
 use super::Result;
 
-/// The port for clients is the first free one from here on. The other servers have their ports at these distances.
+/// The MetaServer's client port is the first free port from this number on. The Raft port and the DataServer's port are
+/// at fixed offsets from it.
 const FIRST_PORT: u16 = 9090;
 const RAFT_OFFSET: u16 = 1000;
 const BLOCKS_OFFSET: u16 = addresses::META_SERVER - addresses::DATA_SERVER;
@@ -33,10 +34,12 @@ fn is_taken(address: SocketAddr) -> bool {
     net::TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
 }
 
-/// The first ports for clients and for Raft that are free, with that of the DataServer. Those for clients in `known` are left out.
+/// Returns the first pair of client port and Raft port for which both ports and the matching DataServer port are free.
+/// Skips the client ports in `known`.
 pub(super) fn first_free(known: &[u16]) -> Result<(u16, u16)> {
     let is_free = |port| !LOCALHOST.iter().any(|ip| is_taken((*ip, port).into()));
-    // Several disks keep their ports together, wherever an operator has put the first.
+    // Search from the first disk's port, so that all disks have neighbouring ports even if an operator has changed the
+    // first one.
     let first = known
         .first()
         .copied()
@@ -48,8 +51,8 @@ pub(super) fn first_free(known: &[u16]) -> Result<(u16, u16)> {
     Ok(found.ok_or_else(|| format!("no port from {first} to {} is free", first + 900))?)
 }
 
-/// While the returned socket is open, no other account can listen at `address` and get the requests of clients. `None`: this
-/// machine has no such address, or connections that have ended still hold it.
+/// Binds `address` without listening, so that no other account can listen there and receive the clients' requests.
+/// Returns `None` if this machine has no such address, or if recently closed connections still occupy it.
 fn reserve(address: SocketAddr) -> io::Result<Option<TcpSocket>> {
     if is_taken(address) {
         return Err(io::Error::new(
@@ -64,7 +67,8 @@ fn reserve(address: SocketAddr) -> io::Result<Option<TcpSocket>> {
     Ok(socket.ok().filter(|socket| socket.bind(address).is_ok()))
 }
 
-/// The servers at `localhost` listen on one of 127.0.0.1 and `::1`, but clients try both. Checks both, and reserves the other.
+/// Checks that the ports of the MetaServer and the DataServer are free on both 127.0.0.1 and `::1`, because clients try
+/// both. Reserves them on the address that the servers do not listen on.
 pub(super) fn reserve_for_servers(meta_server: &str) -> Result<Vec<TcpSocket>> {
     let Some(address) =
         HostPort::split(meta_server).filter(|address| address.is_loopback() && address.ip().is_none())
@@ -86,13 +90,14 @@ pub(super) fn reserve_for_servers(meta_server: &str) -> Result<Vec<TcpSocket>> {
 /// The port of the S3 gateway or of the console.
 pub(super) struct HttpPort {
     pub listener: TcpListener,
-    /// The `host:port` that reaches it from this machine.
+    /// The `host:port` at which programs on this machine reach the listener.
     local: String,
     pub reserved: Option<TcpSocket>,
 }
 
 impl HttpPort {
-    /// Its URL. It has `host` if there is one, and if other machines reach this port.
+    /// Returns the URL of this port. The URL uses `host` if one is given and the port is reachable from other machines,
+    /// and the local address otherwise.
     pub fn url(&self, scheme: &str, host: Option<&str>) -> io::Result<String> {
         let address = self.listener.local_addr()?;
         Ok(match host.filter(|_| !address.ip().is_loopback()) {
@@ -102,14 +107,15 @@ impl HttpPort {
     }
 }
 
-/// Listens where `option` says.
+/// Binds an HTTP port at `address`. `option` is the name of the command-line option, for error messages.
 pub(super) async fn listen_for_http(option: &str, address: &str, default_port: u16) -> Result<HttpPort> {
     let parsed = parse_listen(address, default_port).map_err(|why| format!("{why} ({option})"))?;
     let listener = listen(&parsed).await;
     http_port(listener.map_err(|error| format!("cannot listen on {address} ({option}): {error}"))?).await
 }
 
-/// Listens where `--console` says. `None`: it is off. Without the option, a port that is taken does not end the start.
+/// Binds the console's port, or returns `None` for `--console off`. If the option is not given and the default port is
+/// in use, any free port is taken instead.
 pub(super) async fn listen_for_console(option: Option<&str>, s3: SocketAddr) -> Result<Option<HttpPort>> {
     let port = s3.port().checked_add(minfs_console::PORT_OFFSET).unwrap_or(0);
     match option {
@@ -128,7 +134,7 @@ pub(super) async fn listen_for_console(option: Option<&str>, s3: SocketAddr) -> 
 async fn http_port(listener: TcpListener) -> Result<HttpPort> {
     let mut reached = listener.local_addr()?;
     if reached.ip().is_unspecified() {
-        // `::` takes IPv4, too, and a container may lack `::1`.
+        // Use 127.0.0.1: a listener on `::` accepts IPv4 too, and a container may have no `::1`.
         reached.set_ip(LOCALHOST[0]);
     }
     let (mut local, mut reserved) = (reached.to_string(), None);
@@ -136,7 +142,8 @@ async fn http_port(listener: TcpListener) -> Result<HttpPort> {
     if named.is_ok_and(|mut named| named.any(|named| named == reached))
         && let Ok(socket) = reserve((LOCALHOST[usize::from(reached.is_ipv4())], reached.port()).into())
     {
-        // With a name, programs can put the bucket into the host.
+        // Prefer the name to an IP address, so that S3 clients can use virtual-hosted-style URLs such as
+        // `bucket.localhost`.
         (local, reserved) = (format!("localhost:{}", reached.port()), socket);
     }
     Ok(HttpPort {
@@ -151,7 +158,8 @@ async fn listen(address: &str) -> io::Result<TcpListener> {
         return listener::bind(address).await;
     }
     let addresses: Vec<_> = lookup_host(address).await?.collect();
-    // Otherwise two programs share the name, and each gets some of the clients.
+    // All addresses of the host name must be free. Otherwise two programs would share the name, and each would get some
+    // of the clients.
     match addresses.iter().find(|address| is_taken(**address)) {
         Some(taken) => Err(io::Error::new(
             ErrorKind::AddrInUse,
@@ -161,7 +169,8 @@ async fn listen(address: &str) -> io::Result<TcpListener> {
     }
 }
 
-/// Refuses each gRPC call on this connection with `status`, for a short time. A closed connection would tell the client nothing.
+/// Answers every gRPC call on this connection with the error `status`, for a short time. Simply closing the connection
+/// would give the client no explanation.
 pub(super) async fn answer_grpc_with(client: TcpStream, status: Status) {
     const LASTS: Duration = Duration::from_secs(2);
     let answer = service_fn(|_| ready(Ok::<_, Infallible>(status.clone().into_http::<Body>())));

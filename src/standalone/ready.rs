@@ -1,6 +1,8 @@
-//! Waits until every command works, and tells when the disk is full or has failed.
+//! Waits at startup until the servers of a single-disk `minfs server` are fully usable. Afterwards, reports when the
+//! disk is full or has failed.
 //!
-//! Invariant: a wait ends. While nothing changes it says what it waits for, and then fails with that.
+//! Invariant: the start never hangs silently. If there is no progress, it prints what it is waiting for, and eventually
+//! fails with that message.
 
 use std::cell::OnceCell;
 use std::error::Error;
@@ -25,8 +27,9 @@ use crate::encoding::FORMAT;
 use crate::space::mebibytes;
 use crate::storage::StateReader;
 
-/// How long the start waits while nothing changes, and how long it does so in silence.
+/// How long the start waits without progress before it fails.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// How long the start waits before it prints what it is waiting for.
 const SILENCE: Duration = Duration::from_secs(3);
 
 /// How long the other members of a cluster may take to answer.
@@ -35,10 +38,10 @@ const ELECTION: Duration = Duration::from_secs(3);
 const NO_MAJORITY: &str = "this directory belongs to a cluster of several MetaServers, and no majority of them answers: \
                            start it with metaserver and dataserver";
 
-/// The time between two looks during the start, and between two looks at the free space.
+/// The polling interval during the start, and the interval between later checks of the free space.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
-/// The servers of this process, as a client sees them.
+/// The handles through which the startup checks query this process's MetaServer.
 pub(super) struct Servers<'s> {
     pub client: &'s Client,
     pub settings: &'s NodeSettings,
@@ -54,7 +57,8 @@ impl Servers<'_> {
             .await?)
     }
 
-    /// Waits until `lacks` names nothing. An entry that is applied counts as progress.
+    /// Polls `lacks`, which describes what is not ready yet, until it returns `None`. The timeout restarts whenever the
+    /// MetaServer applies a log entry.
     async fn wait(&self, lacks: impl AsyncFn(GetNodeStatusResponse) -> Result<Option<String>>) -> Result<()> {
         let began = Instant::now();
         let (mut changed, mut applied, mut said) = (began, None, false);
@@ -76,10 +80,10 @@ impl Servers<'_> {
         }
     }
 
-    /// Waits until the MetaServer has applied its log, and takes all commands.
+    /// Waits until the MetaServer has applied its log, and accepts every kind of command.
     pub async fn wait_for_meta_server(&self) -> Result<()> {
         let began = Instant::now();
-        // Clients may write meanwhile.
+        // Wait only for the log entries that exist at first, because clients may keep adding more.
         let end_of_log = OnceCell::new();
         let lacks = async |status: GetNodeStatusResponse| {
             let alone = status.members.len().max(self.settings.config.raft.peers.len()) <= 1;
@@ -94,7 +98,8 @@ impl Servers<'_> {
             let lacks = if status.applied_index < *end_of_log.get_or_init(|| status.last_log_index) {
                 "the MetaServer has not applied its log"
             } else if alone && status.members.iter().any(|member| member.grpc_addr != *own) {
-                // A copy with other ports must not send its clients to the original.
+                // A copied directory with new ports still has the original's address in its membership, and would send
+                // clients to the original.
                 "the MetaServer has not recorded its new address"
             } else if alone && (counters.format < FORMAT || counters.adoption.is_pending()) {
                 "the state is being converted to the format of this release"
@@ -106,8 +111,9 @@ impl Servers<'_> {
         self.wait(lacks).await
     }
 
-    /// Lets the DataServer follow a state that is older than its blocks, if it can have no other MetaServer. The numbers jump
-    /// first, so the newer blocks are neither overwritten nor deleted.
+    /// Lets the DataServer accept metadata that is older than its blocks, provided that this is the cluster's only
+    /// MetaServer. First begins a new epoch, which skips block numbers, so that the newer blocks are neither
+    /// overwritten nor deleted.
     pub async fn accept_older_state(&self, dir: &Directory) -> Result<()> {
         let (status, served) = (self.status().await?, dir.served()?);
         let is_older = self
@@ -119,7 +125,7 @@ impl Servers<'_> {
         let counters = || self.state.read(|view| view.counters());
         let before = counters()?;
         let skip = epoch::skip(&before, rand::random()).ok_or("no block and inode numbers are left")?;
-        // The state shows the outcome.
+        // Ignore the result, because the counters below show whether the command was applied.
         let _ = self.proposer.propose(UpkeepOp::BeginEpoch { skip }).await;
         let path = dir.path.display();
         if counters()?.next_block < before.next_block + skip {
@@ -134,7 +140,8 @@ impl Servers<'_> {
         Ok(dir.forget_served()?)
     }
 
-    /// Warns if the secret does not decrypt the keys of users. The operator may have replaced one that was lost.
+    /// Warns if `secrets.key` cannot decrypt some users' access keys. This is not fatal, because the operator may have
+    /// replaced a lost `secrets.key` on purpose.
     pub fn check_keys(&self) -> Result<()> {
         let dir = self.settings.security().dir;
         let secrets = Secrets::open(&dir)?;
@@ -159,7 +166,8 @@ impl Servers<'_> {
         Ok(())
     }
 
-    /// Records that the DataServer `id` has another address, if so. The leader would take it for a second one with this id.
+    /// Updates the recorded address of the DataServer `id` if it has changed. Otherwise the leader would mistake the
+    /// DataServer for a duplicate with the same id.
     pub async fn record_address(&self, id: &str, addr: String) -> Result<()> {
         let servers = self.state.read(|view| view.servers())?;
         if let Some(moved) = servers
@@ -167,7 +175,8 @@ impl Servers<'_> {
             .find(|server| server.id == id && server.addr != addr)
         {
             let (id, own_from) = (moved.id, moved.own_from);
-            // If this node does not lead, the leader accepts the address when the old one is silent.
+            // The proposal may fail if this node is not the leader. The leader then accepts the new address once the
+            // old address has gone silent.
             let _ = self
                 .proposer
                 .propose(UpkeepOp::RegisterDataServer { id, addr, own_from })
@@ -176,13 +185,14 @@ impl Servers<'_> {
         Ok(())
     }
 
-    /// Waits until the MetaServer has the report of the DataServer `id`, and places blocks there.
+    /// Waits until the MetaServer has received a heartbeat from the DataServer `id`, and can place blocks on it.
     pub async fn wait_for_data_server(&self, id: &str, dir: &Directory) -> Result<()> {
         self.wait(async |status| {
             let upkeep = self.client.upkeep().await?;
             let own = upkeep.data_servers.iter().find(|server| server.id == id);
             match own {
-                // The checks of the directory have shown that it is the right one.
+                // Admit the empty DataServer automatically, because the startup checks have shown that its directory is
+                // the right one.
                 Some(own) if own.blank => self.client.admit_data_server(id).await?,
                 Some(own) if !own.disk_failure.is_empty() => return Err(own.disk_failure.clone().into()),
                 Some(_) | None => (),
@@ -208,10 +218,10 @@ impl Servers<'_> {
         .await
     }
 
-    /// Says so if the disk is full. Returns whether it is.
+    /// Returns whether the disk is full, and tells the operator if that differs from `was_full`.
     ///
     /// # Errors
-    /// The disk of the blocks has failed. No other DataServer could take over.
+    /// Fails if the disk with the blocks has failed. That is fatal, because no other DataServer can take over.
     pub async fn check_disk(&self, store: &BlockStore, was_full: bool) -> Result<bool> {
         if let Some(why) = store.failure() {
             return Err(format!("the disk of {} has failed: {why}", store.dir().display()).into());
@@ -240,7 +250,8 @@ impl Servers<'_> {
         Ok(full.is_some())
     }
 
-    /// Says whenever that changes. Returns when the disk has failed.
+    /// Checks the disk every second, and tells the operator when it becomes full or has space again. Returns only when
+    /// the disk has failed.
     pub async fn watch_disk(&self, store: &BlockStore, mut is_full: bool) -> Box<dyn Error + Send + Sync> {
         loop {
             sleep(PAUSE.1).await;

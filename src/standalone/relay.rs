@@ -1,7 +1,8 @@
-//! The port at which `minfs`, mounts and the CSI driver reach this server from other machines. [`minfs_security::relay`] has its
-//! protocol.
+//! The relay: a single TLS port through which `minfs`, mounts and the CSI driver on other machines reach the
+//! MetaServers and DataServers of `minfs server`. [`minfs_security::relay`] defines the protocol.
 //!
-//! Invariant: it connects only to the ports that this server has for clients, and tells them that the connection is not the owner's.
+//! Invariant: the relay connects only to this server's own client ports. It marks each connection as remote, so that
+//! the connection does not get the rights of the server's owner.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -20,14 +21,15 @@ use tonic::Status;
 
 use super::ports::answer_grpc_with;
 
-/// The servers behind it take many more, so the network cannot use up the connections of S3 and the console.
+/// The maximum number of relayed connections. The servers accept many more, so remote clients cannot use up the
+/// connections that S3 and the console need.
 const CONNECTIONS: usize = 2048;
 
-/// The time limit of a handshake, and of sending the last bytes.
+/// The time limit for a TLS handshake, and for flushing a connection when it closes.
 const HANDSHAKE: Duration = Duration::from_secs(20);
 
-/// The bytes that are read at once, and that a socket to a server holds in each direction. With large buffers, a server would
-/// not notice the pace of a slow client, and would take the pauses for silence.
+/// The size of the copy buffers, from which the socket buffers toward a server are derived too. It is small on purpose:
+/// with large buffers, a server would see a slow client as long pauses, and mistake it for a dead one.
 const BUFFER: usize = 64 << 10;
 
 const NEEDS_TLS: &str = "this port needs TLS: take an invitation with `minfs connect`, and then leave out --server. \
@@ -36,26 +38,28 @@ const NEEDS_TLS: &str = "this port needs TLS: take an invitation with `minfs con
 /// The addresses at which the servers of a `minfs server` serve clients.
 #[derive(Clone, Default)]
 pub(super) struct Targets {
-    /// Those that run come first.
+    /// The addresses of the MetaServers, with the running ones first.
     pub meta_servers: Vec<String>,
     pub data_servers: Vec<String>,
 }
 
 pub(super) struct Relay {
     pub certificate: OwnCertificate,
-    /// Disks come and go while the server runs.
+    /// Returns the current addresses. It is a function because disks can fail and return while the server runs.
     pub targets: Box<dyn Fn() -> Targets + Send + Sync>,
 }
 
 impl Relay {
-    /// Serves until `stop` completes. Then it closes all connections: clients repeat their requests.
+    /// Serves until `stop` completes, and then closes all connections immediately. That is safe, because clients retry
+    /// their requests.
     pub fn serve(self, listener: TcpListener, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         let mut port = Port::new("relay", listener, CONNECTIONS, &ConnectionMetrics::default());
         port.when_full = WhenFull::Evict;
         port.serve(Arc::new(self), stop)
     }
 
-    /// Returns the connections to the client and to its server.
+    /// Connects to the server that the client asks for, and completes the TLS handshake. Returns the client's stream
+    /// and the server's stream.
     async fn open(&self, socket: TcpStream, client: IpAddr) -> io::Result<(Stream, TcpStream)> {
         let request = match relay::open(socket).await? {
             Opening::Request(request) => request,
@@ -92,13 +96,13 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     socket.connect((address.listen_ip(), address.port).into()).await
 }
 
-/// Copies in both directions until the server closes the connection. The server has the time limits, also for a client that has
-/// vanished.
+/// Copies data in both directions until the server closes the connection. The relay needs no idle timeout, because the
+/// server's timeouts also detect a vanished client.
 async fn pass_on(client: Stream, mut server: TcpStream) -> io::Result<()> {
     let ((from_client, mut to_client), (from_server, mut to_server)) =
         (tokio::io::split(client), server.split());
     let requests = async {
-        // After an error, the server may still have said why.
+        // Ignore an error in this direction, and keep forwarding responses: the server may have sent an explanation.
         let _ = copy_buf(&mut BufReader::with_capacity(BUFFER, from_client), &mut to_server).await;
         let _ = to_server.shutdown().await;
         std::future::pending().await

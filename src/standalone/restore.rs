@@ -1,7 +1,10 @@
-//! `minfs server --restore`: fills a new directory from a backup with content.
+//! `minfs server --restore`: fills a new data directory from a backup that includes content.
 //!
-//! Invariant: the file `restoring` names the backup from before the first change until the last block is stored. While it exists, the
-//! server serves no S3, and starts only to go on with that backup.
+//! It combines the two steps of a cluster's restore, which `node/restore.rs` explains. `make_state` restores the
+//! metadata before the servers start, and `fill` uploads the blocks once they run.
+//!
+//! Invariant: the marker file `restoring` names the backup from before the first change until the last block is stored.
+//! While the file exists, the server does not serve S3, and starts only to continue that restore.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -21,10 +24,10 @@ use crate::config::NodeSettings;
 use crate::node::restore::{PLAIN_DISK, Restoration, check_encryption};
 use crate::space::mebibytes;
 
-/// The files of a damaged bundle that are named.
+/// The maximum number of affected files that are listed for each damaged bundle of the backup.
 const NAMED: usize = 20;
 
-/// A restore of so many bytes shows its progress.
+/// Progress is printed only for a restore of at least this many bytes.
 const LONG: u64 = 1 << 30;
 
 /// A restore that has begun.
@@ -43,8 +46,9 @@ fn open(arguments: &ServerArguments, from: &str) -> Result<(Place, Option<String
 }
 
 impl Restore {
-    /// Refuses to restore an encrypted site as plaintext, and returns the backup's `secrets.key`, if it has that. It comes before the
-    /// directories get anything: a used one takes no key for its encryption, and keeps its secret.
+    /// Refuses to restore an encrypted site as plaintext, and returns the backup's `secrets.key` if it contains one.
+    /// Call this before anything is written to the directories: a directory that is in use can neither become encrypted
+    /// nor adopt another secret.
     pub async fn prepare(arguments: &ServerArguments, dirs: &[PathBuf]) -> Result<Option<Vec<u8>>> {
         let Some(from) = &arguments.restore else {
             return Ok(None);
@@ -58,14 +62,15 @@ impl Restore {
         Ok(place.secret_of(&manifest)?)
     }
 
-    /// Finds the backup, and checks that the directory is new, or has a part of it. `None`: nothing is to be restored.
+    /// Finds the backup, and checks that the directory is new or holds an unfinished restore of that backup. Returns
+    /// `None` if there is nothing to restore.
     pub async fn begin(arguments: &ServerArguments, dir: &Directory) -> Result<Option<Restore>> {
         let (marker, shown) = (dir.path.join(RESTORING), dir.path.display());
         let begun = match fs::read_to_string(&marker) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             read => Some(read.map_err(|error| durable::with_path(&marker, &error))?),
         };
-        // Until the state is there, any backup will do.
+        // Until the metadata has been restored, the operator may still switch to a different backup.
         let begun = if dir.has_state()? { begun } else { None };
         let unfinished = |begun: &str| {
             format!(
@@ -102,7 +107,7 @@ impl Restore {
         Ok(Some(Restore { place, manifest }))
     }
 
-    /// Makes the directory of the MetaServer, unless that is done.
+    /// Restores the MetaServer's data, unless an earlier attempt has already done so.
     pub async fn make_state(&self, dir: &Directory, settings: &NodeSettings) -> Result<()> {
         if !dir.has_state()? {
             Restoration::of(settings.clone(), self.place.clone(), self.manifest.clone())?
@@ -112,7 +117,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Gives the running DataServer the blocks, and ends the restore.
+    /// Uploads the backup's blocks to the running DataServers, and then removes the `restoring` marker.
     pub async fn fill(self, dir: &Directory, client: &Client) -> Result<()> {
         let files = Files::new(client.clone(), TransferOptions::default());
         let job = Job {
@@ -137,7 +142,7 @@ impl Restore {
     }
 }
 
-/// Says when another tenth is done.
+/// Prints a progress message after every 10 % of a large restore.
 #[derive(Default)]
 struct Tenths {
     all: AtomicU64,

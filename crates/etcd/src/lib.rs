@@ -1,11 +1,11 @@
-//! The keys of MinFS in etcd, and a connection to one etcd endpoint.
+//! The key prefixes that MinFS uses in etcd, and a connection to one etcd endpoint. Begin with [`Link`].
 //!
-//! MetaServers and DataServers use it to register. Every request succeeds or fails within the connection's
-//! timeout.
+//! MetaServers and DataServers use this crate to register their addresses. Every request succeeds or fails within the
+//! connection's timeout.
 //!
-//! A connection uses a single endpoint: with several, the client library also sends requests to endpoints
-//! that are down, so a session would not survive the failure of one etcd server. After an error, the caller
-//! connects to the next endpoint.
+//! A connection uses a single endpoint. Given several, the client library also sends requests to endpoints that are
+//! down, so a session would not survive the failure of one etcd server. After an error, the caller connects to the next
+//! endpoint.
 
 use std::fs;
 use std::io;
@@ -20,7 +20,8 @@ use etcd_client::{
 use minfs_input::pem::{self, Block, Content};
 use minfs_input::text_file;
 
-/// The prefix of the MetaServers' keys, followed by the node's name. The contract with clients defines it.
+/// The prefix of the MetaServers' keys, which is followed by the node's name. Clients rely on this value, so it must
+/// not change.
 pub const META_SERVERS: &str = "/minfs/metaServer/nodes/";
 
 /// The default prefix of the DataServers' keys, followed by the DataServer's id.
@@ -32,18 +33,18 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of writes in one transaction. The default limit of etcd is 128 operations.
 const MAX_WRITES: usize = 100;
 
-/// The options of a connection to an etcd that is secured. `security_dir` has the files for that, if they are needed:
+/// Returns the TLS and password options for connecting to etcd. They come from these optional files in `security_dir`:
 ///
 /// | file | content |
 /// |---|---|
 /// | `etcd-ca.pem` | the CA of etcd's certificates; turns TLS on |
-/// | `etcd.pem`, `etcd.key` | a certificate that etcd wants to see, and its key |
+/// | `etcd.pem`, `etcd.key` | the client certificate for etcd, and its key |
 /// | `etcd.password` | `user:password` |
 ///
-/// They are read for each connection, so new ones need no restart.
+/// The files are read for each connection, so replacing them requires no restart.
 ///
 /// # Errors
-/// A file cannot be read or understood. The message names it, and no content.
+/// Fails if a file cannot be read or parsed. The message names the file, but includes none of its content.
 pub fn connect_options(security_dir: Option<&Path>) -> io::Result<ConnectOptions> {
     let blocks = |name, content| {
         read_file(security_dir, name, |file| {
@@ -76,7 +77,7 @@ pub fn connect_options(security_dir: Option<&Path>) -> io::Result<ConnectOptions
     Ok(options)
 }
 
-/// What `parse` makes of a file. `None`: it is missing.
+/// Reads the file `name` in `dir`, and parses it with `parse`. Returns `None` if the file does not exist.
 fn read_file(
     dir: Option<&Path>,
     name: &str,
@@ -143,11 +144,11 @@ fn reason(error: &etcd_client::Error) -> String {
     }
 }
 
-/// A key in etcd. The name is bytes and not text: a foreign key with a name that is not UTF-8 also counts in
-/// the condition of [`Link::commit`].
+/// A key in etcd. The name is stored as bytes, because another program's key need not be UTF-8, and still affects the
+/// condition of [`Link::commit`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Key {
-    /// The full name.
+    /// The name of the key, including its prefix.
     pub name: Vec<u8>,
     /// The value.
     pub value: Vec<u8>,
@@ -176,7 +177,7 @@ pub enum KeyEvent {
     Put(Key),
     /// The key was deleted, or its lease expired.
     Deleted {
-        /// The full name.
+        /// The name of the deleted key, including its prefix.
         name: Vec<u8>,
         /// The revision of the deletion.
         mod_revision: i64,
@@ -186,7 +187,7 @@ pub enum KeyEvent {
 /// One write in [`Link::commit`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The full name.
+    /// The name of the key to write, including its prefix.
     pub key: Vec<u8>,
     /// The new value.
     pub value: String,
@@ -201,7 +202,7 @@ pub struct Write {
 pub struct Listing {
     /// The keys in order of their names.
     pub keys: Vec<Key>,
-    /// The revision.
+    /// The etcd revision at which the keys were read.
     pub revision: i64,
 }
 
@@ -212,7 +213,8 @@ pub struct Link {
 }
 
 impl Link {
-    /// Creates the connection, with the files in `security_dir`: see [`connect_options`]. The first request opens it.
+    /// Creates a connection to `endpoint`, with the credentials in `security_dir` (see [`connect_options`]). The
+    /// network connection is opened by the first request.
     pub async fn connect(
         endpoint: &str,
         security_dir: Option<&Path>,

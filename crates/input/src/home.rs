@@ -1,15 +1,18 @@
-//! `~` in paths that no shell has seen: in files, in variables, and behind `=`.
+//! Expands `~` in paths that no shell has expanded: in configuration files, in environment variables, and in
+//! `--option=~/x`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Replaces a first part `~` by the home directory.
+/// Replaces a leading `~` component with the home directory.
 ///
-/// A path that exists as it is written stays: a server that has taken `~` for a name must find its data again.
+/// A path that exists literally is returned unchanged. A server that once created a directory named `~` must still find
+/// its data there.
 pub fn expand(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
-    // Bytes, because `Path` drops a `/` or `/.` at the end, and both have a meaning.
+    // Work on bytes, because `Path` would drop a trailing `/` or `/.`, and both are significant to commands such as
+    // `cp`.
     match (path.as_os_str().as_bytes(), std::env::home_dir()) {
         ([b'~', rest @ ..], Some(home)) if path.starts_with("~") && path.symlink_metadata().is_err() => {
             OsStr::from_bytes(&[home.as_os_str().as_bytes(), rest].concat()).into()

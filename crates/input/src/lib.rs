@@ -1,8 +1,9 @@
-//! Reads files and paths as people save and type them. Clients and servers use it alike.
+//! Reads text files and paths in the various forms in which people save and type them. Clients and servers both use
+//! this crate for settings and credentials.
 //!
-//! - [`text_file`]: a small text file in any usual encoding, such as a token or a password
-//! - [`pem`]: certificates, keys and revocation lists
-//! - [`home`]: `~` in a path that no shell has expanded
+//! - [`text_file`] reads a small text file, such as a token or a password, in any common encoding. Begin here.
+//! - [`pem`] parses certificates, keys and revocation lists.
+//! - [`home`] expands `~` in a path that no shell has expanded.
 
 pub mod home;
 pub mod pem;

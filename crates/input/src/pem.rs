@@ -1,8 +1,10 @@
 //! Reads PEM files (RFC 7468) strictly.
 //!
-//! The usual parsers skip whatever does not look like a block, so a byte order mark or an indentation hides a revocation list.
+//! Common parsers skip any text that does not look like a block. With them, a byte order mark or an indented line can
+//! cause a revocation list to be silently ignored.
 //!
-//! Invariant: each block of a file is read, or the file is refused. No message has the content of a block.
+//! Invariant: either every block of a file is parsed, or the file is refused. Error messages never include the content
+//! of a block.
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
@@ -12,16 +14,17 @@ use crate::text_file;
 const CERTIFICATE: &str = "CERTIFICATE";
 const LIST: &str = "X509 CRL";
 const KEYS: [&str; 3] = ["PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"];
-/// `openssl ecparam -genkey` writes it before the key, which names its curve itself.
+/// The label of a block that `openssl ecparam -genkey` writes before the key. The block can be ignored, because the key
+/// also names its curve.
 const PARAMETERS: &str = "EC PARAMETERS";
 
-/// The characters of base64 in one line of a block.
+/// The number of Base64 characters in one line of a block.
 const LINE: usize = 64;
 
 /// The first line of `openssl crl -text`.
 const DESCRIPTION: &str = "Certificate Revocation List (CRL):";
 
-/// How the other lines of `openssl crl` begin that are not indented.
+/// The prefixes of the other unindented lines that `openssl crl` prints.
 const DESCRIBED: [&str; 7] = [
     "Revoked Certificates:",
     "No Revoked Certificates.",
@@ -32,14 +35,14 @@ const DESCRIBED: [&str; 7] = [
     "verify OK",
 ];
 
-/// What a file is for.
+/// The kind of blocks that a PEM file is expected to contain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Content {
     /// Certificates, and nothing else.
     Certificates,
-    /// A program's own certificates. The file may have their key, too.
+    /// A program's own certificate chain. A private key in the same file is ignored.
     Chain,
-    /// One private key. The file may have its certificates, too.
+    /// Exactly one private key. Certificates in the same file are ignored.
     Key,
     /// Revocation lists, and nothing else.
     Lists,
@@ -54,7 +57,8 @@ impl Content {
         }
     }
 
-    /// Whether a block with this label is wanted. `None`: it does not belong into the file.
+    /// Returns whether a block with this label is kept (`Some(true)`), ignored (`Some(false)`), or not allowed in the
+    /// file (`None`).
     fn wants(self, label: &str) -> Option<bool> {
         let is_key = KEYS.contains(&label);
         match self {
@@ -67,16 +71,16 @@ impl Content {
     }
 }
 
-/// One certificate, key or list.
+/// One certificate, private key or revocation list from a PEM file.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Block {
     label: String,
-    /// Its bytes: one complete value of DER.
+    /// The decoded bytes of the block, which are one complete DER value.
     pub der: Vec<u8>,
 }
 
 impl Block {
-    /// The block in the form that every parser reads.
+    /// Returns the block as canonical PEM text, which any parser accepts.
     pub fn to_pem(&self) -> String {
         let lines = self
             .der
@@ -87,11 +91,13 @@ impl Block {
     }
 }
 
-/// The blocks of a file, at least one. Lines that begin with `#` are comments. Other text may stand before a block; before a
-/// revocation list only the description that `openssl crl` prints.
+/// Parses a PEM file, and returns its blocks of the expected kind; there is at least one. Lines that begin with `#` are
+/// comments. Other text is allowed before a certificate or key. Before a revocation list, only the description that
+/// `openssl crl` prints is allowed.
 ///
 /// # Errors
-/// What is wrong, with the number of the line. The path belongs before it.
+/// Returns a message that describes the problem, with its line number if it has one. The caller should put the file's
+/// path in front of it.
 pub fn parse(file: &[u8], content: Content) -> Result<Vec<Block>, String> {
     if is_one_value(file) && file.starts_with(&[0x30]) && text_file::decode(file).is_err() {
         return Err("is in the format DER: convert it to PEM (`openssl` has `-inform DER`)".to_owned());
@@ -126,13 +132,13 @@ struct Parser {
     content: Content,
     blocks: Vec<Block>,
     open: Option<Open>,
-    /// The first line of the text since the last block.
+    /// The number of the line at which the free text after the previous block began.
     text_since: Option<usize>,
-    /// That text has the description of a list.
+    /// Whether that free text contains the heading that `openssl crl -text` prints.
     is_described: bool,
 }
 
-/// A block whose end has not come yet.
+/// A block whose END line has not been read yet.
 struct Open {
     label: String,
     line: usize,
@@ -140,7 +146,7 @@ struct Open {
 }
 
 impl Parser {
-    /// A line may have the end of one block and the beginning of the next.
+    /// Parses one line, which may contain both the end of one block and the beginning of the next.
     fn line(&mut self, line: &str, number: usize) -> Result<(), String> {
         let mut rest = line.trim();
         while !rest.is_empty() {
@@ -189,10 +195,10 @@ impl Parser {
         Ok(rest)
     }
 
-    /// Text outside of blocks.
+    /// Checks a line outside any block, and rejects it if it looks like part of a damaged block.
     fn text(&mut self, text: &str, is_indented: bool, number: usize) -> Result<(), String> {
         let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
-        // Not a line of `=` below a title, and not a fingerprint.
+        // Require a letter from g to z, so that a row of `=` or a hex fingerprint is not mistaken for Base64 data.
         let is_data =
             text.len() >= LINE && text.chars().all(is_base64) && text.contains(|c| matches!(c, 'g'..='z'));
         if is_data
@@ -220,7 +226,7 @@ impl Parser {
     }
 }
 
-/// Whether the bytes are as long as the DER value at their beginning says.
+/// Returns whether `der` is exactly one DER value, judging by the length in its header.
 fn is_one_value(der: &[u8]) -> bool {
     match der {
         [_, short @ 0..=0x7f, value @ ..] => value.len() == usize::from(*short),

@@ -1,13 +1,14 @@
-//! The macros of `log` for the crates of the MetaServer, which import this crate under that name.
+//! Replacements for the macros of the `log` crate. The MetaServer's crates import this crate under the name `log`.
 //!
-//! Operators and programs filter the log by targets such as `minfs::raft`, the paths under which the root crate exports these
-//! crates. The macros here give each record that target, so it reaches every logger under the same name.
+//! Operators filter the log by targets such as `minfs::raft`, which are the paths under which the root crate re-exports
+//! those crates. The standard macros would use the crate's own name, such as `minfs_raft`. These macros translate the
+//! target with [`public_target`], so every logger sees the public name.
 
 #[doc(hidden)]
 pub use log as original;
 pub use log::Level;
 
-/// The path of `module` below the root crate.
+/// Converts a module path such as `minfs_raft::log` to its public log target, `minfs::raft::log`.
 pub fn public_target(module: &str) -> String {
     const CRATES: [(&str, &str); 4] = [
         ("minfs_actors::delivery", "minfs::delivery"),
@@ -42,13 +43,13 @@ macro_rules! warn {
     ($($message:tt)+) => { $crate::log!($crate::Level::Warn, $($message)+) };
 }
 
-/// Logs an event that an operator wants to see.
+/// Logs a message at the info level, for events that interest an operator.
 #[macro_export]
 macro_rules! info {
     ($($message:tt)+) => { $crate::log!($crate::Level::Info, $($message)+) };
 }
 
-/// Logs a detail.
+/// Logs a message at the debug level.
 #[macro_export]
 macro_rules! debug {
     ($($message:tt)+) => { $crate::log!($crate::Level::Debug, $($message)+) };

@@ -1,8 +1,10 @@
-//! The process of one disk: its DataServer, and its MetaServer if it has one.
+//! The child process for one disk, which runs that disk's DataServer and, if the disk has one, its MetaServer.
 //!
-//! It reads [`Order`]s from stdin, one in each line, and writes [`Event`]s to stdout. An empty line stops it.
+//! The child reads [`Order`]s from the parent on stdin, and writes [`Event`]s to stdout, one JSON document per line. An
+//! empty line on stdin tells it to stop.
 //!
-//! Invariant: it ends when its disk fails, and at once when its parent is gone. So nothing keeps the disk busy or locked.
+//! Invariant: the child exits when its disk fails, and immediately when its parent is gone. So no leftover process
+//! keeps the disk busy or locked.
 
 use std::fs;
 use std::future::pending;
@@ -48,49 +50,53 @@ use crate::standalone::meta_server::{Ended, MetaServer};
 use crate::standalone::{REFILL, Result, data_server_settings, open, ports};
 use crate::storage::StateReader;
 
-/// The time between two looks at the disk, and between two tries to raise the replication factor.
+/// The interval between checks of the disk, and between attempts to raise the replication factor.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// So many runs get their new factor with one command.
+/// The maximum number of block runs whose replication factor is changed in one Raft command.
 const RUNS_PER_COMMAND: usize = 512;
 
+/// The configuration that the parent sends to a child: at its start, and again whenever the label changes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Order {
     pub label: Label,
     pub files: SharedFiles,
-    /// The factor of new files.
+    /// The replication factor of new files.
     pub replication: u32,
     pub zone: String,
-    /// By it the MetaServers know the doors, which act for users.
+    /// The identity of the parent process. The MetaServers use it to recognize the parent's S3 gateway and console,
+    /// which may act on behalf of users.
     pub process: String,
     pub meta_servers: Vec<String>,
-    /// `None`: it runs a MetaServer only if the disk has the data of one.
+    /// How to prepare the MetaServer before starting it. If `None`, the child runs a MetaServer only if the disk
+    /// already has one's data.
     pub preparation: Option<Preparation>,
     pub tuning: Tuning,
 }
 
-/// What happens to a MetaServer before it starts.
+/// What a child does with its MetaServer's data before it starts that MetaServer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Preparation {
     Nothing,
-    /// It becomes the only voter.
+    /// Makes this MetaServer the only voter, as `metaserver recover` does.
     Recover,
-    /// Its data are set aside, and the leader fills it again.
+    /// Moves the MetaServer's data aside, so that it gets a fresh copy from the leader.
     Refill,
 }
 
+/// A message from a child process to the parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Event {
     Ready {
         has_meta: bool,
     },
-    /// The disk works.
+    /// A heartbeat, which shows that the disk still responds.
     Alive,
-    /// All files have the factor of the order.
+    /// All existing files have been raised to the replication factor that the parent asked for.
     Raised,
-    /// They cannot get it now.
+    /// There is too little space to raise the replication factor of existing files.
     LacksSpace(String),
-    /// Its MetaServer was removed, so it must start again without.
+    /// The disk's MetaServer was removed from the cluster, so the child must be restarted without one.
     Removed,
     Failed {
         why: String,
@@ -100,21 +106,22 @@ pub(super) enum Event {
 
 /// The command that starts the process of the disk at `path`.
 pub(super) fn command(path: &Path) -> Command {
-    // This stays the same program when a package replaces the file.
+    // `/proc/self/exe` refers to the running binary, even after a package upgrade has replaced the file.
     let mut command = Command::new("/proc/self/exe");
     command
         .arg0("minfs")
         .args(["server", "--as-disk", "--data"])
         .arg(path);
-    // Ctrl-C must not reach the child: the parent stops it after S3 and the mount.
+    // Use a separate process group, so that Ctrl-C does not reach the child. The parent stops the child itself, after
+    // S3 and the mount have stopped.
     command.process_group(0).stdout(Stdio::piped()).kill_on_drop(true);
     command
 }
 
-/// Returns when the disk at `path` has completed a write, or has refused it. Another process waits for the disk, because a process
-/// with such a thread can neither end nor give its ports back.
+/// Waits until the disk at `path` completes or rejects a test write. The write runs in a separate process, because a
+/// process with a thread that hangs in a disk can neither exit nor release its ports.
 pub(super) async fn probe(path: &Path) {
-    // Without an order, it ends after its first event.
+    // With an empty stdin, the child tests the disk, reports one event, and exits.
     let child = command(path).stdin(Stdio::null()).stderr(Stdio::null()).spawn();
     if let Ok(mut child) = child
         && let Some(events) = &mut child.stdout
@@ -123,7 +130,8 @@ pub(super) async fn probe(path: &Path) {
     }
 }
 
-/// Says [`Event::Alive`] when the disk has completed a write or refused it. The file has no name, so a mount point stays empty.
+/// Makes a test write, and sends [`Event::Alive`] once it has succeeded or failed. The test file is unnamed, so an
+/// empty mount point stays empty.
 fn test_disk(path: &Path) {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     let _ = match rustix::fs::open(path, flags, Mode::RUSR).map(fs::File::from) {
@@ -133,7 +141,8 @@ fn test_disk(path: &Path) {
     tell(&Event::Alive);
 }
 
-/// Tests the disk regularly until the result is dropped. A start takes as long as the state is large, so only this shows a hang.
+/// Tests the disk regularly until the returned sender is dropped. A start with a large state can take any amount of
+/// time, so the parent needs these heartbeats to tell a slow start from a hung disk.
 fn keep_testing(path: &Path) -> io::Result<std::sync::mpsc::Sender<()>> {
     let ((testing, ended), path) = (std::sync::mpsc::channel(), path.to_owned());
     std::thread::Builder::new().spawn(move || {
@@ -145,7 +154,7 @@ fn keep_testing(path: &Path) -> io::Result<std::sync::mpsc::Sender<()>> {
 }
 
 fn tell(event: &Event) {
-    // Without a parent, stdin ends, too.
+    // Ignore write errors. If the parent is gone, stdin closes too, and that ends this process.
     let _ = writeln!(
         io::stdout(),
         "{}",
@@ -153,7 +162,8 @@ fn tell(event: &Event) {
     );
 }
 
-/// The orders on stdin. They end with an empty line.
+/// Reads the parent's orders from stdin on a new thread. An empty line closes the channel. The end of stdin exits the
+/// process.
 fn orders() -> mpsc::UnboundedReceiver<Order> {
     let (sender, orders) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
@@ -168,12 +178,12 @@ fn orders() -> mpsc::UnboundedReceiver<Order> {
     orders
 }
 
-/// Shuts all TCP sockets of this process down. While one of its threads waits for the disk, the process cannot end. Its ports would
-/// go on taking connections that nobody answers, and the parent could not stand in there.
+/// Shuts down all TCP sockets of this process. The process cannot exit while one of its threads hangs in the disk. Its
+/// ports would then keep accepting connections that nobody answers, and the parent could not take them over.
 fn give_up_ports() {
     let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let numbers = open.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
-    // The parent shares the standard streams.
+    // Skip stdin, stdout and stderr, because they are shared with the parent.
     for number in numbers.filter(|number| *number > 2) {
         // SAFETY: If another thread closes the descriptor meanwhile, the calls fail, or shut another socket down that must end, too.
         let socket = unsafe { BorrowedFd::borrow_raw(number) };
@@ -183,7 +193,7 @@ fn give_up_ports() {
     }
 }
 
-/// Moves the data of the MetaServer out of its way. They stay until this happens again.
+/// Renames `meta/` to `meta.former/`, and deletes any previous `meta.former/`.
 pub(super) fn set_meta_aside(dir: &Path) -> io::Result<()> {
     let (meta, former) = (dir.join("meta"), dir.join(FORMER_META));
     if meta.try_exists()? {
@@ -227,7 +237,8 @@ pub(in crate::standalone) async fn serve(
     Ok(())
 }
 
-/// Brings the directory up to date, and reads its settings.
+/// Prepares the directory as the parent has ordered: updates the label and the shared files, and resets or recovers the
+/// MetaServer if necessary. Returns the node's settings.
 async fn prepare(dir: &Directory, order: &Order, disk: &Disk) -> Result<NodeSettings> {
     let Order {
         label, preparation, ..
@@ -248,7 +259,7 @@ async fn prepare(dir: &Directory, order: &Order, disk: &Disk) -> Result<NodeSett
     config.raft.peers = label.set.disks.iter().map(Disk::peer).collect();
     config.cluster.default_replication = order.replication;
     config.cluster.min_write_replicas = config.cluster.min_write_replicas.min(order.replication);
-    // A configured port is that of the first disk.
+    // Only the first disk uses a configured monitoring port, because the processes cannot share one port.
     config.monitoring.port = config
         .monitoring
         .port
@@ -259,7 +270,7 @@ async fn prepare(dir: &Directory, order: &Order, disk: &Disk) -> Result<NodeSett
         let recovered = std::thread::spawn(move || actix_rt::System::new().block_on(recover));
         match spawn_blocking(|| recovered.join()).await? {
             Ok(Ok(cluster)) => log::warn!("this MetaServer goes on alone, as cluster {cluster}"),
-            // The other one is back. If it is not, the parent orders this again.
+            // Usually the other MetaServer has come back. If it has not, the parent orders the recovery again.
             Ok(Err(error)) => log::warn!("this MetaServer does not go on alone: {error}"),
             Err(_) => return Err("the recovery has failed".into()),
         }
@@ -273,7 +284,7 @@ async fn run(
     stop: oneshot::Receiver<()>,
     is_of_meta: &mut bool,
 ) -> Result<()> {
-    // Before it takes the lock and the ports, which it could not give back.
+    // Test the disk before taking the lock and the ports, which a hung process could not release.
     test_disk(path);
     let (testing, mut orders) = (keep_testing(path)?, orders());
     let order = orders
@@ -287,7 +298,7 @@ async fn run(
     let disk = set.disk(order.label.own).ok_or("the order lacks this disk")?;
     let settings = prepare(&dir, &order, disk).await?;
     let _reserved = ports::reserve_for_servers(&disk.grpc_addr)?;
-    // Further disks are added only to a cluster that serves.
+    // Only the first disk of a new server forms a cluster. The other disks are added once that cluster is serving.
     let is_first = set.disks.len() == 1 && dir.cluster_of_blocks()?.is_empty();
     let mut meta_server = None;
     if is_first || order.preparation.is_some() || dir.has_state()? {
@@ -305,7 +316,7 @@ async fn run(
         own.into_iter().chain(order.meta_servers.clone()).collect(),
     )
     .tuned(order.tuning);
-    // A damaged id must not make it another disk.
+    // Take the id from the label, so that a damaged id file does not turn this into a different DataServer.
     of_blocks.id = Some(disk.data_server.clone());
     of_blocks.zone.clone_from(&order.zone);
     let mut data_server = DataServer::start_beside(of_blocks, settings.owner, siblings.subscribe()).await?;
@@ -320,7 +331,8 @@ async fn run(
     let obey = async {
         while let Some(Order { label, files, .. }) = orders.recv().await {
             siblings.send_replace(addresses(&label));
-            // The rest of the order holds from the next start on.
+            // Apply only the label and the shared files now. The rest of the order takes effect at the child's next
+            // start.
             if label.set.recoveries == set.recoveries {
                 tokio::task::block_in_place(|| match Found::of_data(&dir.path)? {
                     Found::Disk(stored) if stored.own == label.own => label.store(&dir, &files),
@@ -381,15 +393,18 @@ async fn run(
     Ok(())
 }
 
-/// Gives the files from the time of fewer disks the factor of today, with their history. Fails unless this MetaServer leads.
-/// If space is missing, they get the highest factor that fits: more would fill the disks, and the history would expire.
+/// Raises the replication factor of the files, and their history, that were written when the server had fewer disks.
+/// Fails unless this MetaServer is the leader.
+///
+/// If space is short, the files get the highest factor that fits. A higher factor would fill the disks, and make the
+/// history expire early.
 async fn raise(order: &Order, disk: &Disk, parts: &(StateReader, Proposer), begun: Instant) -> Result<()> {
     let client = Client::connect(Source::servers(&disk.grpc_addr)?, Options::default()).await?;
     let status = client.node_status(&disk.grpc_addr, INTERVAL).await?;
     if status.role() != Role::Leader {
         return Err("another MetaServer leads".into());
     }
-    // After this, the state has all that earlier leaders have acknowledged.
+    // Once this request returns, the local state includes every change that earlier leaders acknowledged.
     let upkeep = client.upkeep().await?;
     let reported = upkeep
         .data_servers
@@ -419,18 +434,19 @@ async fn raise(order: &Order, disk: &Disk, parts: &(StateReader, Proposer), begu
         order.replication
     );
     tell(&Event::LacksSpace(why.clone()));
-    // The next pass over the blocks may find less.
+    // Wait before the caller retries. The leader's next check of the blocks may find that less space is needed.
     sleep(5 * INTERVAL).await;
     Err(why.into())
 }
 
-/// Gives all runs with one of these `factors` the factor behind them.
+/// Raises every block run whose replication factor is in the range `factors` to the factor `factors.end`.
 async fn set_factors((state, proposer): &(StateReader, Proposer), factors: Range<u32>) -> Result<()> {
     let (replicas, mut next) = (factors.end, BlockId(0));
     loop {
         let (state, factors) = (state.clone(), factors.clone());
         let runs = spawn_blocking(move || state.read(|view| runs_with(view, &factors, next))).await??;
-        // A write in place passes the old factor on to new runs, which may lie before `next`. So only a whole pass can end this.
+        // Stop only after a full pass finds nothing. A concurrent in-place write can pass the old factor on to new runs
+        // that lie before `next`.
         next = match runs.last() {
             Some(last) => BlockId(last.blocks().end),
             None if next == BlockId(0) => return Ok(()),
@@ -445,8 +461,8 @@ async fn set_factors((state, proposer): &(StateReader, Proposer), factors: Range
     }
 }
 
-/// The first runs from `next` on that have one of these factors, for one command. Patched blocks count: writes inherit
-/// their factor.
+/// Returns the next batch of block runs, starting at `next`, whose replication factor is in `factors`. Runs of patched
+/// blocks have no replicas but are included, because later writes inherit their factor.
 fn runs_with<T: ReadTables>(
     tables: &T,
     factors: &Range<u32>,

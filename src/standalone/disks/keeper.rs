@@ -1,6 +1,8 @@
-//! Runs the process of one disk whenever the disk is there, and tells the operator when it goes and comes.
+//! Supervises the child process of one disk: starts it whenever the disk is usable, and tells the operator when the
+//! disk fails or returns.
 //!
-//! Invariant: an empty directory in the place of a disk is not written to until an operator says that the disk is new.
+//! Invariant: if an empty directory appears where a disk used to be, no data is stored there until an operator runs
+//! `minfs replace-disk`.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -18,13 +20,15 @@ use super::stand_in::stand_in;
 use super::{HANGS, HANGS_AFTER, Shared, Slot, State, Status, with_advice};
 use crate::standalone::{REQUESTS_END_WITHIN, Result, STOP_WITHIN, say};
 
-/// The time between two looks for a disk. After a process has failed, it is so many times longer as it has failed in a row.
+/// The interval between checks for a missing disk. If the child process keeps failing, it is multiplied by the number
+/// of consecutive failures, up to 20.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// A MetaServer that has failed so often in a row is filled again, while the others serve.
+/// After this many consecutive failures, a MetaServer's data is replaced with a fresh copy from the leader, provided
+/// that the other disks have a leader.
 const REFILL_AFTER: u32 = 3;
 
-/// The subject of the problem that files cannot get more replicas.
+/// The key under which a lack of space for more replicas is reported as a problem.
 const REPLICAS: &str = "replicas";
 
 /// Why the process of a disk has ended.
@@ -38,13 +42,13 @@ struct Keeper {
     shared: Shared,
     at: usize,
     path: PathBuf,
-    /// How often the process has failed since it last ran for long.
+    /// The number of times that the child process has failed since its last stable run.
     failures: u32,
     /// Whether the operator was told that the disk is not used.
     is_down: bool,
 }
 
-/// Returns when the server stops.
+/// Keeps the child process for the directory at index `at` running. Returns when the server stops.
 pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
     let path = shared.borrow().slots[at].path.clone();
     let mut stopping = shared.subscribe();
@@ -57,7 +61,7 @@ pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
     };
     let (mut ports, mut has_refilled) = (JoinSet::new(), false);
     let mut delay = keeper.shared.borrow().slots[at].delay;
-    // Only the start marks a disk as down before this: it has found that the disk hangs.
+    // If the disk is already marked as down here, the startup check has found that it hangs.
     let mut hangs = matches!(keeper.shared.borrow().slots[at].status, Status::Down { .. });
     if hangs {
         keeper.mark_down(with_advice(&keeper.path, HANGS));
@@ -153,7 +157,8 @@ impl Keeper {
         self.set_status(Status::Down { since, why });
     }
 
-    /// Looks at the directory, and returns if its process can start.
+    /// Inspects the directory, and returns `Ok` once its child process may start. An error explains why the disk cannot
+    /// be used.
     async fn admit(&mut self) -> Result<()> {
         let (path, encryption) = (self.path.clone(), self.shared.borrow().encryption.clone());
         let is_running = |slot: &&Slot| matches!(slot.status, Status::Running { .. });
@@ -166,7 +171,8 @@ impl Keeper {
             .map(|slot| slot.path.clone());
         let mut look = spawn_blocking(move || {
             let found = Found::at(&path, &encryption).and_then(|found| {
-                // A new disk takes any key, and the server starts only with one that opens all disks.
+                // Check the key against a running disk first. A blank disk would accept any key, but the next start
+                // needs one key that opens all disks.
                 if let (Found::Blank { .. }, Some(other)) = (&found, other) {
                     encryption.unlock(&other)?;
                 }
@@ -183,7 +189,8 @@ impl Keeper {
         };
         let found = found.map_err(|why| with_advice(&self.path, &why.to_string()))?;
         let (disk, mut changes) = (self.disk(), self.shared.subscribe());
-        // While a disk is missing, a new place may be its mount point under another name.
+        // While a known disk is missing, an unknown empty directory could be that disk's mount point under a new name.
+        // So do not use it automatically.
         let may_lack_disk =
             changes.borrow().set.knows(&self.path) || changes.borrow().absent().next().is_some();
         let is_used = disk.as_ref().map_or(may_lack_disk, |disk| disk.is_used);
@@ -201,7 +208,7 @@ impl Keeper {
             }
             Found::Blank { .. } if !changes.borrow().has_leader => {
                 self.set_status(Status::Waiting);
-                // The disks get their numbers in the order of the command line.
+                // Wait for the earlier directories, so that new disks are numbered in command-line order.
                 let is_next = |state: &State| {
                     state.slots[..self.at]
                         .iter()
@@ -247,7 +254,8 @@ impl Keeper {
         };
         state.slots[self.at].token = Some(token);
         state.set.move_to(token, &self.path);
-        // Another program may have taken those of the last try.
+        // Choose ports again for a disk that has never started, because another program may have taken the ports of the
+        // previous attempt.
         let needs_ports = state
             .set
             .disks
@@ -268,7 +276,7 @@ impl Keeper {
             .ok_or("the directory has no disk")?)
     }
 
-    /// Runs the process until it ends.
+    /// Starts the child process, and exchanges orders and events with it until it ends.
     async fn run(&mut self, owner: Option<Owner>) -> Result<Ended> {
         let mut preparation = None;
         self.shared
@@ -290,11 +298,12 @@ impl Keeper {
             let order = self.order(preparation)?;
             if sent.replace(order.label.set.generation) != Some(order.label.set.generation) {
                 let line = serde_json::to_string(&order)? + "\n";
-                // If it has ended, its last event says why.
+                // Ignore a write error. If the child has exited, its last event gives the reason.
                 let _ = timeout(HANGS_AFTER, orders.write_all(line.as_bytes())).await;
             }
             let is_over = |state: &State| state.is_stopping || state.slots[self.at].restart.is_some();
-            // A disk that has come may share a device with another one. A DataServer gets its zone only at its start.
+            // Also restart the child if its zone has changed, because a DataServer reads its zone only at startup.
+            // Zones change when a new disk shares a device with another one.
             if is_over(&changes.borrow_and_update()) || order.zone != zone {
                 self.set_status(Status::Starting);
                 let stopped = async { orders.write_all(b"\n").await.and(child.wait().await) };
@@ -306,7 +315,7 @@ impl Keeper {
                 is_of_meta: false,
             };
             let line = tokio::select! {
-                // After a suspend of the machine, the next event may be there already.
+                // Prefer a waiting event to the timeout. After the machine wakes from suspend, both may be ready.
                 biased;
                 line = events.next_line() => line,
                 _ = changes.changed() => continue,
@@ -346,7 +355,8 @@ impl Keeper {
             }
         };
         ports.shutdown().await;
-        // At the end of its orders it gives its ports up. A process that waits for its disk cannot even be killed.
+        // Closing stdin makes the child release its ports. That matters because a process that hangs in its disk cannot
+        // be killed.
         drop(orders);
         if matches!(ended, Ended::Hangs) {
             let _ = timeout(INTERVAL, child.wait()).await;

@@ -1,12 +1,36 @@
-//! `minfs server` with several disks: a small cluster on one machine. `docs/decisions/0044-several-disks.md` has the reasons.
+//! `minfs server` with several disks: a small cluster on one machine. `standalone.rs` calls `serve`; begin there.
 //!
-//! Each disk has a process with its DataServer, and some have a MetaServer in it, too. This process has the doors, and watches them.
+//! The server must survive the loss of any one disk. Replicating the blocks is not enough, because they are useless
+//! without the metadata. Also, a failing disk can crash LMDB or block a thread forever, and only a separate process can
+//! contain that. So each disk gets a child process with a DataServer, and up to five of these processes also run a
+//! MetaServer. They form an ordinary cluster on localhost. The parent process serves S3, the console and the mount, and
+//! supervises the children. For example, with four disks:
 //!
-//! - `set`: the label on each disk. `start`: which directory is which disk.
-//! - `keeper`: runs the process of one disk, whenever the disk is there. `child`: that process.
-//! - `seats`: which disks have MetaServers. `witness`: which of two may serve alone. `stand_in`: the ports of a disk that is away.
+//! ```text
+//! parent      S3 gateway, console, mount
+//! child /d1   DataServer + MetaServer
+//! child /d2   DataServer + MetaServer
+//! child /d3   DataServer + MetaServer
+//! child /d4   DataServer
+//! ```
 //!
-//! Invariant: once it is ready, this process touches no disk. So none that fails or hangs can stop it.
+//! Suppose that /d2 hangs. Its child fails or stops reporting, and the parent marks the disk as down. The MetaServers
+//! on /d1 and /d3 still form a majority, and the cluster repairs the missing replicas. If the disk recovers, the parent
+//! recognizes it by its label file, and starts a new child. If an empty directory appears instead, the parent waits for
+//! `minfs replace-disk`, because that directory may be a mount point whose disk is not mounted.
+//!
+//! - `set` defines the label file, which identifies each disk.
+//! - `start` matches the directories to the known disks at startup.
+//! - `keeper` starts, watches and restarts the child process of one disk. `child` is the code of that process.
+//! - `seats` decides which disks run a MetaServer.
+//! - `witness` decides whether one of only two disks may serve alone.
+//! - `stand_in` occupies the ports of a missing disk.
+//!
+//! Invariant: once the server is ready, the parent's serving never waits for a data disk. So a disk that fails or hangs
+//! cannot stop the parent.
+//!
+//! Trade-off: every change needs a round of Raft between processes. With three MetaServers, the metadata survives only
+//! one lost disk, even if the content would survive two. See also `docs/decisions/0044-several-disks.md`.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -43,52 +67,52 @@ pub(super) use self::start::is_single;
 use self::witness::Witness;
 use crate::domain::blocks::failure_domains::DISK_ZONE;
 
-/// A disk has failed when it, or its process, does not answer for so long.
+/// A disk counts as failed when the disk or its child process has not responded for this long.
 const HANGS_AFTER: Duration = Duration::from_secs(15);
 const HANGS: &str = "its disk hangs: it has completed no write for 15 s";
 
-/// What the tasks of this process know, and wait on.
+/// The state that the tasks of the parent process share. They can also wait for it to change.
 type Shared = watch::Sender<State>;
 
 struct State {
     set: DiskSet,
     files: SharedFiles,
-    /// The factor of new files.
+    /// The replication factor of new files.
     replication: u32,
     slots: Vec<Slot>,
     encryption: minfs_daemon::at_rest::Arguments,
     tuning: Tuning,
-    /// `None`: nothing shows which of two disks has all changes.
+    /// The record of which of two disks is up to date, or `None` if there is no such record.
     witness: Option<Witness>,
-    /// The file of the witness cannot be written, so no disk may go on alone.
+    /// Whether the witness file is unwritable, in which case neither of two disks may serve alone.
     needs_both_disks: bool,
-    /// `--alone`, until the cluster has served.
+    /// Whether `--alone` allows a possibly outdated disk to serve. It is reset once the cluster is serving.
     may_be_outdated: bool,
     problems: Problems,
     has_leader: bool,
     is_stopping: bool,
 }
 
-/// A directory of the command line.
+/// One data directory from the command line, and the status of the disk in it.
 struct Slot {
     path: PathBuf,
-    /// Of the disk that is there, or is expected there.
+    /// The random id of the disk that is in this directory, or that is expected there.
     token: Option<u64>,
-    /// `None` while no disk is there.
+    /// The block device under this directory, or `None` while no disk is there.
     device: Option<String>,
     status: Status,
-    /// How long its first start waits for a leader.
+    /// How long to wait for the other disks to elect a leader before starting this disk for the first time.
     delay: Duration,
-    /// Its process must start again, with a MetaServer.
+    /// If set, the child process must be restarted with a MetaServer, which is first prepared in this way.
     restart: Option<Preparation>,
-    /// Since when its process runs, although the leader has no report of its DataServer.
+    /// The time since which the child process has been running without the leader hearing from its DataServer.
     unreported_since: Option<Instant>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Status {
     Starting,
-    /// It is empty, and is added when the others serve.
+    /// The directory is empty. It is added as a disk once the other disks have a leader.
     Waiting,
     Running {
         has_meta: bool,
@@ -127,7 +151,8 @@ impl State {
         running.filter_map(|slot| self.disk_of(slot))
     }
 
-    /// Their addresses. While none runs, that of the first disk, where a stand-in answers if the disk does not.
+    /// Returns the addresses of the running MetaServers, plus the first disk's address. If the first disk is down, the
+    /// parent answers at that address.
     fn addresses(&self) -> Vec<String> {
         let disks = self.set.disks.first().into_iter().chain(self.meta_servers());
         let mut addresses = Vec::from_iter(disks.map(|disk| disk.grpc_addr.clone()));
@@ -136,7 +161,8 @@ impl State {
         addresses
     }
 
-    /// Where the relay may connect. A stand-in holds the ports of a disk that is away.
+    /// Returns the addresses to which the relay may forward connections. They include missing disks, whose ports the
+    /// parent holds.
     fn targets(&self) -> Targets {
         let disks = || self.set.disks.iter().filter(|disk| disk.is_used);
         Targets {
@@ -165,7 +191,8 @@ impl State {
             .count()
     }
 
-    /// Zones stand for devices, if some directories share one.
+    /// Returns the zone for this directory's DataServer. If some directories share a device, each device becomes a
+    /// zone, so that replicas are spread across devices. Otherwise the zone is empty.
     fn zone_of(&self, slot: &Slot) -> String {
         if self.devices() == self.slots.len() {
             return String::new();
@@ -194,7 +221,8 @@ impl State {
         })
     }
 
-    /// Says what an operator may not expect.
+    /// Warns the operator about directories that share a device, and about known disks that are not on the command
+    /// line.
     fn warn(&self) {
         for slot in &self.slots {
             let (first, own) = (&self.first_on_device(slot).path, &slot.path);
@@ -208,7 +236,7 @@ impl State {
         self.note_absent();
     }
 
-    /// Replaces the problem of a subject, and tells the operator if it is new.
+    /// Sets or clears the problem that is stored under the key `subject`, and prints it if it is new.
     fn note(&self, subject: &str, problem: Option<String>) {
         self.problems
             .set(subject, problem.into_iter().collect())
@@ -228,7 +256,8 @@ impl State {
         }
     }
 
-    /// What the MetaServers cannot know: where each disk is or is expected, and whether one of two may go on alone.
+    /// Returns the facts that only the parent knows, for reporting to the MetaServers: each disk's directory, and
+    /// whether both of two disks are needed.
     fn condition(&self) -> Condition {
         let named = self.set.disks.iter().flat_map(|disk| {
             let slot = self.slots.iter().find(|slot| slot.token == Some(disk.token));
@@ -252,13 +281,14 @@ impl State {
     }
 }
 
-/// Adds what an operator can do to the reason why the disk at `path` is not used.
+/// Appends advice on replacing the disk at `path` to the error message `why`.
 fn with_advice(path: &Path, why: &str) -> String {
     let path = path.display();
     format!("{why}. If that cannot be mended, mount an empty disk there, and run `minfs replace-disk {path}`")
 }
 
-/// Runs the server with these directories, until `stop`. New ones get the `secret` of a backup.
+/// Runs the server on the directories `paths` until `stop` completes. New directories adopt `secret`, the `secrets.key`
+/// of the backup being restored.
 pub(super) async fn serve(
     (arguments, startup): (&ServerArguments, Startup),
     paths: Vec<PathBuf>,
@@ -272,7 +302,8 @@ pub(super) async fn serve(
         mut settings,
         credentials,
     } = start::open(&paths, arguments, secret, startup.problems.clone()).await?;
-    // `say` has told the operator already. Each disk has the log of its own servers.
+    // The parent logs to stderr, where `say` already prints, so silence this module to avoid duplicates. Each child
+    // logs to its own disk.
     let level = "warn,minfs::standalone=off".to_owned();
     logging::init(&Logging {
         level,

@@ -1,10 +1,15 @@
-//! Which disks have MetaServers: three, or five if there are five disks, each on a device of its own. A disk that is
-//! drained or forgotten gives its MetaServer to another one.
+//! Decides which disks run a MetaServer, and changes the cluster's membership to match.
 //!
-//! The members of the cluster are the only record of that. One step looks at them, and makes at most one change.
+//! The goal is three MetaServers, or five if there are at least five disks, each on a different device. With two disks,
+//! both run one. When a disk is drained or forgotten, its MetaServer moves to another disk.
 //!
-//! Invariant: a MetaServer goes on alone only if it is one of exactly two voters. Then it has all that was acknowledged
-//! while both voted.
+//! The Raft membership is the only record of this choice. The function `step` runs repeatedly: it compares the
+//! membership with the goal, and makes at most one change. For example, if the third of four disks is drained,
+//! successive steps restart the fourth disk's process with a MetaServer, add that MetaServer, wait until it votes, and
+//! remove the third disk's MetaServer.
+//!
+//! Invariant: a MetaServer is automatically made the only voter only if it was one of exactly two voters. A majority of
+//! two needs both, so it has every change that was acknowledged while both voted.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -20,37 +25,39 @@ use super::set::Disk;
 use super::{Shared, Slot, State, Status, with_advice, witness};
 use crate::standalone::{Result, say};
 
-/// The time between two steps while something is lacking, and otherwise.
+/// The pause between two calls of `step`: short while there is work to do, and long when all is well.
 const INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 
-/// The time between two steps with two voters. The witness lags behind their log by at most so much.
+/// The pause between two calls of `step` when there are two voters. The witness file lags behind the Raft log by at
+/// most this time.
 const WITNESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The limit of a request.
+/// The timeout of a request to a MetaServer.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long one of two MetaServers is away before the other goes on alone. A process that has crashed is back sooner.
+/// How long one of two MetaServers must be down before the other one serves alone. A process that has merely crashed
+/// restarts sooner than this.
 const ALONE_AFTER: Duration = Duration::from_secs(3);
 
-/// How long the start waits while no process starts, and nothing else changes.
+/// How long startup waits without any progress before it gives up or warns.
 const PATIENCE: Duration = Duration::from_secs(12);
 
-/// Subjects of problems.
+/// The keys under which this module reports problems to the operator.
 const NO_MAJORITY: &str = "majority";
 const NOT_ALONE: &str = "witness";
 
-/// The next change of the members.
+/// The next action that brings the membership closer to the goal.
 #[derive(Debug, PartialEq, Eq)]
 enum Change {
-    /// The slot needs a MetaServer.
+    /// Restart the child process of the directory at this index with a MetaServer.
     Start(usize),
     Add(String),
     Remove(String),
-    /// A new member is being filled.
+    /// Do nothing yet, because a new member is still catching up or a disk is still starting.
     Wait,
 }
 
-/// Returns when the disks that are there serve, and fails if too few are.
+/// Waits until all available disks are serving. Fails if too few disks work to elect a leader.
 pub(super) async fn until_ready(shared: &Shared) -> Result<()> {
     let mut last = (String::new(), Instant::now());
     while let Err(lacks) = step(shared).await {
@@ -76,7 +83,7 @@ pub(super) async fn until_ready(shared: &Shared) -> Result<()> {
     Ok(())
 }
 
-/// Goes on while disks go and come. Returns when none is left.
+/// Maintains the membership while disks fail and return. Returns an error only when all disks are down.
 pub(super) async fn keep(shared: &Shared) -> Box<dyn Error + Send + Sync> {
     let mut changes = shared.subscribe();
     let mut served = Instant::now();
@@ -122,7 +129,7 @@ fn too_few(state: &State) -> Box<dyn Error + Send + Sync> {
     (why + "\nIf these are lost for good, see \"Several disks\" in docs/guides/standalone.md").into()
 }
 
-/// The answers of the MetaServers that run, and a client of these.
+/// Returns a client for the running MetaServers, and the status of each one that answers within `limit`.
 async fn statuses(shared: &Shared, limit: Duration) -> Result<(Client, Vec<GetNodeStatusResponse>)> {
     let running = Vec::from_iter(shared.borrow().meta_servers().map(|disk| disk.grpc_addr.clone()));
     if running.is_empty() {
@@ -143,7 +150,7 @@ fn leader_of(statuses: &[GetNodeStatusResponse]) -> Option<&GetNodeStatusRespons
         .max_by_key(|it| it.term)
 }
 
-/// Lets the witness know of the last changes before a stop.
+/// Records the latest committed log index in the witness file, before the server stops.
 pub(super) async fn tell_witness(shared: &Shared) {
     if shared.borrow().set.witness.is_some()
         && let Ok((_, statuses)) = statuses(shared, TIMEOUT / 4).await
@@ -153,7 +160,8 @@ pub(super) async fn tell_witness(shared: &Shared) {
     }
 }
 
-/// Makes the next change. Fails with what is lacking.
+/// Checks the cluster, and makes at most one membership change. Returns `Ok` if nothing is left to do, and otherwise an
+/// error that describes what is still pending.
 async fn step(shared: &Shared) -> Result<()> {
     let set_leader = |is_there| {
         shared.send_if_modified(|state| std::mem::replace(&mut state.has_leader, is_there) != is_there)
@@ -198,7 +206,8 @@ async fn step(shared: &Shared) -> Result<()> {
             drained.extend(known.map_or(is_forgotten, |known| known.draining).then_some(at));
             match known {
                 _ if is_down => continue,
-                // Its label shows that the disk is mounted.
+                // The leader distrusts an empty DataServer, whose disk might not be mounted. Here the label proves that
+                // it is mounted, so admit the DataServer.
                 Some(known) if known.blank => blank.push(known.id.clone()),
                 Some(known)
                     if known.alive
@@ -223,7 +232,7 @@ async fn step(shared: &Shared) -> Result<()> {
         note_unreported(state, &upkeep);
         false
     });
-    // An operator has removed these.
+    // Stop expecting a missing disk once an operator has removed both of its servers from the cluster.
     shared.send_if_modified(|state| {
         let is_known = |disk: &&Disk| {
             upkeep.data_servers.iter().any(|it| it.id == disk.data_server)
@@ -253,7 +262,8 @@ async fn step(shared: &Shared) -> Result<()> {
     Err(format!("a MetaServer is being added or removed, and {voters} vote").into())
 }
 
-/// Makes it a problem if the process of a disk runs, but the leader does not hear from its DataServer.
+/// Reports a problem for each disk whose child process runs, but whose DataServer has not been heard from by the leader
+/// for a while.
 fn note_unreported(state: &mut State, upkeep: &GetUpkeepResponse) {
     for at in 0..state.slots.len() {
         let slot = &state.slots[at];
@@ -284,7 +294,7 @@ fn slot_of(state: &State, name: &str) -> Option<usize> {
     state.slots.iter().position(is_named)
 }
 
-/// The slot whose MetaServer is one of two voters, if the other one is gone.
+/// If there are exactly two voters and one is gone, returns the directory index and the status of the remaining one.
 fn survivor<'s>(
     state: &State,
     statuses: &'s [GetNodeStatusResponse],
@@ -292,7 +302,8 @@ fn survivor<'s>(
     let is_gone = |other: &Member| match slot_of(state, &other.name).map(|at| &state.slots[at].status) {
         _ if statuses.iter().any(|it| it.incarnation == other.incarnation) => false,
         Some(Status::Down { since, .. }) => since.elapsed() >= ALONE_AFTER,
-        // It has lost its data, or has not answered in time.
+        // If the other MetaServer answers with a new incarnation, it has lost its data and counts as gone. If it does
+        // not answer, it may just be slow.
         Some(Status::Running { has_meta: true }) => statuses.iter().any(|it| it.name == other.name),
         Some(Status::Running { has_meta: false } | Status::Waiting) | None => true,
         Some(Status::Starting) => false,
@@ -331,14 +342,16 @@ fn next_change(
     {
         return Some(Change::Wait);
     }
-    // On a single device, a directory can still be lost by itself.
+    // If all directories are on one device, still use several MetaServers, because a single directory can be lost on
+    // its own.
     let slots = &state.slots;
     let staying = Vec::from_iter((0..slots.len()).filter(|at| !drained.contains(at)));
     let device = |at: usize| &state.first_on_device(&slots[at]).path;
     let devices = BTreeSet::from_iter(staying.iter().map(|at| device(*at))).len();
     let runs = |at: usize| matches!(slots[at].status, Status::Running { .. });
     let shares = |one: usize, other: usize| devices > 1 && device(one) == device(other);
-    // Two MetaServers on one device: the later one leaves. This waits until all disks run, because a missing disk has no known device.
+    // If two MetaServers share a device, remove the later one. Decide this only while all disks run, because the device
+    // of a missing disk is unknown.
     let mut leaving = drained.to_vec();
     for &at in seated.iter().filter(|_| staying.iter().all(|at| runs(*at))) {
         let is_first = |other: &usize| *other < at && !drained.contains(other) && shares(at, *other);
@@ -369,7 +382,7 @@ fn next_change(
             add()
         };
     }
-    // A member that no disk has is of another machine.
+    // Remove only members that belong to one of this server's disks. Any other member runs on another machine.
     let is_absent = |member: &&&Member| state.absent().any(|disk| disk.meta_server == member.name);
     let absent = members
         .iter()

@@ -1,7 +1,8 @@
-//! The disks of one server, and what each of them records of all. `docs/formats.md` has the file.
+//! The label file `disks.json`, which identifies a disk and lists all disks of its server. `docs/formats.md` describes
+//! the format.
 //!
-//! Invariant: a directory counts as a disk of the server only by its label, never by its path. So an empty mount point is not
-//! taken for a disk, and disks may change places.
+//! Invariant: a disk is recognized only by its label, never by its path. So an empty mount point is not mistaken for a
+//! disk, and disks may swap their mount points.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,64 +20,68 @@ use crate::config::Peer;
 use crate::standalone::directory::{CONFIG, CREDENTIALS, DATA_SERVER_ID, Directory, IDENTITY, LABEL, SECRET};
 use crate::standalone::{Result, ports, say};
 
-/// The files that are the same on all disks, by their names.
+/// The contents of the files that every disk has a copy of, keyed by file name.
 pub(super) type SharedFiles = BTreeMap<String, Vec<u8>>;
 pub(super) const SHARED: [&str; 3] = [CONFIG, SECRET, CREDENTIALS];
 
+/// The description of all disks of one server. Every disk stores a copy in its label.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DiskSet {
-    /// Random.
+    /// A random id, which tells this server's disks from those of other servers.
     pub id: u64,
-    /// Grows with each change.
+    /// A counter that increases with every change, so that the newest label can be identified.
     pub generation: u64,
-    /// A random number for each time that one of two MetaServers went on alone.
+    /// One random number for each time that one of two MetaServers began to serve alone. If neither of two disks' lists
+    /// is a prefix of the other, the disks have diverged.
     pub recoveries: Vec<u64>,
     /// The lowest default replication factor that files may still have.
     pub replication: u32,
-    /// Of the shared files.
+    /// The hash of each shared file, used to detect edited or damaged copies.
     pub digests: BTreeMap<String, u64>,
     pub disks: Vec<Disk>,
-    /// The places that disks have left. An empty directory there may be a mount point.
+    /// The paths at which disks were mounted earlier. An empty directory at such a path may be a mount point without
+    /// its disk.
     #[serde(default)]
     pub former_paths: BTreeSet<String>,
-    /// The file that says which of two disks has all changes.
+    /// The path of the witness file, which records which of two disks is up to date.
     #[serde(default)]
     pub witness: Option<String>,
 }
 
-/// The field of a label with the checksum of all others. Release 0.5.0 wrote none.
+/// The name of the label's field that holds the checksum of all other fields. Labels of release 0.5.0 do not have it.
 const CHECKSUM: &str = "checksum";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Disk {
-    /// Random. A disk that takes its place gets another one.
+    /// The random id of this disk. A replacement disk gets a new id.
     pub token: u64,
-    /// Where it was last.
+    /// The directory in which this disk was last seen.
     pub path: String,
-    /// Whether its servers have ever started.
+    /// Whether this disk's servers have started at least once, and the disk has not been removed since.
     pub is_used: bool,
     pub data_server: String,
-    /// The name and the addresses of its MetaServer, in case it has one.
+    /// The name that this disk's MetaServer uses, if the disk runs one. The next two fields are its addresses.
     pub meta_server: String,
     pub raft_addr: String,
     pub grpc_addr: String,
 }
 
-/// The file on each disk.
+/// The content of the label file `disks.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Label {
-    /// The token of this disk.
+    /// The id (`token`) of the disk that stores this label.
     pub own: u64,
     pub set: DiskSet,
 }
 
-/// What a directory is.
+/// What an inspection of a data directory has found.
 #[derive(Clone, Debug)]
 pub(super) enum Found {
     Disk(Label),
-    /// It has the data of a server with one directory.
+    /// The directory has data but no label, like the directory of a single-disk server.
     Single,
-    /// It has no data. With `is_new`, an operator has said that it is no empty mount point.
+    /// The directory has no data. `is_new` is set if an operator has confirmed with `minfs replace-disk` that it is a
+    /// new disk.
     Blank {
         is_new: bool,
     },
@@ -91,7 +96,7 @@ impl Disk {
         }
     }
 
-    /// The address of its DataServer.
+    /// Returns the address of this disk's DataServer.
     pub fn data_addr(&self) -> String {
         format!(
             "localhost:{}",
@@ -127,7 +132,7 @@ impl DiskSet {
         }
     }
 
-    /// Changes one disk.
+    /// Applies `change` to the disk `token`, and increments the generation if anything changed.
     pub fn change(&mut self, token: u64, change: impl FnOnce(&mut Disk)) {
         if let Some(disk) = self.disks.iter_mut().find(|disk| disk.token == token) {
             let before = disk.clone();
@@ -162,7 +167,7 @@ impl DiskSet {
         Ok(())
     }
 
-    /// Checks that a disk with this label may be used. This set is not older than the label's.
+    /// Checks that a disk with this label may be used. `self` must be at least as new as the disk set in the label.
     pub fn accepts(&self, Label { own, set }: &Label) -> Result<(), &'static str> {
         match self.disk(*own) {
             _ if set.id != self.id => Err("it is a disk of another server"),
@@ -176,7 +181,7 @@ impl DiskSet {
     }
 }
 
-/// The content of a file. `None`: it is missing or empty.
+/// Reads a file in `dir`. Returns `None` if the file is missing or empty.
 pub(super) fn read(dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
     let path = dir.join(name);
     match fs::read(&path) {
@@ -187,7 +192,7 @@ pub(super) fn read(dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
 }
 
 impl Found {
-    /// Unlocks the directory first. Blocks while the disk hangs.
+    /// Inspects the directory `top`, after unlocking it if it is encrypted. This call blocks if the disk hangs.
     pub fn at(top: &Path, encryption: &at_rest::Arguments) -> Result<Found> {
         let dir = encryption.unlock(top)?;
         checksum::verify(&dir.join(LABEL)).inspect(|warning| say(&format!("warning: {warning}")));
@@ -202,7 +207,7 @@ impl Found {
         })
     }
 
-    /// For a directory that is open.
+    /// Inspects a data directory that is unencrypted or already unlocked.
     pub fn of_data(dir: &Path) -> Result<Found> {
         if let Some(label) = read(dir, LABEL)? {
             let label = Label::parse(&label)
@@ -220,7 +225,8 @@ fn checksum_of(fields: &Map<String, Value>) -> Result<Value> {
     Ok(format!("{:016x}", xxh3_64(&serde_json::to_vec(fields)?)).into())
 }
 
-/// Whether one bit differs. Between two digits that may be an edit, such as from 3 to 2.
+/// Returns whether two files differ in exactly one bit, which suggests corruption. A change from one digit to another,
+/// such as 3 to 2, does not count, because it may be an edit.
 fn has_flipped_bit(one: &[u8], other: &[u8]) -> bool {
     let differing = Vec::from_iter(one.iter().zip(other).filter(|(one, other)| one != other));
     let is_flip = |a: &u8, b: &u8| (a ^ b).count_ones() == 1 && !(a.is_ascii_digit() && b.is_ascii_digit());
@@ -242,9 +248,11 @@ impl Label {
         Ok(serde_json::to_vec_pretty(&fields)?)
     }
 
-    /// The settings on this disk, if an operator has changed them. `files` are those of the other disks.
+    /// Returns this disk's `config.yaml` if an operator has edited it since the label was written. `files` are the
+    /// shared files from the other disks, which help to tell an edit from corruption.
     pub fn edited_config(&self, dir: &Path, files: &SharedFiles) -> io::Result<Option<Vec<u8>>> {
-        // A power loss can leave zeros of what an editor has not flushed, and a bad disk anything.
+        // Do not mistake damage for an edit. A power loss can leave zeros in a file that an editor did not flush, and a
+        // bad disk can return anything.
         let is_text = |config: &Vec<u8>| {
             !config.windows(4).any(|bytes| bytes == [0; 4])
                 && !checksum::is_damaged(&dir.join(CONFIG))
@@ -257,7 +265,8 @@ impl Label {
             .filter(|config| is_text(config) && self.set.digests.get(CONFIG) != Some(&xxh3_64(config))))
     }
 
-    /// Writes the shared files and then the label, as far as they differ. Changed settings stay for the next start.
+    /// Updates the shared files and then the label on this disk, where they differ. An edited `config.yaml` is not
+    /// overwritten, so that the next start can adopt it.
     pub fn store(&self, Directory { top, path: dir, .. }: &Directory, files: &SharedFiles) -> Result<()> {
         let before = match Found::of_data(dir)? {
             Found::Disk(before) => Some(before),
@@ -267,7 +276,8 @@ impl Label {
             let is_edited =
                 |before: &Label| name == CONFIG && matches!(before.edited_config(dir, files), Ok(Some(_)));
             let is_due = match read(dir, name)?.as_ref() == Some(content) {
-                // An editor has written it, and may not have flushed it.
+                // The content is right, but if its hash is new, an editor wrote it and may not have flushed it. Write
+                // it again durably.
                 true => before
                     .as_ref()
                     .is_some_and(|it| it.set.digests.get(name) != self.set.digests.get(name)),
@@ -280,7 +290,8 @@ impl Label {
             }
         }
         if before.as_ref() != Some(self) {
-            // A full disk serves with an older label, as a disk does that was away.
+            // If the disk is too full for the new label, it may keep its old one, provided that these fields agree. A
+            // disk that was offline has an old label too.
             let is_enough = |before: Label| {
                 (before.own, &before.set.recoveries, &before.set.digests)
                     == (self.own, &self.set.recoveries, &self.set.digests)
@@ -290,7 +301,7 @@ impl Label {
                 stored => stored?,
             }
         }
-        // If it stays, it says nothing: the directory is not blank.
+        // A leftover marker file is harmless, because it matters only in a directory without data.
         let _ = fs::remove_file(top.join(NEW_DISK));
         Ok(())
     }

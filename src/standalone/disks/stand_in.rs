@@ -1,8 +1,10 @@
-//! Holds the ports of a disk that is away or has no MetaServer, so that no other account can listen there.
+//! Occupies the ports of a disk that is down or has no MetaServer, so that no other account can listen on them.
 //!
-//! Clients know the first disk's address by default, so they are sent on from there to another MetaServer.
+//! Clients use the first disk's address by default. Connections to that address are therefore proxied or redirected to
+//! a running MetaServer.
 //!
-//! Invariant: only the owner's connections are passed on, because the other end takes them for the owner's.
+//! Invariant: only connections of the server's owner are proxied, because the MetaServer treats every proxied
+//! connection as the owner's. Other accounts get a redirect.
 
 use std::io;
 use std::time::Duration;
@@ -21,13 +23,14 @@ use super::Shared;
 use super::set::Disk;
 use crate::standalone::ports::answer_grpc_with;
 
-/// The pause after a port has failed.
+/// The pause before retrying after a bind or accept has failed.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// So many connections of other accounts are answered at once.
+/// The maximum number of connections from other accounts that are answered concurrently.
 const STRANGERS: usize = 64;
 
-/// Holds the ports until the result is dropped. `runs`: the disk's DataServer has its own.
+/// Occupies the ports of `disk` until the returned tasks are dropped. If `runs` is set, the disk's DataServer is
+/// running, so its port is skipped.
 pub(super) fn stand_in(shared: &Shared, disk: &Disk, runs: bool, owner: Option<Owner>) -> JoinSet<()> {
     let is_first = shared
         .borrow()
@@ -49,7 +52,8 @@ pub(super) fn stand_in(shared: &Shared, disk: &Disk, runs: bool, owner: Option<O
         .collect()
 }
 
-/// Without `shared`, it closes each connection.
+/// Listens on `port` forever. With `shared`, sends clients on to a running MetaServer; without it, closes each
+/// connection.
 async fn hold(port: u16, shared: Option<Shared>, owner: Option<Owner>) {
     let listener = loop {
         match listener::bind((localhost(), port).into()).await {
@@ -77,7 +81,7 @@ async fn hold(port: u16, shared: Option<Shared>, owner: Option<Owner>) {
     }
 }
 
-/// Old clients follow no redirect.
+/// Proxies a connection to the MetaServer `to`. Unlike a redirect, this also works for old clients.
 async fn pass_on(mut client: TcpStream, to: String) -> io::Result<()> {
     let port = HostPort::split(&to).ok_or(io::ErrorKind::InvalidInput)?.port;
     let mut server = TcpStream::connect((localhost(), port)).await?;

@@ -1,6 +1,6 @@
-//! Finds out at the start which directory is which disk, and which settings hold.
+//! At startup, matches the data directories to the known disks, and decides which disk's copy of the settings to use.
 //!
-//! Invariant: a new server is made only if every directory can be read, and none has data.
+//! Invariant: a new server is initialized only if every directory is readable and none contains data.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,23 +24,23 @@ use crate::standalone::credentials::Credentials;
 use crate::standalone::directory::{CONFIG, CREDENTIALS, Directory, ONE_REPLICA};
 use crate::standalone::{Result, say};
 
-/// How long the processes of a server that was killed may take to end.
+/// How long to wait for the child processes of a killed server to exit and release their locks.
 const UNLOCKED_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long MetaServers that are a majority may take to start and elect a leader, and how many there are at most.
+/// How long a majority of the MetaServers may take to start and elect a leader.
 const ELECTS_WITHIN: Duration = Duration::from_secs(10);
 const MAX_VOTERS: u32 = 5;
 
-/// What a start begins with.
+/// The result of inspecting all data directories at startup.
 pub(super) struct Opened {
     pub state: State,
-    /// The disk whose files were read. It is still locked.
+    /// The directory from which the settings and keys were read. This process still holds its lock.
     pub home: Directory,
     pub settings: NodeSettings,
     pub credentials: Credentials,
 }
 
-/// A directory at the start.
+/// The result of inspecting one data directory at startup.
 struct Seen {
     path: PathBuf,
     found: Result<Found>,
@@ -48,7 +48,8 @@ struct Seen {
     hangs: bool,
 }
 
-/// Whether this only directory of the command line is no disk of several.
+/// Returns whether `path`, the only directory on the command line, has no disk label, and so belongs to a single-disk
+/// server.
 pub(in crate::standalone) async fn is_single(path: &Path, encryption: &at_rest::Arguments) -> Result<bool> {
     if timeout(HANGS_AFTER, probe(path)).await.is_err() {
         return Err(format!("{}: {HANGS}", path.display()).into());
@@ -57,7 +58,9 @@ pub(in crate::standalone) async fn is_single(path: &Path, encryption: &at_rest::
 }
 
 impl Seen {
-    /// Fails if another server uses the directory, or if the key does not go with it: that is no lost disk.
+    /// Inspects one directory. Disk errors are stored in the result, so that the server can start without this disk.
+    /// But the call fails if another server uses the directory or the encryption key is wrong, because neither means a
+    /// lost disk.
     async fn at(path: PathBuf, encryption: &at_rest::Arguments) -> Result<Seen> {
         if timeout(HANGS_AFTER, probe(&path)).await.is_err() {
             return Ok(Seen {
@@ -157,7 +160,8 @@ pub(super) async fn open(
     (set.digests, set.replication) = (digests, set.replication.min(cluster.default_replication));
     set.generation += 1;
     let slots = slots_of(&seen, set, (&home.top, label.own));
-    // The process of each disk stores it, too. So only the first label must get there now.
+    // A write error is fatal only for the very first label. Otherwise each disk's child process stores the label later
+    // anyway.
     label
         .store(&home, &files)
         .or_else(|error| newest.map(drop).ok_or(error))?;
@@ -198,7 +202,8 @@ fn slots_of(all: &[Seen], set: &mut DiskSet, (home, own): (&Path, u64)) -> Vec<S
             token,
             seen.device.clone().filter(|_| token.is_some() || is_new),
         );
-        // Old images of most disks could elect one of themselves, and undo what the others have. So they come one by one.
+        // Start disks with outdated labels one at a time. If most disks were restored from old images and started
+        // together, they could elect one of themselves and undo the newer disks' changes.
         if seen.label().is_some_and(|it| Some(it.set.generation) < newest) {
             slot.delay = ELECTS_WITHIN * outdated.min(MAX_VOTERS);
             outdated += 1;
@@ -211,7 +216,8 @@ fn slots_of(all: &[Seen], set: &mut DiskSet, (home, own): (&Path, u64)) -> Vec<S
         }
         slots.push(slot);
     }
-    // A place without its disk expects the one that was there. If that has moved, it expects any that is missing.
+    // Assign the missing disks to the directories that have no disk. A directory first expects the disk that was last
+    // there. If that disk has moved elsewhere, the directory expects any missing disk.
     for has_moved in [false, true] {
         for at in 0..slots.len() {
             let (path, is_missing) = (&slots[at].path, |disk: &&Disk| {
@@ -231,7 +237,8 @@ fn slots_of(all: &[Seen], set: &mut DiskSet, (home, own): (&Path, u64)) -> Vec<S
     slots
 }
 
-/// No directory has a label: the first disk is that of a single server, or the first of a new one.
+/// Creates the first label, when no directory has one. The first disk is the directory of an existing single-disk
+/// server if there is one, and otherwise the first directory.
 fn open_first(
     seen: &[Seen],
     needs_credentials: bool,
@@ -263,7 +270,7 @@ fn open_first(
     }
     let mut set = DiskSet {
         id: rand::random(),
-        // Whatever its settings say, one disk has had one replica of each file.
+        // An existing single-disk server has only one replica of each file, whatever its settings say.
         replication: if home.has_state()? { 1 } else { u32::MAX },
         ..DiskSet::default()
     };
@@ -287,7 +294,8 @@ fn open_first(
     Ok((home, Label { own, set }))
 }
 
-/// Checks that the directories belong together, and gives one of them the files that hold.
+/// Checks that the labelled directories belong to the same server. Then chooses one of them, updates its shared files,
+/// and returns it locked.
 fn open_known(
     seen: &[Seen],
     (newest, path): (&Label, &Path),
@@ -303,7 +311,7 @@ fn open_known(
     {
         let disks = seen.iter().filter(|it| it.label().is_some());
         let copies = disks.filter_map(|it| read(&data_in(&it.path), name).ok()?);
-        // A damaged copy must not replace the good ones.
+        // Prefer a copy that matches the recorded hash, so that a damaged copy does not replace the good ones.
         match copies.min_by_key(|content| xxh3_64(content) != *digest) {
             Some(content) => drop(files.insert(name.clone(), content)),
             None if name == CREDENTIALS && !needs_credentials => {}
@@ -314,7 +322,8 @@ fn open_known(
         let refuse =
             |why: &str| Err(format!("{} does not go with {}: {why}", dir.display(), path.display()).into());
         let label = match found {
-            // A disk whose label is lost has its place in the list.
+            // Data without a label at a known path is a disk that has lost its label. At an unknown path, it belongs to
+            // another server.
             Ok(Found::Single) if !set.knows(dir) => return refuse("it has the data of another server"),
             Ok(Found::Disk(label)) => label,
             Ok(Found::Single | Found::Blank { .. }) | Err(_) => continue,
@@ -346,7 +355,8 @@ fn open_known(
         (label, dir)
     });
     let home = Directory::lock(home, encryption)?;
-    // Its own label shows whether its settings were changed.
+    // Use this disk's own label, not the newest one, because only its own hashes show whether its `config.yaml` was
+    // edited.
     label.store(&home, &files)?;
     let mut set = set.clone();
     if label.set.recoveries != set.recoveries {

@@ -1,9 +1,27 @@
-//! A file outside the data disks that says which of two disks has all changes.
+//! The witness: a small file outside the data disks that records which of two disks is up to date.
 //!
-//! A disk cannot know by itself that the other one has served without it, or that it is an old image. So it would serve deleted
-//! files and rights that were taken away.
+//! With two disks, Raft needs both for a majority. To survive a failure, the remaining disk must be allowed to serve
+//! alone. But a disk cannot tell from its own data that the other disk has served without it, or that it was restored
+//! from an old image. An outdated disk would bring back deleted files and revoked rights.
 //!
-//! Invariant: before a disk serves alone, the witness stops naming the other one. Without a witness, only an operator lets it.
+//! The witness therefore lists the current disks, and a Raft log index that they have reached. A disk may serve alone
+//! only if it is listed and its log reaches that index. For example:
+//!
+//! ```text
+//! event                               witness       result
+//! A and B run                         A, B at 100
+//! B fails                             A at 100      A serves alone
+//! a key is revoked                    A at 105
+//! restart: A is missing, B is back    A at 105      B is refused: it is not listed
+//! restart: only an image of A at 90   A at 105      A is refused: its log is too short
+//! A and B are both back               A, B at 110   B has received a copy of A's metadata
+//! ```
+//!
+//! Invariant: before a disk serves alone, the other disk is removed from the witness. If there is no witness, a disk
+//! serves alone only when the operator passes `--alone`.
+//!
+//! Trade-off: the file is updated every 2 s and not with every change, so an image that lacks only the last 2 s is not
+//! detected. While the file can be neither written nor deleted, the server needs both disks.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,24 +42,26 @@ use super::{Shared, State};
 /// How long a write of the file may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The subject of the problem that the file cannot be written.
+/// The key under which an unwritable witness file is reported as a problem.
 const NOT_WRITTEN: &str = "witness file";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Witness {
-    /// The tokens of the disks that have all changes.
+    /// The ids of the disks that are up to date.
     current: Vec<u64>,
-    /// They have the log at least up to here.
+    /// A Raft log index that all disks in `current` have reached.
     index: u64,
 }
 
-/// `None`: there is none, or it cannot be read.
+/// Reads the witness file. Returns `None` if there is no such file, or if it is unreadable.
 pub(super) fn read(set: &DiskSet) -> Option<Witness> {
     serde_json::from_slice(&std::fs::read(set.witness.as_ref()?).ok()?).ok()
 }
 
-/// Fails also if the file says this already, but could not be replaced. It must not be on one of the `data_disks`: it would be away
-/// with its disk, and miss that the other one goes on alone. The root file system is never away.
+/// Writes the witness file. If the content is unchanged, only checks that the file could be replaced.
+///
+/// Refuses a path on one of the `data_disks`: the file would disappear with that disk, and could not record that the
+/// other disk serves alone. The disk of the root file system is allowed, because it is always present.
 async fn write(path: PathBuf, witness: &Witness, data_disks: Vec<String>) -> io::Result<()> {
     let text = serde_json::to_vec(witness)?;
     change(move || {
@@ -59,7 +79,8 @@ async fn write(path: PathBuf, witness: &Witness, data_disks: Vec<String>) -> io:
     .await
 }
 
-/// Changes the file on another thread, because its disk may hang. A change that has timed out must not overtake a later one.
+/// Runs a file operation on another thread with a timeout, because the disk may hang. A lock keeps the operations in
+/// order, so that one that has timed out cannot overwrite a later one.
 async fn change(change: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
     static TURN: Mutex<()> = Mutex::const_new(());
     let changed = async {
@@ -74,7 +95,7 @@ async fn change(change: impl FnOnce() -> io::Result<()> + Send + 'static) -> io:
     timeout(TIMEOUT, changed).await.map_err(hangs)?
 }
 
-/// Removes the file. Without it, no disk serves alone after a restart.
+/// Deletes the witness file. That is safe, because without the file no disk serves alone after a restart.
 async fn remove(path: PathBuf) -> io::Result<()> {
     change(move || match std::fs::remove_file(&path) {
         Err(_) if !path.try_exists()? => Ok(()),
@@ -83,7 +104,8 @@ async fn remove(path: PathBuf) -> io::Result<()> {
     .await
 }
 
-/// Where the file may be, the best place first: where the labels say, and in the directories for the state of services and users.
+/// Returns the candidate paths for the witness file, in order of preference: the path in the labels, and then the state
+/// directories of the service or user.
 fn places(state: &State) -> Vec<PathBuf> {
     let is_outside = |dir: &PathBuf| state.slots.iter().all(|slot| !dir.starts_with(&slot.path));
     let new = minfs_daemon::private::state_directories().filter(is_outside);
@@ -91,7 +113,8 @@ fn places(state: &State) -> Vec<PathBuf> {
     state.set.witness.iter().map(PathBuf::from).chain(new).collect()
 }
 
-/// Records what the `leader` has committed, if at most two disks vote. `is_steady`: no member is being added or removed.
+/// Records the voting disks and the leader's committed log index in the witness file, if at most two disks vote. The
+/// file is first created only when `is_steady` shows that no membership change is in progress.
 pub(super) async fn update(shared: &Shared, leader: &GetNodeStatusResponse, is_steady: bool) {
     let (witness, places, data_disks) = {
         let state = shared.borrow();
@@ -137,7 +160,8 @@ pub(super) async fn update(shared: &Shared, leader: &GetNodeStatusResponse, is_s
     });
 }
 
-/// Checks that the MetaServer in the slot `at` may go on alone, and records that it does. Fails with the reason.
+/// Checks that the disk at index `at` is up to date and may serve alone, and records it in the witness as the only
+/// current disk. An error explains why it may not.
 pub(super) async fn leave_only(
     shared: &Shared,
     at: usize,
