@@ -782,7 +782,7 @@ fn a_capital_m_means_months_with_a_warning() {
     };
     assert!(warning.starts_with("history.keep: `M` in `2M` is ambiguous and means months"));
     assert!(refusal("backup.every", "30M").contains("means months"));
-    // It is no duration.
+    // This setting is not a duration.
     assert_eq!(set("database.dir", "2M").database.dir, Path::new("2M"));
 }
 

@@ -60,7 +60,8 @@ fn seeds(target: &str) -> Vec<Vec<u8>> {
     }
 }
 
-/// The lost sectors, the bits to flip and their place; then a vote, and entries in one or two writes.
+/// Each seed encodes the lost sectors, the bits to flip and their position, followed by a vote and by log entries in
+/// one or two writes.
 fn log_tails() -> Vec<Vec<u8>> {
     let writes = [0, 0, 0, 0, 1, 7, 200, 1, 2, 0, 0, 3, 1, 9, 40, 4];
     let damaged = |n: u8| [&[1 << n, 1, 50 * n, n][..], &writes[..4 * usize::from(n)]].concat();

@@ -1,6 +1,6 @@
 //! `minfs server --restore`: fills a new data directory from a backup that includes content.
 //!
-//! It combines the two steps of a cluster's restore, which `node/restore.rs` explains. `make_state` restores the
+//! The option combines the two steps of a cluster's restore (see `node/restore.rs`). `make_state` restores the
 //! metadata before the servers start, and `fill` uploads the blocks once they run.
 //!
 //! Invariant: the marker file `restoring` names the backup from before the first change until the last block is stored.

@@ -1,4 +1,4 @@
-//! `cluster` and `leader`, also with nodes that do not answer.
+//! Tests `cluster` and `leader`, including with nodes that do not answer.
 
 use minfs_proto::admin::{
     CheckFilesResponse, DataServerUpkeep, GetUpkeepResponse, StateHash, StateVerification,
@@ -73,7 +73,7 @@ async fn the_table_also_shows_a_dead_node() {
         },
     ];
 
-    // The arguments name only a follower. It names the other nodes.
+    // The arguments name only a follower. The command learns the other nodes from that follower.
     let (exit, document) = json(&two, &["cluster"]).await;
     assert_eq!(exit, Exit::Differences, "one of them is dead");
     assert_eq!(

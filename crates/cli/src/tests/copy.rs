@@ -43,7 +43,7 @@ async fn many_small_files_are_in_transfer_at_once_and_few_large_ones() {
         for i in 0..80 {
             scene.write(&format!("t/{i}"), &"x".repeat(bytes));
         }
-        // Those that have begun fail, and no other one begins.
+        // The copies that have already started fail, and no further copy starts.
         scene
             .server
             .fail_rpc("Allocate", Fault::Unavailable { leader: None });
@@ -74,7 +74,7 @@ async fn what_is_private_is_never_open_while_the_copy_runs() {
     scene.minfs(&["mkdir", "-p", "/t/old"]).await;
     let local_mode = |path: &Path| path.symlink_metadata().unwrap().permissions().mode() & 0o777;
     let (tree, back) = (scene.local("t"), scene.root.path().join("back"));
-    // The modes of a directory that exists and of a new one, while the first file is in transfer.
+    // Check the modes of an existing directory and of a new directory while the first file is in transfer.
     let up = || {
         let has_begun =
             scene.server.count("Allocate") > 0 && scene.cluster.paths().contains(&"/t/new".to_owned());

@@ -1,4 +1,4 @@
-//! `node`, with simulated servers: what is asked of them, and what is printed. `tests/cluster/members.rs` has the real ones.
+//! Tests the requests and the output of `node` with simulated servers. `tests/cluster/members.rs` uses real servers.
 
 use minfs_proto::admin::{CheckStopResponse, DataServerUpkeep};
 

@@ -1,4 +1,5 @@
-//! The commands with servers that fail, stall or give prepared answers. `tests/doors` has them with real servers.
+//! Tests the commands with simulated servers that fail, stall or give prepared answers. The tests in `tests/doors` use
+//! real servers.
 
 mod cluster;
 mod copy;
@@ -56,7 +57,7 @@ async fn minfs_at(servers: &str, arguments: &[&str]) -> (Exit, String) {
         server: Some(servers.to_string()),
         ..Environment::default()
     };
-    // Unoptimized, each command of a test would have its own place on the stack, which then overflows.
+    // Box the future. In a debug build, the futures of all commands of a test would otherwise overflow the stack.
     let exit = Box::pin(run(arguments, &environment, &mut out)).await;
     out.finish().unwrap();
     let printed = String::from_utf8(std::mem::take(&mut *sink.0.lock().unwrap())).unwrap();

@@ -1,4 +1,4 @@
-//! `put`, `get` and `cat` with servers that stall and fail: the exit code, and what is left.
+//! Tests the exit codes of `put`, `get` and `cat`, and the files that they leave behind, when servers stall or fail.
 
 use minfs_client::testing::{DataFault, DataServer};
 

@@ -1,4 +1,4 @@
-//! Files as people, Windows and `cat` make them. Each is read whole, or refused.
+//! Tests PEM files as editors, Windows and `cat` produce them. Each file must be either read completely or refused.
 
 use super::*;
 

@@ -158,7 +158,7 @@ mod tests {
             for old in [0o644, 0o750, 0o000, 0o7777, 0o2775] {
                 for (path, is_directory) in [(&file, false), (&inner, true)] {
                     fs::set_permissions(path, Permissions::from_mode(old)).unwrap();
-                    // Without `--`, chmod reports bits that the umask keeps it from changing as an error.
+                    // Without `--`, chmod fails if the umask prevents it from changing a bit.
                     let chmod = Command::new("chmod").args(["--", text]).arg(path).status();
                     assert!(chmod.unwrap().success(), "{text}");
                     let expected = fs::metadata(path).unwrap().permissions().mode() & ALL;

@@ -1,4 +1,4 @@
-//! The progress bar of a copy. `tests/doors` tests the copied files.
+//! Tests the progress bar of a copy. `tests/doors` tests the copied files.
 
 use std::ffi::OsString;
 use std::fs;
@@ -44,7 +44,7 @@ async fn all_files_are_expected_while_the_first_one_is_copied() {
         let bar = Terminal::default().bar();
         let copying = copying(&bar);
         let task = copying.plan(&typed(from), &typed(to), None, true).await.unwrap();
-        // The DataServers answer the first file when another request waits: never.
+        // Stall the first file: the DataServers wait for another request, which never arrives.
         data.iter().for_each(|server| server.gate(2));
         let mut report = Report::default();
         let expected = async {
@@ -61,7 +61,7 @@ async fn all_files_are_expected_while_the_first_one_is_copied() {
         let task = copying.plan(&typed(from), &typed(to), None, true).await.unwrap();
         copying.run([task].into(), &mut report).await;
         assert_eq!(bar.position(), 3000);
-        // Real servers keep the total of a directory.
+        // Supply the directory's total size, which real servers maintain themselves.
         cluster.set_size("/t", 3000, "");
     }
 }
