@@ -1,11 +1,13 @@
-//! The format gates: from which format of the state each command, field and rule holds.
+//! The format gates: constants that give the first format version in which each command, field or rule applies.
 //!
-//! All MetaServers must turn the same log into the same bytes, also while some of them run an older release. So the leader
-//! proposes a new command, and apply follows a new rule, only when `Counters::format` has reached the gate. The leader raises that
-//! number when every member can read it. `encoding::format_of` finds the gate of a command.
+//! All MetaServers must turn the same log into the same bytes, even while some of them run an older release. So the
+//! leader proposes a new kind of command, and `apply` follows a new rule, only after `Counters::format` has reached the
+//! gate. The leader raises that number when every member can read the new format. `encoding::format_of` finds the gate
+//! of a command.
 //!
-//! Each gate is the first format that has what its comment says. A new rule gets a gate of its own, also if another gate has the
-//! same number. **Never change the number of a released gate.** `docs/formats.md` says what else a change needs.
+//! The comment of each gate describes the behavior from that format on. A new rule gets its own gate, even if another
+//! gate has the same number. **Never change the number of a released gate.** `docs/formats.md` lists what else a format
+//! change needs.
 
 /// The newest format of commands and records. The state uses it as soon as all members can read it
 /// ([`RaiseFormat`](crate::domain::command::UpkeepOp::RaiseFormat)).
@@ -37,18 +39,20 @@ pub const WITH_INLINE_CONTENT: u32 = 9;
 /// An atomic request can require a version of a file.
 pub const WITH_REQUIRE: u32 = 10;
 
-/// The versions of S3 objects stay, and the history records what it has thinned out.
+/// Noncurrent versions of S3 objects do not expire, and the history records where short-lived versions were thinned
+/// out.
 pub const WITH_VERSIONS: u32 = 11;
 
-/// A command has a limit of work, a tree has a limit of depth, and files have a limit of size.
+/// The work of a command, the depth of the tree and the size of a file are limited.
 pub const WITH_LIMITS: u32 = 12;
 /// A stored answer counts by its size toward the limit of remembered requests.
 pub const WITH_REQUESTS_BY_SIZE: u32 = 12;
-/// Open writes count for quotas, and a client can abandon them.
+/// Open writes count against quotas, and a client can abandon them.
 pub const WITH_QUOTA_RESERVATIONS: u32 = 12;
 /// The leader can expire chosen entries of the history early, when space is short.
 pub const WITH_EARLY_EXPIRY: u32 = 12;
-/// Each directory counts the quotas below it, and only an administrator deletes or moves a directory with one.
+/// Each directory counts the quotas below it, and only an administrator may delete or move a directory that has or
+/// contains a quota.
 pub const WITH_QUOTA_COUNTS: u32 = 12;
 /// Only an administrator changes or copies the attributes that are a bucket's settings.
 pub const WITH_GUARDED_SETTINGS: u32 = 12;
@@ -89,7 +93,8 @@ pub const WITH_UNREWRITTEN_SSE_C: u32 = 15;
 pub const WITH_SET_REPLICATION: u32 = 15;
 /// New blocks of a file get the replication factor of that file.
 pub const WITH_INHERITED_REPLICATION: u32 = 15;
-/// Each release that can lead tells DataServers how far its state is, so that they can refuse an older copy.
+/// Every possible leader tells the DataServers how far its state has advanced, so that they can reject a MetaServer
+/// that runs on an older copy of the state.
 pub const WITH_POSITIONS: u32 = 15;
 /// Files and directories have a creation time.
 pub const WITH_CREATION_TIMES: u32 = 15;
@@ -105,7 +110,7 @@ pub const WITH_SETUID_CLEARING: u32 = 15;
 pub const WITH_REVOCABLE_LOCKS: u32 = 15;
 /// A session survives the renewal of its token.
 pub const WITH_RENEWABLE_SESSIONS: u32 = 15;
-/// A write lease below a quota books room.
+/// A write lease below a quota books a share of that quota for the mount's queued changes.
 pub const WITH_BOOKINGS: u32 = 15;
 /// A user loses a right only after its mounts have committed what they have queued.
 pub const WITH_FLUSH_BEFORE_RIGHTS: u32 = 15;
@@ -115,38 +120,43 @@ pub const WITH_STEADY_WRITES: u32 = 15;
 pub const WITH_WIDE_BLOCKS: u32 = 15;
 /// The work to find a version does not grow with the number of versions.
 pub const WITH_VERSION_SEEK: u32 = 15;
-/// A copy says whether it restores, a restore names its exact version, and a restore follows no link that has replaced a folder.
+/// A copy command states whether it is a restore, and a restore specifies its exact version. A restore does not follow
+/// a symbolic link that has replaced a deleted folder.
 pub const WITH_SAFE_UNDO: u32 = 15;
 /// Operations keep, drop and inherit attributes by the rules in `names::carry`.
 pub const WITH_CARRIED_ATTRIBUTES: u32 = 15;
-/// The steps of one save in a mount are one version of the file.
+/// All writes and attribute changes with which a program saves a file in a mount count as one version of that file.
 pub const WITH_INTERIM_VERSIONS: u32 = 15;
-/// A clock that was wrong thins out no history, and makes no default retention longer.
+/// A wrong clock cannot cause history to be thinned out, and cannot lengthen a bucket's default retention.
 pub const WITH_CLOCK_GUARDS: u32 = 15;
 /// A folder in a bucket with object lock can be deleted, and its locked versions stay.
 pub const WITH_DELETES_IN_LOCKED_BUCKETS: u32 = 15;
 /// Only an administrator deletes or moves a bucket that has objects and a policy or an ACL.
 pub const WITH_GUARDED_BUCKETS: u32 = 15;
-/// A directory records when it came to its place, so that a move renews `Last-Modified` below it.
+/// A directory records when it was moved or restored to its path, so that the S3 objects below it get a new
+/// `Last-Modified` time.
 pub const WITH_ARRIVAL_STAMPS: u32 = 15;
-/// A gateway can limit a command so that no link leads it into a bucket whose policy has a `Deny`.
+/// An S3 gateway can forbid a command to follow a link into a bucket whose policy contains a `Deny`.
 pub const WITH_KEY_LIMITS: u32 = 15;
 
-/// An allocation can have a scheme, so that its writer stores shards. One that replaces a part of another reserves no room.
+/// An allocation can be erasure-coded from the start, so that the client writes shards. An allocation that replaces a
+/// part of another allocation reserves no additional quota.
 pub const WITH_CODED_WRITES: u32 = 16;
-/// Mounts take write leases in turns, or only if they are free, and test for the locks of other sessions.
+/// A mount can wait for its turn to get a write lease, or ask for the lease only if it is free. It can also test for
+/// the file locks of other sessions only.
 pub const WITH_TURNS: u32 = 16;
-/// A quota recalls write leases softly first, so it ends a session only for room that nobody else has.
+/// When a quota runs short, write leases first get a soft recall, which revokes nothing. So an unresponsive mount loses
+/// its session only if a change really needs the room that the mount has booked.
 pub const WITH_SOFT_RECALLS: u32 = 16;
 /// A gateway can limit a command to the grants of one session of single sign-on.
 pub const WITH_SESSION_LIMITS: u32 = 16;
 /// The state records when something was last deleted forever.
 pub const WITH_ERASURE_STAMP: u32 = 16;
-/// Stamps measure the real time again after a clock was ahead.
+/// After a leader's clock was ahead, the state records corrections that map later stamps to the real time.
 pub const WITH_CLOCK_CORRECTIONS: u32 = 16;
 /// A directory with content cannot be moved into a bucket that has a default retention.
 pub const WITH_RETENTION_ON_MOVES: u32 = 16;
-/// A directory records when it was last renamed, so that the S3 ACLs below it end.
+/// A directory records when it was last renamed, which invalidates the S3 ACLs that were set below it earlier.
 pub const WITH_RENAME_STAMPS: u32 = 16;
 /// The blocks that an append or another edit writes get the replication factor of their file.
 pub const WITH_FACTOR_OF_EDITS: u32 = 16;

@@ -17,13 +17,13 @@ use crate::domain::state::{
 /// A request with an id, and its answer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RequestRecord {
-    /// Its position in the order of all recorded requests.
+    /// The position of this request in the order of all recorded requests.
     pub sequence: u64,
     /// The command's time, Unix milliseconds.
     pub time_ms: i64,
     /// The digest of the request: [`Command::digest`](crate::domain::command::Command::digest).
     pub digest: u64,
-    /// The first answer.
+    /// The answer that the request got when it was first applied.
     pub applied: Applied,
 }
 
@@ -57,8 +57,8 @@ pub trait ReadTables {
     fn directory(&self, inode: InodeId) -> Result<Option<Directory>, Self::Error>;
     /// Up to `limit` directories whose inode is `from` or later, in order.
     fn directories_from(&self, from: InodeId, limit: usize) -> Result<Vec<InodeId>, Self::Error>;
-    /// The first past entry of the directory `parent`, in the order of names and then of time, that is called `name` and
-    /// ended after `after`, or that has a later name.
+    /// Returns the first history entry of `name` in `parent` that ended after `after`. If there is none, returns the
+    /// oldest history entry of the next name in that directory, so callers must check the returned name.
     fn next_past(
         &self,
         parent: InodeId,
@@ -72,21 +72,23 @@ pub trait ReadTables {
         name: &str,
         until: Stamp,
     ) -> Result<Option<PastEntry>, Self::Error>;
-    /// The first past entry behind `position`, in the order of expiry.
+    /// Returns the key of the first history entry after `position`, in the order of expiry.
     fn next_to_expire(&self, position: &ExpiryKey) -> Result<Option<ExpiryKey>, Self::Error>;
-    /// Past entries up to this position have expired, or a snapshot keeps them.
+    /// Returns how far expiry has advanced. History entries up to this position have been removed, unless a snapshot or
+    /// versioning keeps them.
     fn expiry_position(&self) -> Result<ExpiryKey, Self::Error>;
     /// All snapshots, in the order of their moments.
     fn snapshots(&self) -> Result<Vec<Snapshot>, Self::Error>;
     /// Whether the moment of a snapshot lies in `since..until`.
     fn snapshot_in(&self, since: Stamp, until: Stamp) -> Result<bool, Self::Error>;
-    /// The last mark at `served_ms` or before: the last stamp when leaders had served for that long.
+    /// Returns the stamp in the latest mark at or before `served_ms`. A mark records which stamp was the newest when
+    /// leaders had served for a given total time.
     fn mark_before(&self, served_ms: u64) -> Result<Option<Stamp>, Self::Error>;
     /// The run whose first block is `first`.
     fn run(&self, first: BlockId) -> Result<Option<UsedRun>, Self::Error>;
     /// The run that contains `block`.
     fn run_of(&self, block: BlockId) -> Result<Option<UsedRun>, Self::Error>;
-    /// The first of these patched blocks that has extents, and those.
+    /// Returns the first patched block in `blocks` that has extents, together with those extents.
     fn next_extents(&self, blocks: Range<u64>) -> Result<Option<(BlockId, Vec<Extent>)>, Self::Error>;
     /// The content of a small block, if the MetaServers have it.
     fn content(&self, block: BlockId) -> Result<Option<Vec<u8>>, Self::Error>;
@@ -96,21 +98,23 @@ pub trait ReadTables {
     fn server(&self, server: ServerId) -> Result<Option<DataServer>, Self::Error>;
     /// All DataServers, in the order of their numbers.
     fn servers(&self) -> Result<Vec<DataServer>, Self::Error>;
-    /// The counters.
+    /// Returns the cluster-wide counters and flags.
     fn counters(&self) -> Result<Counters, Self::Error>;
-    /// Counts [work](crate::domain::apply::work) that a rule does without reading.
+    /// Charges [work](crate::domain::apply::work) units for a computation that does not access the tables.
     fn count_work(&self, _units: u64) -> Result<(), Self::Error> {
         Ok(())
     }
-    /// Says that the present change needs this, beside what its [accesses](crate::domain::mounts::claims) show.
+    /// Declares that the current change needs this kind of access to a directory, so that conflicting leases are
+    /// recalled. Use it for needs that the [table accesses](crate::domain::mounts::claims) do not reveal.
     fn claim(&self, _directory: InodeId, _need: Need) {}
-    /// Up to `limit` runs whose first block is in this range, in the order of their blocks. Those of patched blocks come last.
+    /// Returns up to `limit` runs whose first block is in `firsts`, in block order. Runs of patched blocks have the
+    /// highest numbers, so they come last.
     fn all_runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, Self::Error>;
-    /// The same for stored blocks only.
+    /// Returns up to `limit` runs whose first block is in `firsts`, excluding runs of patched blocks.
     fn runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, Self::Error> {
         self.all_runs_within(firsts.start..firsts.end.min(PATCHED_FROM), limit)
     }
-    /// The same from a block on.
+    /// Returns up to `limit` runs that start at or after the block `from`, excluding runs of patched blocks.
     fn runs_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, Self::Error> {
         self.runs_within(from.0..u64::MAX, limit)
     }
@@ -122,46 +126,49 @@ pub trait ReadTables {
     fn garbage_of(&self, block: BlockId) -> Result<Option<Garbage>, Self::Error>;
     /// Up to `limit` garbage records whose first block is in this range, in the order of their blocks.
     fn garbage_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<Garbage>, Self::Error>;
-    /// The same from a block on.
+    /// Returns up to `limit` garbage records that start at or after the block `from`.
     fn garbage_from(&self, from: BlockId, limit: usize) -> Result<Vec<Garbage>, Self::Error> {
         self.garbage_within(from.0..u64::MAX, limit)
     }
-    /// A directory whose deletion has expired and whose children still have records; and when it was deleted.
+    /// Returns a deleted directory that has expired but whose children are not yet removed, together with the stamp of
+    /// its deletion.
     fn first_expired_directory(&self) -> Result<Option<(InodeId, Stamp)>, Self::Error>;
-    /// The newest list of pieces that no entry has any more, and whose runs still count it. Or patched blocks
-    /// without a run, whose extents still hold their references.
+    /// Returns the newest *unreleased* list: pieces of a removed entry whose reference counts are still to be
+    /// decremented. A list may also contain patched blocks whose run is gone but whose extents still hold references.
     fn last_unreleased(&self) -> Result<Option<Vec<Piece>>, Self::Error>;
-    /// The first file to write anew behind this directory and name, in the order of both.
+    /// Returns the next file that needs a rewrite (defragmentation) after the position `after`, ordered by directory
+    /// inode and name.
     fn next_rewrite(&self, after: &(InodeId, String)) -> Result<Option<(InodeId, String)>, Self::Error>;
-    /// The record of the user with this name. [`user`](crate::domain::access::rights::user) also knows the first user of a cluster.
+    /// Returns the stored record of a user. Prefer [`user`](crate::domain::access::rights::user), which also finds
+    /// `admin` in formats without user records.
     fn user(&self, name: &str) -> Result<Option<User>, Self::Error>;
     /// All users, in the byte order of their names.
     fn users(&self) -> Result<Vec<User>, Self::Error>;
-    /// A session, also an ended one that is not cleared yet.
+    /// Returns the session with this id, even if it has ended and waits for removal.
     fn session(&self, id: SessionId) -> Result<Option<Session>, Self::Error>;
     /// All sessions, in the order of their numbers.
     fn sessions(&self) -> Result<Vec<Session>, Self::Error>;
     /// The last request of a session. Its `sequence` is the number that the session gave it.
     fn session_answer(&self, id: SessionId) -> Result<Option<RequestRecord>, Self::Error>;
-    /// What a session holds of a file.
+    /// Returns a session's pin on a file, including its locks there.
     fn hold(&self, inode: InodeId, session: SessionId) -> Result<Option<Hold>, Self::Error>;
-    /// All holds of a file, in the order of their sessions.
+    /// Returns the pins and locks of all sessions on a file, ordered by session id.
     fn holds(&self, inode: InodeId) -> Result<Vec<(SessionId, Hold)>, Self::Error>;
-    /// Whether a file has a hold.
+    /// Returns whether any session has pinned the file.
     fn is_held(&self, inode: InodeId) -> Result<bool, Self::Error>;
-    /// The first file that a session holds.
+    /// Returns the first file that the session has pinned.
     fn first_hold_of(&self, session: SessionId) -> Result<Option<InodeId>, Self::Error>;
     /// The names of a file, if it has such a record.
     fn names(&self, inode: InodeId) -> Result<Option<Names>, Self::Error>;
-    /// The oldest forward that is [queued](Names::queued).
+    /// Returns the oldest `Names` record of a renamed or deleted file that is [queued](Names::queued) for removal.
     fn first_forward(&self) -> Result<Option<(Stamp, InodeId)>, Self::Error>;
-    /// The first `limit` records of leases with these keys.
+    /// Returns up to `limit` encoded lease records whose keys are in `keys`.
     fn lease_records(
         &self,
         keys: RangeInclusive<Key>,
         limit: usize,
     ) -> Result<Vec<(Key, Vec<u8>)>, Self::Error>;
-    /// The error for such a record that does not decode.
+    /// Builds the error for a record that cannot be decoded. `what` describes the record.
     fn damaged(what: String) -> Self::Error;
     /// The record of the request with this id.
     fn request(&self, id: &RequestId) -> Result<Option<RequestRecord>, Self::Error>;
@@ -176,13 +183,14 @@ pub trait Tables: ReadTables {
     fn has_done_enough(&self) -> bool {
         false
     }
-    /// Begins a part that [`Tables::roll_back`] can revert. Such parts may be nested.
+    /// Starts a savepoint (a *part*), whose changes [`Tables::roll_back`] can revert. Savepoints may be nested.
     fn begin_part(&mut self) -> Result<(), Self::Error>;
-    /// Ends the part, and keeps its changes.
+    /// Ends the innermost savepoint, and keeps its changes.
     fn keep_part(&mut self);
-    /// Ends the part, and reverts its changes.
+    /// Ends the innermost savepoint, and reverts its changes.
     fn roll_back(&mut self) -> Result<(), Self::Error>;
-    /// Runs a rule that may be refused after it has changed something, and reverts it then.
+    /// Runs `rule`, and reverts its changes if it returns a refusal. Use this for rules that may refuse after they have
+    /// written something.
     fn all_or_none(
         &mut self,
         rule: impl FnOnce(&mut Self) -> Result<Applied, Self::Error>,
@@ -191,7 +199,8 @@ pub trait Tables: ReadTables {
         let applied = rule(self);
         match applied {
             Ok(Err(_)) => self.roll_back()?,
-            // Who stops a rule reverts more than this part.
+            // An error needs no rollback here, because the code that handles it reverts an enclosing savepoint or the
+            // whole batch.
             Ok(Ok(_)) | Err(_) => self.keep_part(),
         }
         applied
@@ -221,7 +230,7 @@ pub trait Tables: ReadTables {
     fn put_run(&mut self, run: &UsedRun) -> Result<(), Self::Error>;
     /// Removes a run, written or not.
     fn remove_run(&mut self, first: BlockId) -> Result<(), Self::Error>;
-    /// Writes the extents of a patched block. None: removes its record.
+    /// Writes the extents of a patched block. An empty list removes the block's record.
     fn put_extents(&mut self, block: BlockId, extents: &[Extent]) -> Result<(), Self::Error>;
     /// Writes the content of a small block.
     fn put_content(&mut self, block: BlockId, content: &[u8]) -> Result<(), Self::Error>;
@@ -243,7 +252,7 @@ pub trait Tables: ReadTables {
     fn put_expired_directory(&mut self, directory: InodeId, deleted: Stamp) -> Result<(), Self::Error>;
     /// Removes the mark of a directory that has no children left.
     fn remove_expired_directory(&mut self, directory: InodeId) -> Result<(), Self::Error>;
-    /// Adds a list behind [`ReadTables::last_unreleased`].
+    /// Queues pieces whose references are released later. They become the [`ReadTables::last_unreleased`] list.
     fn push_unreleased(&mut self, pieces: &[Piece]) -> Result<(), Self::Error>;
     /// Removes [`ReadTables::last_unreleased`].
     fn pop_unreleased(&mut self) -> Result<(), Self::Error>;
@@ -253,19 +262,19 @@ pub trait Tables: ReadTables {
     fn remove_session(&mut self, id: SessionId) -> Result<(), Self::Error>;
     /// Sets [`ReadTables::session_answer`].
     fn put_session_answer(&mut self, id: SessionId, answer: &RequestRecord) -> Result<(), Self::Error>;
-    /// Writes what a session holds of a file.
+    /// Writes a session's pin on a file, including its locks there.
     fn put_hold(&mut self, inode: InodeId, session: SessionId, hold: &Hold) -> Result<(), Self::Error>;
-    /// Removes the same.
+    /// Removes a session's pin on a file, including its locks there.
     fn remove_hold(&mut self, inode: InodeId, session: SessionId) -> Result<(), Self::Error>;
     /// Writes the names of a file.
     fn put_names(&mut self, inode: InodeId, names: &Names) -> Result<(), Self::Error>;
-    /// Removes the same.
+    /// Removes the `Names` record of a file.
     fn remove_names(&mut self, inode: InodeId) -> Result<(), Self::Error>;
-    /// Queues a forward.
+    /// Queues the `Names` record of a renamed or deleted file for later removal.
     fn put_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), Self::Error>;
-    /// Takes a forward out of the queue.
+    /// Takes the `Names` record of a file out of the removal queue.
     fn remove_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), Self::Error>;
-    /// Writes a record of leases, or removes it.
+    /// Writes an encoded lease record, or removes it if `value` is `None`.
     fn set_lease_record(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), Self::Error>;
     /// Writes the record of a user.
     fn put_user(&mut self, user: &User) -> Result<(), Self::Error>;
@@ -277,7 +286,7 @@ pub trait Tables: ReadTables {
     fn remove_request(&mut self, id: &RequestId, sequence: u64) -> Result<(), Self::Error>;
 }
 
-/// The tables, for the rules of [`minfs_leases::table`].
+/// An adapter that lets the lease rules in [`minfs_leases::table`] store their records in the tables.
 pub struct Leases<T>(pub T);
 
 impl<T: Deref<Target: ReadTables>> Store for Leases<T> {

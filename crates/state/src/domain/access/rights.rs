@@ -1,14 +1,18 @@
-//! Who may do what, and where.
+//! Checks whether a request may see, read, write or administer a path.
 //!
-//! A walk to a place ([`place_of`](crate::domain::tree::walk::place_of)) needs a [`Demand`]: what for, and for whom. So nothing is read or
-//! changed without a check, and the check sees the place that links and inodes lead to. Changes are judged where they are
-//! applied, reads in the transaction that reads.
+//! Path resolution ([`place_of`](crate::domain::tree::walk::place_of)) requires a [`Demand`], which combines the
+//! caller's rights with the right that the operation needs. So nothing is read or changed without a check, and the
+//! check applies to the real path that symbolic links and inode numbers lead to. A change is checked when its command
+//! is applied. A read is checked in the transaction that reads the data.
 //!
 //! Invariants:
-//! - Rights belong to paths, and to the present place of a directory. Whoever may not read it now may not read its past.
-//! - Whoever may not see a place gets the same answer whether there is something or not.
-//! - A right that a bucket's policy gives does not hold behind a symbolic link. So a writer cannot make other files public.
-//! - No link leads a request of an S3 gateway past a `Deny`.
+//!
+//! - Rights are attached to paths, and a directory is checked at its current path. A user who may not read the
+//!   directory there may not read its history either.
+//! - A user who may not see a path gets the same answer whether or not the path exists.
+//! - A right that comes from a bucket policy does not apply to the target of a symbolic link. So a user who may write
+//!   to a public bucket cannot publish other files by linking to them.
+//! - A request from an S3 gateway cannot use a link to bypass a `Deny` in a bucket policy.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::metadata::ANONYMOUS;
@@ -19,20 +23,21 @@ use crate::domain::formats::WITH_USERS;
 use crate::domain::state::{Entry, HIDDEN, Right, User};
 use crate::domain::tables::ReadTables;
 
-/// The work of building a path and comparing it with a few grants. It is part of the format: never change it.
+/// The cost, in work units, of building a path and comparing it with a few grants. All nodes must count the same work,
+/// so this value is part of the format: never change it.
 const CHECK_OF_RIGHTS: u64 = 16;
 
-/// The first user of every cluster.
+/// The name of the administrator that every new cluster starts with.
 pub const ADMIN: &str = "admin";
 
-// Programs that were written for 0.5.0 know the gate by this name.
+// Programs that were written for 0.5.0 import this format constant under the name `SINCE_FORMAT`.
 #[doc(hidden)]
 pub use crate::domain::formats::WITH_USERS as SINCE_FORMAT;
 
-/// The owner of what is created without a signature: `nobody` on Linux.
+/// The uid that owns the files created by anonymous (unsigned) requests. It is the user `nobody` on Linux.
 const NOBODY: u32 = 65_534;
 
-/// What a request may do.
+/// The effective rights of one request.
 #[derive(Clone, Debug)]
 pub struct Access(Scope);
 
@@ -40,39 +45,41 @@ pub struct Access(Scope);
 enum Scope {
     Everything,
     Granted(Box<Granted>),
-    /// Only files that a DataServer should write anew.
+    /// The rights of a DataServer, which may only access files that need a rewrite (defragmentation).
     Rewrites,
 }
 
-/// What a user may do with what it has shown.
+/// The rights of a user, restricted by the limits of the credential that the user presented.
 #[derive(Clone, Debug)]
 struct Granted {
     user: User,
-    /// A certificate proves that it is the user, and not only somebody who got a token.
+    /// Whether the user authenticated with a certificate. A token proves less, because it can be handed to somebody
+    /// else.
     in_person: bool,
-    /// The same without what policies add, if they add something.
+    /// The user's rights without the rights that bucket policies add. `None` if the policies add nothing.
     own: Option<Access>,
-    /// See [`Limit::ByKey`].
+    /// The directory that contains the buckets, if the request comes from an S3 gateway. See [`Limit::ByKey`].
     buckets: Option<CleanPath>,
 }
 
-/// How much of a place a request may see.
+/// How much of a file or directory is visible to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sight {
-    /// Everything.
+    /// The request may read the entry.
     Whole,
-    /// That it is there: it is on the way to something that may be read.
+    /// The request may only see that the directory exists, because it is an ancestor of a path that the request may
+    /// read.
     Way,
 }
 
-/// What a request wants to do with a place.
+/// The permission that an operation needs at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
     See,
     Right(Right),
 }
 
-/// What is needed at a place, and by whom.
+/// A permission check that is still to be made: the caller's rights, and the permission that the operation needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand<'a> {
     access: &'a Access,
@@ -80,18 +87,19 @@ pub struct Demand<'a> {
 }
 
 impl Demand<'static> {
-    /// For reads and changes that the cluster makes for itself.
+    /// A check that always passes. The cluster uses it for its own reads and changes.
     pub const UNCHECKED: Demand<'static> = Access::EVERYTHING.to_see();
 }
 
 impl Access {
-    /// Whatever the cluster can do.
+    /// Unrestricted rights.
     pub const EVERYTHING: &'static Access = &Access(Scope::Everything);
 
-    /// What `subject` may do at `now_ms`, Unix milliseconds.
+    /// Computes the rights of `subject` at the time `now_ms` (Unix milliseconds).
     ///
     /// # Errors
-    /// Those of the tables. Inside: what the subject has shown is not valid any more.
+    /// The outer error means that the tables cannot be read. The inner refusal means that the credential is invalid:
+    /// its user or key does not exist, or the token has expired.
     pub fn of<T: ReadTables>(
         tables: &T,
         subject: &Subject,
@@ -154,24 +162,26 @@ impl Access {
         Ok(Ok(access(user, own)))
     }
 
-    /// Whether a user asks, and not a server or a client of an open cluster.
+    /// Returns `true` if the caller is a user, and `false` if it is a server or a client of a cluster without
+    /// authentication.
     pub(crate) fn is_of_user(&self) -> bool {
         matches!(self.0, Scope::Granted(_))
     }
 
-    /// To see that something is there.
+    /// Returns a check that the caller may see whether a path exists.
     pub const fn to_see(&self) -> Demand<'_> {
         let need = Need::See;
         Demand { access: self, need }
     }
 
-    /// To do something that needs a right.
+    /// Returns a check that the caller has `right` at a path.
     pub const fn to(&self, right: Right) -> Demand<'_> {
         let need = Need::Right(right);
         Demand { access: self, need }
     }
 
-    /// The owner of what is created: user and group. `None`: the usual one.
+    /// Returns the uid and gid for entries that the caller creates. Returns `None` if the caller is not a user, in
+    /// which case the default owner applies.
     pub(crate) fn owner(&self) -> Option<(u32, u32)> {
         match &self.0 {
             Scope::Granted(granted) => {
@@ -182,12 +192,13 @@ impl Access {
         }
     }
 
-    /// Whether the rights are those of this user.
+    /// Returns whether the caller is the user `name`.
     pub fn is_by(&self, name: &str) -> bool {
         matches!(&self.0, Scope::Granted(granted) if granted.user.name == name)
     }
 
-    /// Whether it is this user in person.
+    /// Returns whether the caller authenticated as the user `name` with a certificate rather than a token. Also returns
+    /// `true` for unrestricted access.
     pub fn is_in_person(&self, name: &str) -> bool {
         match &self.0 {
             Scope::Everything => true,
@@ -196,10 +207,11 @@ impl Access {
         }
     }
 
-    /// Checks a right at a path that is the real one: no link is followed.
+    /// Checks that the caller has `right` at `path`. The path must already be resolved, because this function follows
+    /// no symbolic links.
     ///
     /// # Errors
-    /// The right is missing.
+    /// Returns a `PermissionDenied` refusal if the caller lacks the right.
     pub fn check_path(&self, right: Right, path: &str) -> Result<(), Refusal> {
         match self.is_allowed(path, Need::Right(right)) {
             true => Ok(()),
@@ -207,7 +219,7 @@ impl Access {
         }
     }
 
-    /// How much of a real path may be seen.
+    /// Returns the visibility of a resolved path, or `None` if the caller may not see it at all.
     pub fn sight(&self, path: &str) -> Option<Sight> {
         if self.is_allowed(path, Need::Right(Right::Read)) {
             return Some(Sight::Whole);
@@ -215,8 +227,8 @@ impl Access {
         self.is_allowed(path, Need::See).then_some(Sight::Way)
     }
 
-    /// How much of something may be seen that a walk has found. `None`: a directory that was there, but is now where it may
-    /// not be seen.
+    /// Returns the visibility of an entry that path resolution has found. Returns `None` for a directory from the
+    /// history that has since moved to a path which the caller may not see.
     ///
     /// # Errors
     /// Those of the tables.
@@ -228,7 +240,8 @@ impl Access {
         Ok(path.and_then(|path| self.sight(&path)))
     }
 
-    /// What may be seen in a directory. `None`: nothing, also not that it exists.
+    /// Returns a filter for the children of `directory` that the caller may see. Returns `None` if the caller may not
+    /// even know that the directory exists.
     ///
     /// # Errors
     /// Those of the tables.
@@ -249,7 +262,7 @@ impl Access {
         Ok(Some(Visible { access, above }))
     }
 
-    /// Whether the only thing that is allowed is to write files anew.
+    /// Returns whether the caller is a DataServer, which may only rewrite (defragment) files.
     pub(crate) fn only_rewrites(&self) -> bool {
         matches!(self.0, Scope::Rewrites)
     }
@@ -267,7 +280,7 @@ impl Access {
     }
 }
 
-/// What may be seen in a directory.
+/// A filter that decides which children of a directory the caller may see.
 #[derive(Clone, Debug)]
 pub struct Visible<'a> {
     access: &'a Access,
@@ -276,12 +289,12 @@ pub struct Visible<'a> {
 }
 
 impl Visible<'_> {
-    /// Whether all children may be seen.
+    /// Returns whether the caller may see all children of the directory.
     pub fn is_everything(&self) -> bool {
         self.above.is_none()
     }
 
-    /// How much of a child may be seen.
+    /// Returns the visibility of the child `name`, or `None` if the child is hidden from the caller.
     pub fn sight(&self, name: &str, is_directory: bool) -> Option<Sight> {
         let Some(above) = &self.above else {
             return Some(Sight::Whole);
@@ -293,13 +306,13 @@ impl Visible<'_> {
 }
 
 impl Demand<'_> {
-    /// Whether the access has no limits, so that nothing must be looked up.
+    /// Returns whether the caller may do everything, so that the check needs no lookups.
     pub(crate) fn is_unlimited(self) -> bool {
         matches!(self.access.0, Scope::Everything)
     }
 
-    /// Whether `entry`, which is or was called `name` in `directory`, may be used so. An empty name means the directory
-    /// itself.
+    /// Returns whether the caller has the needed permission for `entry`, which is or was called `name` in `directory`.
+    /// An empty name means the directory itself.
     ///
     /// # Errors
     /// Those of the tables.
@@ -319,7 +332,8 @@ impl Demand<'_> {
                 tables.count_work(CHECK_OF_RIGHTS + granted.user.grants.len() as u64 / 2)?;
                 let to_read = Need::Right(Right::Read);
                 let need = match entry {
-                    // Only directories are on the way to something.
+                    // Only a directory can be visible as the ancestor of a readable path. Seeing a file requires the
+                    // right to read it.
                     Some(entry) if self.need == Need::See && !entry.is_directory() => to_read,
                     _ => self.need,
                 };
@@ -335,7 +349,8 @@ impl Demand<'_> {
         }
     }
 
-    /// Checks it at a real path. `None`: nobody knows the path any more.
+    /// Checks the permission at a resolved path. `path` is `None` if the path cannot be determined; then only
+    /// unrestricted access passes.
     pub(crate) fn check_path(
         self,
         path: Option<&str>,
@@ -348,12 +363,12 @@ impl Demand<'_> {
         }
     }
 
-    /// Whether it changes nothing.
+    /// Returns whether the operation only needs to see or read the path.
     pub(crate) fn only_reads(self) -> bool {
         matches!(self.need, Need::See | Need::Right(Right::Read))
     }
 
-    /// The same demand for a place that a symbolic link has led to.
+    /// Returns the check for the target of a symbolic link. Rights that come from bucket policies do not apply there.
     pub(crate) fn behind_link(self) -> Self {
         let access = match &self.access.0 {
             Scope::Granted(granted) => granted.own.as_ref().unwrap_or(self.access),
@@ -362,8 +377,9 @@ impl Demand<'_> {
         Demand { access, ..self }
     }
 
-    /// Whether a link has led `target` to `name` in `directory`, past a policy that may deny it. A gateway knows only the key that
-    /// was asked for, so it has judged the place only if that is its real key.
+    /// Returns whether a link has led `target` to `name` in `directory`, and so bypassed a bucket policy that might
+    /// deny the request. An S3 gateway evaluates the policy only for the requested key, so its decision is valid only
+    /// if that key is the real path of the object.
     pub(crate) fn evades_policy<T: ReadTables>(
         self,
         tables: &T,
@@ -378,7 +394,7 @@ impl Demand<'_> {
             return Ok(false);
         };
         let may_deny = |entry: &Entry| {
-            // JSON can write any letter as an escape.
+            // JSON can write any letter as a `\u` escape, so a policy with escapes might contain `Deny`, too.
             let settings = String::from_utf8_lossy(&entry.attributes.access);
             settings.contains("Deny") || settings.contains("\\u")
         };
@@ -400,19 +416,19 @@ impl Demand<'_> {
         }
     }
 
-    /// The same demand, but only to see.
+    /// Returns a check that the same caller may see whether a path exists.
     pub(crate) fn to_see(self) -> Self {
         let need = Need::See;
         Demand { need, ..self }
     }
 
-    /// The same demand, but to read all of it.
+    /// Returns a check that the same caller may read a path.
     pub(crate) fn to_read(self) -> Self {
         let need = Need::Right(Right::Read);
         Demand { need, ..self }
     }
 
-    /// The answer if it is not met.
+    /// Builds the `PermissionDenied` refusal that the caller gets if the check fails.
     pub fn refusal(self, target: &dyn std::fmt::Display) -> Refusal {
         let right = match self.need {
             Need::See => Right::Read,
@@ -426,7 +442,7 @@ impl Demand<'_> {
     }
 }
 
-/// The first user, who may do everything.
+/// Returns the record of the initial user `admin`, who may do everything.
 pub(crate) fn first_user() -> User {
     User {
         name: ADMIN.to_owned(),
@@ -437,7 +453,7 @@ pub(crate) fn first_user() -> User {
     }
 }
 
-/// The user of this name.
+/// Looks up a user by name. In a format without user records, only `admin` exists.
 ///
 /// # Errors
 /// Those of the tables.
@@ -448,13 +464,13 @@ pub fn user<T: ReadTables>(tables: &T, name: &str) -> Result<Option<User>, T::Er
     }
 }
 
-/// Whether a path is `above` or below it. Both are clean.
+/// Returns whether `path` equals `above` or lies below it. Both paths must be normalized.
 pub(super) fn is_below(path: &str, above: &str) -> bool {
     let rest = path.strip_prefix(above.trim_end_matches('/'));
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Leaves the user only what `limits` allow, too.
+/// Reduces the user's grants to the rights that both the grants and `limits` allow.
 fn intersect(user: &mut User, limits: &[(CleanPath, Right)]) {
     let own = std::mem::take(&mut user.grants);
     for (limit, most) in limits {
@@ -471,8 +487,9 @@ fn intersect(user: &mut User, limits: &[(CleanPath, Right)]) {
     }
 }
 
-/// The present path of `name` in `directory`, also if the directory is deleted: then it is the path that it had. An empty
-/// name means the directory itself. `None`: records on the way have expired.
+/// Returns the current absolute path of `name` in `directory`. For a deleted directory, returns the last path that it
+/// had. An empty name means the directory itself. Returns `None` if the record of the directory or of an ancestor has
+/// expired.
 ///
 /// # Errors
 /// Those of the tables.

@@ -1,6 +1,7 @@
-//! The rules of users: who there is, and who may change whose rights.
+//! Applies the commands that add and delete users, grants and access keys, and checks who may send them.
 //!
-//! Invariant: somebody may always administer the root. In a new cluster this is the user [`ADMIN`](super::rights::ADMIN).
+//! Invariant: at least one user may always administer the root. In a new cluster this is the user
+//! [`ADMIN`](super::rights::ADMIN).
 
 use minfs_proto::limits::{MAX_GRANTS, MAX_GROUPS, MAX_KEYS, check_user_name, is_membership_key};
 use minfs_proto::path::CleanPath;
@@ -12,18 +13,21 @@ use crate::domain::formats::{WITH_FLUSH_BEFORE_RIGHTS, WITH_SESSION_LIMITS, WITH
 use crate::domain::state::{Key, Right, User};
 use crate::domain::tables::{ReadTables, Tables};
 
-/// The versions of a membership that can exist at once: a new one is stored before the old one is deleted, and sign-ins may overlap.
+/// The number of extra keys that a user may have for single sign-on, which stores the user's group membership as a key.
+/// Several versions of that key can exist at once: a new one is stored before the old one is deleted, and sign-ins may
+/// overlap.
 const MEMBERSHIP_VERSIONS: usize = 4;
 
-/// The first number of a user that is given none.
+/// The lowest uid that is assigned to a user who is created without an explicit uid.
 const FIRST_UID: u32 = 1000;
 
-/// Writes the record of the first user. From now on it is a user like others.
+/// Stores the record of the initial user `admin`. Afterwards `admin` can be changed like any other user.
 pub(crate) fn begin<T: Tables>(tables: &mut T) -> Result<(), T::Error> {
     tables.put_user(&first_user())
 }
 
-/// Carries out a change of a user. `must_wait` gets the paths at which it loses something, and may answer instead.
+/// Applies a change to a user. Before anything is written, `must_wait` is called with the paths at which the user may
+/// lose rights. If it returns an outcome, the user stays unchanged and that outcome is the answer.
 pub(crate) fn change<T: Tables>(
     tables: &mut T,
     now_ms: i64,
@@ -45,7 +49,7 @@ pub(crate) fn change<T: Tables>(
     if administers(&user) && !is_kept(&user, change) && !others_administer(tables, name)? {
         return Ok(Err(refusals::last_administrator(name).into()));
     }
-    // A signature names only the id of its key.
+    // A signed request names only the id of its key and not the user, so key ids must be unique across all users.
     if let UserChange::AddKey { id, .. } = change
         && tables.counters()?.format >= WITH_UNIQUE_KEY_IDS
         && tables
@@ -56,7 +60,8 @@ pub(crate) fn change<T: Tables>(
     {
         return Ok(Err(Refusal::already_exists(format!("key already exists: {id}"))));
     }
-    // A person must be able to sign in, and to lose a group, also if she has all the keys that she can have.
+    // Single sign-on may exceed the key limit. Otherwise a user with the maximum number of keys could neither sign in
+    // nor be removed from a group.
     let is_of_sign_on = matches!(change, UserChange::AddKey { id, .. } if is_membership_key(id));
     let max_keys = match is_of_sign_on && tables.counters()?.format >= WITH_SESSION_LIMITS {
         true => MAX_KEYS + MEMBERSHIP_VERSIONS,
@@ -81,7 +86,8 @@ pub(crate) fn change<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// Whether a grant or a revocation leaves its user all that it may do. Then its mounts are left alone: a frozen one would lose its session.
+/// Returns whether a grant or revocation leaves all effective rights of its user intact. In that case the leases of the
+/// user's mounts are not recalled, because a frozen mount would lose its session for no reason.
 pub(crate) fn takes_nothing<T: ReadTables>(tables: &T, op: &UserOp) -> Result<bool, T::Error> {
     let (path, new) = match &op.change {
         _ if tables.counters()?.format < WITH_FLUSH_BEFORE_RIGHTS => return Ok(false),
@@ -111,7 +117,8 @@ pub(crate) fn reseal<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// Whoever administers a path decides about rights there. Keys are also the user's own business.
+/// Checks that the caller may make `change` to the user `name`. The administrator of a path may change grants there,
+/// and users with a certificate may manage their own keys. All other changes require the right to administer the root.
 fn check_rights(access: &Access, name: &str, change: &UserChange) -> Result<(), Refusal> {
     match change {
         UserChange::Grant { path, .. } | UserChange::Revoke { path } => {
@@ -207,7 +214,8 @@ fn edit(user: &mut User, now_ms: i64, change: &UserChange, max_keys: usize) -> R
     Ok(())
 }
 
-/// A right can come from a grant above. Revoking it below does nothing, so the message says where it is.
+/// Returns a suffix for an error message that names the user's nearest grant above `path`, if there is one. An
+/// inherited right can only be revoked at the path where it was granted.
 fn nearest(user: &User, path: &CleanPath) -> String {
     let parent_of = |path: &CleanPath| path.split_last().map(|(parent, _)| parent);
     let mut above = std::iter::successors(parent_of(path), parent_of);
@@ -219,7 +227,7 @@ fn administers(user: &User) -> bool {
     user.grants.get("/") == Some(&Right::Administer)
 }
 
-/// Whether a user who administers the root still does so afterwards.
+/// Returns whether a user who administers the root still does so after `change`.
 fn is_kept(user: &User, change: &UserChange) -> bool {
     match change {
         UserChange::Delete => false,

@@ -1,4 +1,5 @@
-//! Calls the rule of each operation. The rules are in the modules of their subjects.
+//! Maps each operation of a command to the function that implements it. Those functions are in the other modules of
+//! `domain`.
 
 use minfs_leases::table::By;
 

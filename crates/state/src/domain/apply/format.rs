@@ -1,7 +1,9 @@
-//! The format of the state. A new format begins when all members can read it; until then, each of them can go back to the
-//! release before. `apply` calls this rule.
+//! Raises the format version of the state. `apply` calls this rule.
 //!
-//! Invariant: the format never becomes lower.
+//! The cluster switches to a new format only when all members can read it. Until then, each member can be downgraded to
+//! the previous release.
+//!
+//! Invariant: the format version never decreases.
 
 use minfs_proto::ids::InodeId;
 
@@ -11,7 +13,7 @@ use crate::domain::formats::{WITH_QUOTA_COUNTS, WITH_USERS, WITH_VERSIONS};
 use crate::domain::history::adoption;
 use crate::domain::tables::Tables;
 
-/// Lets commands and records use everything that `format` has.
+/// Raises the state's format version to `format`, and starts the migrations that the new format needs.
 pub(crate) fn raise<T: Tables>(tables: &mut T, format: u32) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
     if counters.format < WITH_USERS && format >= WITH_USERS {

@@ -1,4 +1,4 @@
-//! Reverts a change that meets the lease of another session, and recalls that lease.
+//! Rolls back a change that conflicts with a lease of another session, and recalls that lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,8 @@ use crate::domain::mounts::leases::{first_in_the_way, recall};
 use crate::domain::state::Directory;
 use crate::domain::tables::Tables;
 
-/// Runs `rule`, unless a lease is in its way. It runs to its end first, so that all such leases are recalled at once.
+/// Runs `rule`. If the rule conflicts with a lease, rolls it back and returns `Outcome::Leased`. The rule always runs
+/// to its end first, so that all conflicting leases are found and recalled at once.
 pub(crate) fn guarded<'t, T: Tables>(
     tables: &mut Metered<'t, T>,
     now_ms: i64,
@@ -33,7 +34,7 @@ pub(crate) fn guarded<'t, T: Tables>(
     );
     let (tables, by) = (tables.unmetered(), By { session, now_ms });
     let is_refused = match &applied {
-        // Who has no right there must not disturb a mount, or learn of it.
+        // A caller without permission must not be able to disturb a mount with recalls, or learn that the mount exists.
         Err(_)
         | Ok(Err(Refusal {
             kind: RefusalKind::PermissionDenied,
@@ -75,8 +76,13 @@ pub(crate) fn guarded<'t, T: Tables>(
     }
 }
 
-/// Returns the directories with a quota whose write leases are recalled softly first. `quotas` are those that the change has written,
-/// as they were before. Booked room stays a need after that. A refusal does not: it only waits for deletions that may be queued.
+/// Returns the quota directories whose write leases first get a soft recall, which asks a mount to return the lease but
+/// never revokes it. `quotas` contains the quota directories that the change has written, with their records from
+/// before the change.
+///
+/// If the change uses quota room that a mount has booked, the directory also stays in `needs`, so an ordinary recall
+/// can follow. If the change was refused, the directory is removed from `needs`: the change only waits for deletions
+/// that a mount may have queued.
 fn quota_needs<T: Tables>(
     tables: &T,
     needs: &mut BTreeSet<(u64, Need)>,

@@ -1,15 +1,17 @@
 //! Applies a committed command to the state.
 //!
-//! Every node calls [`apply`] for every committed command, in the order of the log. The result depends only on the
+//! Every node calls [`apply`] for every committed command, in the order of the Raft log. The result depends only on the
 //! state and the commands, so all nodes get the same state and the same answers.
 //!
 //! Invariants:
-//! - A refused command changes nothing, except that its request id is recorded, and that a write which a quota refuses is
-//!   abandoned.
-//! - An entry takes a bounded amount of [`work`]. A change that needs more is reverted.
 //!
-//! `dispatch` calls the rule of each operation, [`requests`] keeps answers for repeats, `format` raises the format, and
-//! [`state_hash`] finds a node that has applied differently.
+//! - A refused command changes nothing, with two exceptions: its request id is recorded, and a write that exceeds a
+//!   quota is abandoned.
+//! - Each log entry may use only a bounded amount of [`work`]. A change that needs more is rolled back.
+//!
+//! Begin with [`apply`], and continue with `dispatch`, which calls the rule for each operation. [`requests`] stores
+//! answers for retried requests, `lease_guard` rolls back changes that conflict with a lease, `format` raises the
+//! format version, and [`state_hash`] detects a node whose state has diverged.
 
 mod dispatch;
 mod format;
@@ -40,10 +42,11 @@ use crate::domain::tree::object_lock;
 use crate::domain::tree::quotas::{Claim, Quotas};
 use crate::domain::tree::walk::{LastLink, allowed, place_of};
 
-/// Applies one command, unless it is a repeat. `spent`: the work of its log entry so far.
+/// Applies one command. If the command is a retry of a recorded request, returns the recorded answer instead. `spent`
+/// is the work that the current log entry has used so far; the work of this command is added to it.
 ///
 /// # Errors
-/// Only errors of the tables. The caller must then discard the whole batch.
+/// Fails only if the tables cannot be read or written. The caller must then discard the whole batch.
 pub fn apply<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> Result<Applied, T::Error> {
     date_root(tables, command.time_ms)?;
     object_lock::tick(tables, command.tenure)?;
@@ -59,14 +62,16 @@ pub fn apply<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> R
         return Ok(first.answer(command.digest));
     }
     let applied = perform_bounded(tables, command, spent)?;
+    // A postponed or blocked command is proposed again with the same id, so its answer must not be recorded.
     if !matches!(applied, Ok(Outcome::Postponed | Outcome::Leased { .. })) {
         requests::record(tables, id, command, &applied)?;
     }
     Ok(applied)
 }
 
-/// Compares the stamps with the time of a command. Only a leader's command counts, which has a tenure: a restore also writes
-/// commands into the log, by the clock of a single machine.
+/// Starts or extends a clock correction if the stamps are ahead of the command's time. Only commands from a leader
+/// count; they are recognized by their `tenure`. A restore also writes commands into the log, but uses the clock of a
+/// single machine.
 fn read_clock<T: Tables>(tables: &mut T, command: &Command) -> Result<(), T::Error> {
     let before = tables.counters()?;
     let mut counters = before;
@@ -86,7 +91,8 @@ fn perform_bounded<T: Tables>(
 ) -> Result<Applied, T::Error> {
     let has_limits = tables.counters()?.format >= WITH_LIMITS;
     let allowed = if has_limits { allowance(*spent) } else { u64::MAX };
-    // Upkeep comes in small commands, and a change of a user reads each user at most once. Neither may fail.
+    // Upkeep and user commands must not fail for lack of work, so they run without a limit. Their work is bounded
+    // anyway: upkeep comes in small commands, and a user command reads each user at most once.
     let limit = match &command.op {
         Op::Client(_) | Op::Group(_) | Op::Session(_) => allowed,
         Op::User(_) | Op::Upkeep(_) if allowed < MAX_WORK => return Ok(Ok(Outcome::Postponed)),
@@ -110,7 +116,8 @@ fn perform_bounded<T: Tables>(
     }
 }
 
-/// A new state has a root without a time, because no clock is read. The first command sets the time.
+/// Sets the mtime of the root directory when the first command is applied. A new state is created without reading a
+/// clock, so its root has no mtime yet.
 fn date_root<T: Tables>(tables: &mut T, now: i64) -> Result<(), T::Error> {
     if let Some(root) = root_without_time(tables)? {
         let root = Directory {
@@ -122,7 +129,8 @@ fn date_root<T: Tables>(tables: &mut T, now: i64) -> Result<(), T::Error> {
     Ok(())
 }
 
-/// The root, if no command was applied to the state yet. The next command, of any kind, sets its time.
+/// Returns the record of the root directory if no command has been applied yet. The next command, of any kind, sets the
+/// root's mtime.
 ///
 /// # Errors
 /// Those of the tables.
@@ -160,7 +168,8 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
                     let change = |tables: &mut Metered<'_, T>, n| change(tables, &ops[n]);
                     let mut answers =
                         perform_each(tables, (now, ops.len()), change, |_, answer| is_leased(answer))?;
-                    // That change goes into the next command, with those behind it.
+                    // A change that a lease has blocked gets no answer here. It is retried in the next command,
+                    // together with the changes that follow it.
                     let leased = answers
                         .pop_if(|last| is_leased(last))
                         .filter(|_| answers.is_empty());
@@ -209,8 +218,10 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
 
 type Step<'s> = (Time, bool, Option<&'s Expected>);
 
-/// Carries out one change of a command. If it is not refused, it gets the next stamp from `first` on. `step`: the time of a
-/// step of a session, whether it has returned, and what it expects.
+/// Applies one change of a command. Unless it is refused, the change gets the next free stamp that is at least `first`.
+///
+/// `step` is set for a change from a mount's session. It contains the time by the mount's clock, whether the system
+/// call has already returned to its program, and the preconditions of the change.
 fn perform_with_stamp<T: Tables>(
     tables: &mut Metered<'_, T>,
     command: &Command,
@@ -266,7 +277,8 @@ fn perform_with_stamp<T: Tables>(
     Ok(applied)
 }
 
-/// Whether it is a part of what a DataServer does to write a file anew. It replaces the version that it has read, or none.
+/// Returns whether a DataServer may use `op` to rewrite a file. The write must be conditional, so that it can only
+/// replace the version that the DataServer has read.
 fn is_rewrite(op: &ClientOp) -> bool {
     match op {
         ClientOp::Allocate { staged, .. } => *staged,
@@ -278,7 +290,7 @@ fn is_rewrite(op: &ClientOp) -> bool {
     }
 }
 
-/// Carries out all changes, or none.
+/// Applies `ops` atomically: if one change fails, all of them are rolled back.
 fn perform_all<'t, T: Tables>(
     tables: &mut Metered<'t, T>,
     ops: &[ClientOp],
@@ -309,8 +321,9 @@ fn perform_all<'t, T: Tables>(
     Ok(Ok(Outcome::Group(answers)))
 }
 
-/// Whether a command composes a file and deletes something, all or none: that is how a multipart upload ends. The quotas judge
-/// both together, because the parts and the file have the same blocks.
+/// Returns whether the command completes a multipart upload: it composes a file and deletes the parts in one atomic
+/// group. Quotas are checked only after both changes, because the parts and the file share their blocks and must not
+/// count twice.
 fn replaces_parts(command: &Command) -> bool {
     let is_join = |ops: &[ClientOp]| {
         matches!(
@@ -325,12 +338,13 @@ fn replaces_parts(command: &Command) -> bool {
             ]
         )
     };
-    // Only commands of a format with limits have a largest file.
+    // `max_file_size` serves as a format check here: it is set only in formats that have limits.
     command.max_file_size.is_some()
         && matches!(&command.op, Op::Group(Group { ops, atomic: true }) if is_join(ops))
 }
 
-/// The quotas above the composed file as they are now, if the command [`replaces_parts`].
+/// If the command completes a multipart upload ([`replaces_parts`]), returns the current usage of the quotas above the
+/// composed file, for a comparison after the command.
 fn deferred_quotas<T: ReadTables>(
     tables: &T,
     command: &Command,
@@ -353,7 +367,8 @@ fn deferred_quotas<T: ReadTables>(
         .transpose()
 }
 
-/// Carries out `count` changes each by itself, as many as the work allows, and none behind one that `is_last`.
+/// Applies up to `count` changes independently of each other, and returns their answers. Stops early when the work
+/// budget is used up, or after a change for which `is_last` returns `true`.
 fn perform_each<'t, T: Tables>(
     tables: &mut Metered<'t, T>,
     (now, count): (i64, usize),
@@ -369,7 +384,7 @@ fn perform_each<'t, T: Tables>(
             Ok(Ok(Outcome::Unfinished)) => break,
             Ok(answer) => answers.push(answer),
             Err(Stop::Exhausted) if tables.limit() == MAX_WORK => {
-                // The first change had all the work that a change can get.
+                // If this is the first change, it had the full work budget, so a retry cannot help. Refuse it.
                 if answers.is_empty() {
                     answers.push(Err(refusals::too_much_work().into()));
                 }

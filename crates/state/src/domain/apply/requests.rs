@@ -1,7 +1,8 @@
-//! Keeps the answers to requests with an id, so that a repeat changes nothing. `apply` calls it.
+//! Stores the answers to requests that have an id, so that a retry gets the same answer and changes nothing. `apply`
+//! calls this module.
 //!
-//! Invariant: the records take at most [`MAX_REQUESTS`] sequence numbers. A large record takes several, so that they have a limit
-//! in bytes, too.
+//! Invariant: the stored answers occupy at most [`MAX_REQUESTS`] sequence numbers. A large answer occupies several
+//! numbers, which also limits the size of the table in bytes.
 
 use crate::domain::command::{Applied, Command, Outcome, RequestId};
 use crate::domain::formats::WITH_REQUESTS_BY_SIZE;
@@ -10,13 +11,13 @@ use crate::domain::tables::{RequestRecord, Tables};
 /// How long the answer to a request with an id is kept, in milliseconds of the leaders' clocks.
 pub const REQUEST_TTL_MS: i64 = 10 * 60 * 1000;
 
-/// The most requests whose answers are kept.
+/// The maximum number of requests whose answers are kept.
 pub const MAX_REQUESTS: u64 = 200_000;
 
-/// An answer counts as one more request for so many of its bytes.
+/// A stored answer occupies one additional sequence number for each multiple of this many bytes.
 const BYTES_PER_REQUEST: u64 = 2048;
 
-/// About how many bytes an answer takes.
+/// Estimates the size of a stored answer in bytes.
 fn bytes_of(applied: &Applied) -> u64 {
     match applied {
         Ok(Outcome::Group(answers)) => answers.iter().map(bytes_of).sum(),
@@ -26,8 +27,9 @@ fn bytes_of(applied: &Applied) -> u64 {
     }
 }
 
-/// Records a request and its answer. Removes the oldest records beyond [`REQUEST_TTL_MS`] and [`MAX_REQUESTS`]: at
-/// most two for each number that it takes, so that the table shrinks as steadily as it grew.
+/// Records a request and its answer, and removes the oldest records that exceed [`REQUEST_TTL_MS`] or [`MAX_REQUESTS`].
+/// At most two old records are removed for each sequence number that the new record occupies, so the table shrinks
+/// gradually.
 pub(crate) fn record<T: Tables>(
     tables: &mut T,
     id: &RequestId,
@@ -41,7 +43,7 @@ pub(crate) fn record<T: Tables>(
         false => 1,
     };
     counters.next_request += numbers;
-    // The last of its numbers: when it is removed, all of them are free.
+    // The record is stored under the last of its sequence numbers, so removing it frees all of them.
     let sequence = counters.next_request - 1;
     tables.put_request(
         id,

@@ -17,7 +17,8 @@ type NodeId = u64;
 pub struct Participants {
     /// This node.
     pub own: NodeId,
-    /// The voters; this node may be one of them. While the membership changes: the voters of the old and the new one.
+    /// The Raft voters, which may include this node. During a membership change, this is the union of the old and the
+    /// new voters.
     pub voters: BTreeSet<NodeId>,
 }
 
@@ -26,7 +27,7 @@ pub struct Participants {
 pub enum Comparison {
     /// No hash differs.
     Agreed {
-        /// The last index for which this node and a peer both have a hash; `None`: there is no such index.
+        /// The last log index for which both this node and a peer have a hash, or `None` if there is no such index.
         up_to: Option<u64>,
     },
     /// A majority agrees, and this node differs from it. This node must stop.
@@ -42,7 +43,8 @@ pub enum Comparison {
 pub struct Difference {
     /// The first index at which the hashes are known to differ.
     pub first: u64,
-    /// Whether the hashes are known to be equal at the index before. If not, the states may differ since earlier.
+    /// Whether the hashes are known to be equal at the index before `first`. If not, the states may have diverged
+    /// earlier.
     pub exact: bool,
     /// This node's hash at `first`.
     pub ours: StateHash,
@@ -51,7 +53,7 @@ pub struct Difference {
 }
 
 impl fmt::Display for Difference {
-    /// `at index 7` or `at or before index 7`.
+    /// Writes, for example, `at index 7` or `at or before index 7`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = if self.exact { "at" } else { "at or before" };
         write!(f, "{at} index {}", self.first)
@@ -98,7 +100,8 @@ pub fn compare_hashes(
                 continue;
             }
         };
-        // A majority agrees with this node here and no node differs: then those are meant that differed before.
+        // If no node differs from the majority at this index, report the nodes that differed at earlier, undecided
+        // indices.
         let against = if against.is_empty() { &undecided } else { &against };
         if let Some(difference) = first_difference(ours, peers, against) {
             if diverged {

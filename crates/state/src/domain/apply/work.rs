@@ -1,7 +1,9 @@
 //! Counts the work of a command while it is applied, and stops a command that needs too much.
 //!
-//! `apply` wraps the tables in `Metered`, so the rules need not count. Each access has a price that follows from the
-//! records alone. So every node stops at the same access. The prices are part of the format: never change one.
+//! Commands are applied one after another, so one expensive command would delay all others. `apply` therefore wraps the
+//! tables in `Metered`, which charges a cost in *work units* for each read and write. The cost depends only on the
+//! records and not on elapsed time, so every node stops a command at the same access. For that reason the costs are
+//! part of the format: never change one.
 
 use std::cell::Cell;
 use std::ops::{Range, RangeInclusive};
@@ -18,27 +20,29 @@ use crate::domain::state::{
 };
 use crate::domain::tables::{ExpiryKey, ReadTables, RequestRecord, Tables};
 
-/// The most work of one command. `docs/performance/README.md` says how long that takes.
+/// The maximum number of work units for one command. `docs/performance/README.md` shows how long that much work takes.
 pub const MAX_WORK: u64 = 400_000;
 
-/// A command may take [`MAX_WORK`] if those before it in its log entry have taken at most so much.
+/// A command gets the full budget [`MAX_WORK`] only if the earlier commands in its log entry have used at most this
+/// many work units.
 const SHARED_WORK: u64 = 150_000;
 
-/// What each later command of the entry may take. So a small change need not wait for the next entry.
+/// The budget of each further command once a log entry has used more than `SHARED_WORK`. It lets a small change run
+/// without waiting for the next log entry.
 const SMALL_WORK: u64 = 500;
 
-/// Work that can go on in a later command stops when a change has taken so much.
+/// A change that a later command can continue pauses after this many work units.
 const STEP_WORK: u64 = 100_000;
 
 const READ: u64 = 3;
 const WRITE: u64 = 8;
-/// A write transaction keeps the directories that it has changed in memory.
+/// Directory records cost less than other records, because a write transaction keeps the changed ones in memory.
 const READ_DIRECTORY: u64 = 2;
 const WRITE_DIRECTORY: u64 = 2;
-/// What a change costs beside its accesses.
+/// The fixed cost of each change, in addition to the cost of its reads and writes.
 const CHANGE: u64 = 16;
 
-/// The work that the next command of a log entry may take, if those before it have taken `spent`.
+/// Returns the work budget of the next command in a log entry whose earlier commands have used `spent` units.
 pub(crate) fn allowance(spent: u64) -> u64 {
     match spent <= SHARED_WORK {
         true => MAX_WORK,
@@ -46,22 +50,22 @@ pub(crate) fn allowance(spent: u64) -> u64 {
     }
 }
 
-/// Why a rule did not come to its end.
+/// The reason why a rule was aborted.
 pub(crate) enum Stop<E> {
-    /// It needs more work than it may take.
+    /// The rule has exceeded its work budget.
     Exhausted,
-    /// An error of the tables.
+    /// The tables could not be read or written.
     Tables(E),
 }
 
-/// The tables, with a limit of work.
+/// A wrapper around the tables that charges work for each access, and fails when the budget is exceeded.
 pub(crate) struct Metered<'t, T> {
     tables: &'t mut T,
     limit: u64,
     spent: Cell<u64>,
-    /// What was spent when the present change began.
+    /// The value of `spent` when the current change began.
     before_change: u64,
-    /// The format lets work go on in later commands.
+    /// Whether the format allows a change to pause and continue in a later command.
     pauses: bool,
     pub(crate) claims: Claims,
 }
@@ -78,7 +82,8 @@ impl<'t, T: Tables> Metered<'t, T> {
         }
     }
 
-    /// For work that has a bound of its own. Whether a change is refused must not depend on the leases of others.
+    /// Returns the underlying tables, for work that is bounded in another way. Lease checks use this, because the
+    /// leases of other sessions must not push a change over its budget.
     pub(crate) fn unmetered(&mut self) -> &mut T {
         self.tables
     }
@@ -91,18 +96,18 @@ impl<'t, T: Tables> Metered<'t, T> {
         self.spent.get()
     }
 
-    /// Whether the further changes of a command that is not atomic should go into a later entry.
+    /// Returns whether the remaining changes of a non-atomic command should be left for a later log entry.
     pub(crate) fn should_pause(&self) -> bool {
         self.pauses && self.spent() > SHARED_WORK
     }
 
-    /// Begins a change whose parameters have so many bytes.
+    /// Starts a change and charges its fixed cost. `bytes` is the size of the change's parameters.
     pub(crate) fn begin_change(&mut self, bytes: usize) -> Result<(), Stop<T::Error>> {
         self.before_change = self.spent();
         self.charge(CHANGE + bytes as u64 / 128)
     }
 
-    /// Runs `rule`, and reverts its changes if it is stopped.
+    /// Runs `rule`, and rolls its changes back if it exceeds the work budget.
     pub(crate) fn whole<R>(
         &mut self,
         rule: impl FnOnce(&mut Self) -> Result<R, Stop<T::Error>>,
@@ -125,7 +130,8 @@ impl<'t, T: Tables> Metered<'t, T> {
     }
 }
 
-/// What an entry costs beyond a usual record: to decode it, and to follow it if it is a link.
+/// Returns the extra cost of an entry compared with an ordinary record: the work to decode it and, for a symbolic link,
+/// to follow it.
 fn of_entry(entry: &Entry) -> u64 {
     let extended = entry.attributes.extended.iter();
     let extended: usize = extended
@@ -164,7 +170,7 @@ fn of_each<R>(records: &[R], price: impl Fn(&R) -> u64) -> u64 {
     records.iter().map(|record| 2 + price(record)).sum()
 }
 
-/// Defines reads. Each has a price that may depend on what it `found`.
+/// Defines the metered read methods. The cost of each read may depend on its result, `found`.
 macro_rules! reads {
     ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty = |$found:pat_param| $price:expr;)*) => {$(
         fn $name(&self, $($argument: $type),*) -> Result<$result, Self::Error> {
@@ -175,7 +181,7 @@ macro_rules! reads {
     )*};
 }
 
-/// Defines writes, each with its price.
+/// Defines the metered write methods, each with its cost.
 macro_rules! writes {
     ($($name:ident($($argument:ident: $type:ty),*) = $price:expr;)*) => {$(
         fn $name(&mut self, $($argument: $type),*) -> Result<(), Self::Error> {
@@ -299,7 +305,8 @@ impl<T: Tables> Tables for Metered<'_, T> {
         self.tables.remove_entry(parent, name).map_err(Stop::Tables)
     }
 
-    /// Each name shows the number of all.
+    /// Every hard link shows the file's link count, so this write counts as a change in each directory that contains
+    /// one of the links.
     fn put_names(&mut self, inode: InodeId, names: &Names) -> Result<(), Self::Error> {
         self.charge(WRITE + 3 * of_names(names))?;
         names.places.iter().for_each(|(directory, _)| self.claim(*directory, Need::Change));

@@ -1,7 +1,9 @@
-//! The commands of erasure coding. `apply` calls them.
+//! Applies the commands for erasure coding. `apply` calls these functions.
 //!
-//! A record names one form of its blocks: replicas, or the shards of one scheme. These commands delete nothing, and no deletion
-//! rests on them alone: [the judge](crate::domain::upkeep::judge) wants reports of the form that stays. So a late one does no harm.
+//! The record of a run specifies one storage form for its blocks: either replicas, or the shards of one scheme. These
+//! commands only change the record. The old form is deleted later, and only after [the
+//! judge](crate::domain::upkeep::judge) has seen block reports that confirm the recorded form. So a command that
+//! arrives late cannot cause data loss.
 
 use minfs_proto::ids::ServerId;
 use minfs_proto::shards::{CODED_BELOW, Shard};
@@ -19,7 +21,8 @@ pub(crate) fn set_erasure<T: Tables>(tables: &mut T, erasure: Option<Erasure>) -
     Ok(Ok(Outcome::Changed))
 }
 
-/// Gives blocks the scheme and the DataServers of `runs`. Blocks that are not in one written run any more are skipped.
+/// Records the scheme and the DataServers that `runs` specify for their blocks. Skips an element of `runs` unless all
+/// its blocks still belong to a single written run.
 pub(crate) fn set_storage<T: Tables>(tables: &mut T, runs: &[BlockRun]) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
     for new in runs {

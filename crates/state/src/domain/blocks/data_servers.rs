@@ -1,4 +1,5 @@
-//! The rules of the DataServers' records: registration, health, admission. `apply` calls them.
+//! Applies the commands that change the record of a DataServer, such as registration, health and admission. `apply`
+//! calls these functions.
 
 use minfs_proto::admin::Encryption;
 use minfs_proto::ids::{BlockId, ID_LIMIT, ServerId};
@@ -28,7 +29,7 @@ pub(crate) fn register<T: Tables>(
         if other.id == id {
             known = Some(other);
         } else if other.addr == addr && other.status != ServerStatus::Down {
-            // Two servers cannot listen on one address, so the other one is no longer there.
+            // Two servers cannot listen on one address, so the other DataServer must have stopped.
             other.status = ServerStatus::Down;
             tables.put_server(&other)?;
         }
@@ -37,7 +38,7 @@ pub(crate) fn register<T: Tables>(
         Some(known) => DataServer {
             addr: addr.to_owned(),
             status: ServerStatus::Healthy,
-            // One that was given up is back, with all its blocks.
+            // A DataServer that an operator had forgotten has returned with its blocks, so it is used normally again.
             mode: match known.mode {
                 ServerMode::Forgotten => ServerMode::Normal,
                 mode => mode,
@@ -113,7 +114,7 @@ pub(crate) fn set_encryption<T: Tables>(
     })
 }
 
-/// Sets or ends the rule that all servers encrypt.
+/// Turns on or off the requirement that all servers encrypt their data.
 pub(crate) fn require_encryption<T: Tables>(tables: &mut T, is_required: bool) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
     counters.encryption_required = is_required;
@@ -121,7 +122,8 @@ pub(crate) fn require_encryption<T: Tables>(tables: &mut T, is_required: bool) -
     Ok(Ok(Outcome::Changed))
 }
 
-/// Records what an operator has decided about a DataServer. Only one that is down can be forgotten.
+/// Records the mode that an operator has chosen for a DataServer. The mode `Forgotten` is refused unless the DataServer
+/// is down.
 pub(crate) fn set_mode<T: Tables>(
     tables: &mut T,
     server: ServerId,

@@ -1,13 +1,17 @@
-//! Epochs: after a recovery or a restore, the state lacks what was written last. `apply` calls this rule as the
-//! first command then.
+//! Starts a new *epoch* after a recovery or restore of the cluster. `apply` runs this rule as the first command
+//! afterwards.
 //!
-//! Invariant: numbers of inodes and blocks never repeat. DataServers may still hold blocks of what the state lacks, and of other
-//! epochs that began from the same state. Nothing records those epochs: the clock may be wrong, and DataServers may be off. So
-//! an epoch begins at a random number ([`skip`]). When a DataServer reports blocks above that number, the leader skips them,
-//! too ([`skip_past`]). Garbage collection deletes no block from before the epoch that no file has, unless an operator allows it.
+//! A recovered state lacks the most recent writes, but DataServers may still hold their blocks. They may also hold
+//! blocks from *lost epochs*: other recoveries that started from the same state. The state has no record of those
+//! epochs, the clock may be wrong, and DataServers may be offline. So a new epoch jumps ahead to a random inode and
+//! block number ([`skip`]). If a DataServer reports blocks above that number, the leader skips past them, too
+//! ([`skip_past`]). Garbage collection deletes an orphaned block from an earlier epoch only if an operator allows it.
 //!
-//! The move of a MetaServer skips block numbers, too ([`skip_for_move`]). Its old data directory may start again with those of other
-//! members, and form a second cluster. The clients of that cluster then write no block whose number this one uses.
+//! Invariant: inode numbers and block numbers are never reused.
+//!
+//! Moving a MetaServer also skips block numbers ([`skip_for_move`]). Somebody might start its old data directory again,
+//! together with the old directories of other members, and so form a second cluster. The skip ensures that the clients
+//! of the second cluster write no block whose number the real cluster uses.
 
 use minfs_proto::ids::{BlockId, ID_LIMIT, PATCHED_FROM};
 
@@ -17,30 +21,36 @@ use crate::domain::formats::WITH_PATCHED_BLOCKS;
 use crate::domain::state::Counters;
 use crate::domain::tables::Tables;
 
-/// The fewest numbers that an epoch skips: the blocks of 4 EiB. The epoch before it cannot have used more.
+/// The minimum count of numbers that a new epoch skips. That many blocks hold 4 EiB, so the previous epoch cannot have
+/// used more.
 const SKIPPED: u64 = 1 << 40;
 
-/// An epoch begins within one part in so many of the numbers that are left: at first within 2^50. That leaves room for more
-/// than 90,000 epochs.
+/// The random part of a skip is less than `1 / SPREAD_SHARE` of the remaining numbers, which is 2^50 at first. That
+/// leaves room for more than 90,000 epochs.
 const SPREAD_SHARE: u64 = 1 << 13;
 
-/// Lost epochs lie within one part in so many of the numbers that are left. That is room for 256 of them.
+/// The blocks of lost epochs are assumed to lie within the next `1 / LOST_SHARE` of the remaining numbers. That range
+/// covers 256 lost epochs.
 const LOST_SHARE: u64 = 1 << 5;
 
-/// How many numbers a new epoch skips. `random` must be uniform. `None`: too few numbers are left.
+/// Returns how many numbers a new epoch skips, or `None` if too few numbers are left. `random` must be uniformly
+/// distributed.
 pub fn skip(counters: &Counters, random: u64) -> Option<u64> {
     let left = PATCHED_FROM.saturating_sub(counters.next_inode.max(counters.next_block));
     let spread = (left / SPREAD_SHARE).max(SKIPPED);
     (left >= 4 * SKIPPED).then(|| SKIPPED + random % spread)
 }
 
-/// How many block numbers the move of a MetaServer skips. `random` must be uniform. A second cluster gets no heartbeats, so it
-/// allocates only for some seconds after each election, and never reaches the end of these numbers.
+/// Returns how many block numbers are skipped when a MetaServer moves. `random` must be uniformly distributed.
+///
+/// An accidental second cluster gets no heartbeats, so it allocates blocks only for a few seconds after each election
+/// and never uses up the skipped numbers.
 pub fn skip_for_move(random: u64) -> u64 {
     (1 << 32) + random % SKIPPED
 }
 
-/// Skips block numbers. Blocks in the gap count as those of an earlier epoch, so only an operator lets them be deleted.
+/// Skips `skip` block numbers. Blocks in the gap are treated like blocks from an earlier epoch: they are deleted only
+/// if an operator allows it.
 pub(crate) fn skip_blocks<T: Tables>(tables: &mut T, skip: u64) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
     let next = counters.next_block.saturating_add(skip);
@@ -59,7 +69,8 @@ pub(crate) fn stored_limit(counters: &Counters) -> u64 {
     }
 }
 
-/// The end of the block numbers that this cluster can have allocated, also in epochs that its state knows nothing of.
+/// Returns the exclusive upper bound of the block numbers that this cluster may have allocated, including in lost
+/// epochs that the state does not record.
 pub fn own_numbers_end(counters: &Counters) -> u64 {
     match counters.epoch_from {
         0 => counters.next_block,
@@ -67,8 +78,9 @@ pub fn own_numbers_end(counters: &Counters) -> u64 {
     }
 }
 
-/// Like [`skip`], but beyond the blocks of lost epochs. `last_below` gives the highest reported block below a number. `None`: there
-/// is none above the next block.
+/// Returns how many numbers to skip in order to get past the reported blocks of lost epochs, plus a random [`skip`].
+/// `last_below` returns the highest reported block below a given number. Returns `None` if no reported block has
+/// reached the next free number, or if too few numbers are left.
 pub fn skip_past(counters: &Counters, last_below: impl Fn(u64) -> Option<u64>, random: u64) -> Option<u64> {
     let highest = last_below(own_numbers_end(counters))?;
     Some(highest.checked_sub(counters.next_block)? + skip(counters, random)?)
@@ -92,7 +104,8 @@ pub(crate) fn begin<T: Tables>(tables: &mut T, skip: u64) -> Result<Applied, T::
     counters.next_inode = inode;
     counters.next_block = block;
     counters.epoch_from = block;
-    // Without any, the first one gets its number from `epoch_from`.
+    // If there are no patched blocks yet, this counter stays 0: the first patched block derives its number from
+    // `epoch_from`.
     if counters.patched_blocks > 0 {
         counters.patched_blocks += skip / extents::SHARE;
     }

@@ -1,12 +1,16 @@
-//! Patched blocks: their numbers, their extents, and the references that these hold.
+//! Manages patched blocks: their numbers, their extents, and the references that the extents hold.
 //!
-//! A patched block has no replicas. Its bytes are extents of stored blocks, and zeros between them. Its run is a [`UsedRun`],
-//! too, so files have it as a piece like any other. A block without extents has no record of its own: a hole of
-//! any length is one run.
+//! A patched block has no replicas of its own. It consists of *extents*, which are byte ranges of stored blocks, and
+//! reads as zeros between them. `content/write_at.rs` explains how writes create patched blocks. They are recorded in a
+//! [`UsedRun`] like other blocks, so a file lists them as an ordinary piece. A block without extents needs no further
+//! record, so a hole of any length costs only one run.
 //!
 //! Invariants:
-//! - The extents of a block never change. Each holds one reference on its stored block, which is a run by itself.
-//! - Extents outlive their run. Until they are released, an *unreleased* list names their blocks.
+//!
+//! - The extents of a block never change. Each extent holds one reference to its stored block, and that stored block is
+//!   the only block in its run.
+//! - Extents are released gradually after their run has been removed. Until then, their patched blocks are on an
+//!   *unreleased* list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,12 +21,15 @@ use super::replicas::discard_run;
 use crate::domain::state::{Counters, Entry, Extent, GarbageReason, Piece, Storage, UsedRun, WriteState};
 use crate::domain::tables::{ReadTables, Tables};
 
-/// There are so many times more numbers than patched numbers. An epoch skips the same share of both.
+/// The ratio of all block numbers to the numbers reserved for patched blocks. A new epoch skips the same fraction of
+/// both ranges.
 pub(crate) const SHARE: u64 = ID_LIMIT / (ID_LIMIT - PATCHED_FROM);
 
-/// Draws `count` numbers of patched blocks. `None`: there are not so many left.
+/// Allocates `count` consecutive numbers for patched blocks, and returns the first. Returns `None` if too few numbers
+/// are left.
 pub(crate) fn draw(counters: &mut Counters, count: u64) -> Option<BlockId> {
-    // A lost epoch may have had patched blocks, although this state had none before its own epoch.
+    // An epoch that was lost in a recovery may have used patched blocks even if this state has none. So start after the
+    // numbers that it could have used.
     let used = counters.patched_blocks.max(counters.epoch_from / SHARE);
     counters.patched_blocks = used
         .checked_add(count)
@@ -39,7 +46,8 @@ pub fn extents_of<T: ReadTables>(tables: &T, block: BlockId) -> Result<Vec<Exten
     Ok(found.map(|(_, extents)| extents).unwrap_or_default())
 }
 
-/// The first of these blocks of a run that is no hole, and the stored blocks that have its bytes.
+/// Returns the first block in `blocks` that is not a hole, together with the extents that hold its bytes. `blocks` must
+/// lie within the run `used`.
 ///
 /// # Errors
 /// Those of the tables.
@@ -58,8 +66,8 @@ pub fn next_with_bytes<T: ReadTables>(
     }
 }
 
-/// The runs with replicas that hold the bytes of `used`: the run itself, or those that its extents name. Each comes with the first
-/// block of `used` that has bytes of it.
+/// Iterates over the stored runs that hold the bytes of `used`: the run itself or, for a patched run, the runs that its
+/// extents refer to. Each stored run is paired with the first block of `used` that needs it.
 pub fn stored_runs<T: ReadTables>(
     tables: &T,
     used: UsedRun,
@@ -84,7 +92,8 @@ pub fn stored_runs<T: ReadTables>(
             let Some((found, extents)) = tables.next_extents(blocks.clone())? else {
                 return Ok(None);
             };
-            // Neighbours often share a stored block.
+            // Adjacent patched blocks often share a stored block, so skip the stored blocks that the previous block has
+            // already yielded.
             let named: BTreeSet<_> = extents.iter().map(|extent| extent.stored).collect();
             (block, blocks.start, waiting) = (found, found.0 + 1, &named - &seen);
             seen = named;
@@ -93,7 +102,7 @@ pub fn stored_runs<T: ReadTables>(
     std::iter::from_fn(move || next().transpose())
 }
 
-/// Whether `block` is a block of the file, or one that its extents name.
+/// Returns whether `file` uses `block`, either directly or through an extent of a patched block.
 ///
 /// # Errors
 /// Those of the tables.
@@ -117,19 +126,21 @@ pub fn names_block<T: ReadTables>(tables: &T, file: &Entry, block: BlockId) -> R
     Ok(false)
 }
 
-/// How the references of extents on stored blocks change. What cancels out costs nothing.
+/// Pending changes to the reference counts of stored blocks. They are summed in memory first, so changes that cancel
+/// out cause no write.
 #[derive(Default)]
 pub(crate) struct References(BTreeMap<BlockId, i64>);
 
 impl References {
-    /// Counts one reference of each extent: `sign` is 1 or -1.
+    /// Adds (`sign` is 1) or removes (`sign` is -1) one reference to the stored block of each extent.
     pub(crate) fn count<'e>(&mut self, extents: impl IntoIterator<Item = &'e Extent>, sign: i64) {
         for extent in extents {
             *self.0.entry(extent.stored).or_default() += sign;
         }
     }
 
-    /// Writes the changes. Each of the blocks must be a run by itself. Blocks without references become garbage.
+    /// Writes the new reference counts. Each affected block must be the only block in its run. A block whose count
+    /// reaches zero becomes garbage.
     pub(crate) fn write<T: Tables>(self, tables: &mut T, now: i64) -> Result<(), T::Error> {
         for (block, change) in self.0.into_iter().filter(|(_, change)| *change != 0) {
             if let Some(mut used) = tables.run(block)?
@@ -146,7 +157,8 @@ impl References {
     }
 }
 
-/// Removes a patched run that no entry has any more. Its extents follow later: one file can have a million.
+/// Removes a patched run that no entry refers to. Its extents are only queued for a later release, because one file can
+/// have a million of them.
 pub(crate) fn discard<T: Tables>(tables: &mut T, used: &UsedRun) -> Result<(), T::Error> {
     let (first, count) = (used.run.first, used.run.count);
     let piece = Piece { first, count };
@@ -157,7 +169,8 @@ pub(crate) fn discard<T: Tables>(tables: &mut T, used: &UsedRun) -> Result<(), T
     }
 }
 
-/// The blocks of an unreleased list that [`discard`] has made. In all other lists the pieces still have their runs.
+/// Returns the patched blocks of `list` if [`discard`] queued that list, and `None` otherwise. Such a list is
+/// recognized by its missing run: the pieces in all other unreleased lists still have their runs.
 pub(crate) fn discarded<T: ReadTables>(tables: &T, list: &[Piece]) -> Result<Option<Range<u64>>, T::Error> {
     Ok(match list {
         [piece] if piece.first.is_patched() && tables.run(piece.first)?.is_none() => Some(piece.blocks()),
@@ -165,7 +178,8 @@ pub(crate) fn discarded<T: ReadTables>(tables: &T, list: &[Piece]) -> Result<Opt
     })
 }
 
-/// Removes the extents of one of the `blocks` of the last unreleased list, and counts their references.
+/// Removes the extents of the next patched block in `blocks`, which must be the newest unreleased list. Subtracts their
+/// references in `references`, and queues the remaining blocks again.
 pub(crate) fn release_next<T: Tables>(
     tables: &mut T,
     blocks: Range<u64>,

@@ -1,8 +1,9 @@
-//! Failure domains: which DataServers a single failure takes away together.
+//! Spreads replicas and shards over failure domains: groups of DataServers that can fail together.
 //!
-//! A zone is a domain that operators name, for example a rack. A host is one, too. The replicas of a block lie in
-//! different zones, then on different hosts, as far as there are enough. [`arrange`] does this for new blocks,
-//! [`crate::domain::upkeep::fsck`] for repairs, and [`crate::domain::upkeep::balance`] moves old blocks.
+//! There are two levels of domains: hosts, and zones that operators define, such as racks. The replicas of a block go
+//! to different zones and, as a second priority, to different hosts, as far as the cluster has enough of them.
+//! [`arrange`] does this for new blocks, [`crate::domain::upkeep::fsck`] for repairs, and
+//! [`crate::domain::upkeep::balance`] for existing blocks.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,28 +12,31 @@ use minfs_proto::address::HostPort;
 use minfs_proto::ids::ServerId;
 use minfs_proto::shards::Scheme;
 
-/// `minfs server` puts its DataServers into zones whose names begin so, if some of them share a disk. Each zone is one disk.
+/// The name prefix of zones that represent one disk each. `minfs server` assigns such zones if some of its DataServers
+/// share a disk.
 pub const DISK_ZONE: &str = "disk:";
 
-/// Where a DataServer is. The numbers mean something only among the results of one call of [`places`].
+/// The zone and the host of a DataServer. The numbers can only be compared among the results of one call to [`places`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FailureDomains {
-    /// Its zone.
+    /// The number that identifies the DataServer's zone.
     pub zone: u32,
-    /// Its host.
+    /// The number that identifies the DataServer's host.
     pub host: u32,
 }
 
-/// How many domains some replicas lie in. More is better; zones count before hosts.
+/// The number of failure domains that a set of replicas covers. A greater value is better. Comparisons look at zones
+/// first, then at hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Spread {
-    /// Different zones.
+    /// The number of distinct zones.
     pub zones: usize,
-    /// Different hosts.
+    /// The number of distinct hosts.
     pub hosts: usize,
 }
 
-/// The places of DataServers with these zones and addresses (`host:port`), in their order.
+/// Returns the failure domains of each DataServer, in input order. `servers` yields the zone name and the address
+/// (`host:port`) of each one.
 pub fn places<'s>(servers: impl Iterator<Item = (&'s str, &'s str)>) -> Vec<FailureDomains> {
     fn number<'s>(numbers: &mut BTreeMap<Cow<'s, str>, u32>, name: Cow<'s, str>) -> u32 {
         let next = numbers.len() as u32;
@@ -46,7 +50,7 @@ pub fn places<'s>(servers: impl Iterator<Item = (&'s str, &'s str)>) -> Vec<Fail
     servers.map(place).collect()
 }
 
-/// The host of a server at `addr` (`host:port`), in one spelling.
+/// Returns the host part of `addr` (`host:port`), normalized so that different spellings of one host compare equal.
 pub fn host_of(addr: &str) -> Cow<'_, str> {
     match HostPort::split(addr)
         .map_or(addr, |address| address.host)
@@ -58,7 +62,7 @@ pub fn host_of(addr: &str) -> Cow<'_, str> {
     }
 }
 
-/// The spread of replicas at these places.
+/// Counts the distinct zones and hosts in `places`.
 pub fn spread(places: impl Iterator<Item = FailureDomains> + Clone) -> Spread {
     let distinct = |key: fn(FailureDomains) -> u32| {
         let keys = places.clone().map(key).enumerate();
@@ -71,7 +75,8 @@ pub fn spread(places: impl Iterator<Item = FailureDomains> + Clone) -> Spread {
     }
 }
 
-/// The same for a block that is stored as `scheme` says. The more evenly shards are divided among the domains, the better.
+/// Rates how well the replicas or shards of a block are spread. For replicas (`scheme` is `None`), counts the distinct
+/// domains. For shards, counts the pairs that are in different domains, so a more even distribution scores higher.
 pub fn spread_of(scheme: Option<Scheme>, places: impl Iterator<Item = FailureDomains> + Clone) -> Spread {
     if scheme.is_none() {
         return spread(places);
@@ -86,7 +91,8 @@ pub fn spread_of(scheme: Option<Scheme>, places: impl Iterator<Item = FailureDom
     }
 }
 
-/// Whether shards at these places survive the loss of any host and of any zone, where the cluster has several such `domains`.
+/// Returns whether a block with shards in `places` survives the loss of any one host and of any one zone. `domains`
+/// counts the zones and hosts of the cluster; a level with only one domain is not checked.
 pub fn spreads_shards(
     scheme: Scheme,
     places: impl Iterator<Item = FailureDomains> + Clone,
@@ -101,8 +107,9 @@ pub fn spreads_shards(
     survives(domains.zones, |place| place.zone) && survives(domains.hosts, |place| place.host)
 }
 
-/// Takes so many DataServers from `rest` for the replicas or shards of one block: each in the zone and on the host that have the
-/// fewest so far. Among equals, the earlier one comes first. `None`: there are too few.
+/// Removes `count` DataServers from `rest` and returns them, for the replicas or shards of one block. Each pick prefers
+/// the zone, and then the host, that has been picked least often. Ties go to the earlier DataServer. Returns `None` if
+/// `rest` is too short.
 pub fn take_spread(
     rest: &mut Vec<(ServerId, FailureDomains)>,
     scheme: Option<Scheme>,
@@ -123,8 +130,9 @@ pub fn take_spread(
     Some(chosen.into_iter().map(|(server, _)| server).collect())
 }
 
-/// How many shards of a block a writer must store, so that any of them survive the loss of one DataServer, host or zone. `places`
-/// are those of all its shards. What they all share cannot be survived anyway.
+/// Returns how many shards of a block a writer must store, so that the block survives the loss of one DataServer, host
+/// or zone, whichever shards were stored. `places` contains the failure domains of all shards. A host or zone that
+/// contains all shards is ignored, because its loss cannot be survived anyway.
 pub fn write_quorum(scheme: Scheme, places: &[FailureDomains]) -> usize {
     let fullest = |key: fn(&FailureDomains) -> u32| {
         let counts = counts_of(places.iter().map(key));
@@ -139,14 +147,15 @@ pub fn write_quorum(scheme: Scheme, places: &[FailureDomains]) -> usize {
     scheme.width().min(scheme.data() + most)
 }
 
-/// How many replicas or shards each of these domains has.
+/// Counts the replicas or shards in each failure domain. `domains` yields the domain of each replica or shard.
 pub fn counts_of(domains: impl Iterator<Item = u32>) -> BTreeMap<u32, usize> {
     let mut counts = BTreeMap::new();
     domains.for_each(|domain| *counts.entry(domain).or_default() += 1);
     counts
 }
 
-/// How many domains may be lost, whichever they are, while `needed` replicas or shards are left.
+/// Returns how many failure domains can be lost, in the worst case, so that at least `needed` replicas or shards
+/// remain.
 pub fn bearable(counts: &BTreeMap<u32, usize>, needed: usize) -> usize {
     let mut counts = Vec::from_iter(counts.values().copied());
     counts.sort_unstable();
@@ -157,9 +166,11 @@ pub fn bearable(counts: &BTreeMap<u32, usize>, needed: usize) -> usize {
     sums.filter(|sum| *sum >= needed).count().saturating_sub(1)
 }
 
-/// The order in which the blocks of a file use `servers`: `replicas` DataServers in a row, also across the end, have the
-/// best spread that there is. The result may lack some of the servers, if others must have a replica of every block.
-/// `start` is increased by 1 for each file, so that the files use all servers.
+/// Orders `servers` for the round-robin placement of a file's blocks. Any `replicas` consecutive DataServers of the
+/// result, wrapping around at its end, cover as many failure domains as possible.
+///
+/// The result may omit some servers, for example if the only server of a small zone must hold a replica of every block.
+/// The caller increases `start` by 1 for each file, so that all servers are used over time.
 pub fn arrange(servers: &[(ServerId, FailureDomains)], replicas: usize, start: u64) -> Vec<ServerId> {
     let len = servers.len();
     let all = spread(servers.iter().map(|(_, place)| *place));
@@ -169,7 +180,8 @@ pub fn arrange(servers: &[(ServerId, FailureDomains)], replicas: usize, start: u
         let first = (start % len.max(1) as u64) as usize;
         return (0..len).map(|i| servers[(first + i) % len].0).collect();
     }
-    // One replica of each block is in each column.
+    // Divide the servers into one column per replica, and read the columns row by row. Each block then gets one replica
+    // from each column.
     let levels: [fn(FailureDomains) -> u32; 2] = [|place| place.zone, |place| place.host];
     let turn = start / (replicas * len) as u64;
     let mut columns = divide(servers.to_vec(), replicas, &levels, turn);
@@ -183,13 +195,14 @@ pub fn arrange(servers: &[(ServerId, FailureDomains)], replicas: usize, start: u
     (0..rows).flat_map(row).collect()
 }
 
-/// The domain of a server by the first level. Without levels, each server is a domain.
+/// Returns the server's failure domain at the first of `levels`. If `levels` is empty, each server is its own domain.
 fn key(server: ServerId, place: FailureDomains, levels: &[fn(FailureDomains) -> u32]) -> u32 {
     levels.first().map_or(server.0, |level| level(place))
 }
 
-/// Divides at least `parts` servers into so many parts. Servers of one domain come into the same part where possible, first
-/// by `levels[0]`. The parts are about as large as each other. Of equal domains, `turn` decides which one gets more parts.
+/// Divides `servers` into `parts` groups of similar size; there must be at least `parts` servers. Servers of one
+/// failure domain stay in the same group where possible, starting with the domains of `levels[0]`. If domains must be
+/// split, `turn` breaks ties between equal domains.
 fn divide(
     servers: Vec<(ServerId, FailureDomains)>,
     parts: usize,
@@ -215,8 +228,8 @@ fn divide(
         }
         return result;
     }
-    // Each domain gets a part. The others go to domains that have more domains in them than parts, then to those with the
-    // most servers for each part.
+    // There are fewer domains than parts, so each domain gets at least one part. The extra parts go first to domains
+    // that have more subdomains than parts, and then to the domains with the most servers per part.
     let len = domains.len();
     domains.rotate_left((turn % len as u64) as usize);
     let below = levels.get(1..).unwrap_or_default();

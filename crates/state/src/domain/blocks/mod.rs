@@ -1,14 +1,17 @@
-//! The records of blocks: their numbers, their DataServers, and who refers to them.
+//! The metadata of blocks: their numbers, the DataServers that store them, and their reference counts.
 //!
-//! - [`failure_domains`]: zones and hosts.
-//! - [`placement`]: which DataServers get new blocks.
-//! - `data_servers`: the records of DataServers.
-//! - [`replicas`]: moved replicas, and garbage.
-//! - [`extents`]: the extents of patched blocks.
-//! - [`pieces`]: the references of files to blocks.
-//! - [`replication`]: changes of the replication factor.
-//! - [`coding`]: changes between replicas and shards.
-//! - [`epoch`]: the jump of all numbers after a recovery.
+//! The rules for file content and history call these modules, and `apply` calls them for upkeep commands. Begin with
+//! [`placement`], which explains runs, and continue with [`pieces`].
+//!
+//! - [`failure_domains`]: spreads replicas and shards over zones and hosts.
+//! - [`placement`]: chooses the DataServers for new blocks.
+//! - `data_servers`: updates the records of DataServers.
+//! - [`replicas`]: records moved replicas, and turns unused blocks into garbage.
+//! - [`extents`]: manages patched blocks, which consist of byte ranges of other blocks.
+//! - [`pieces`]: counts the references from files to blocks.
+//! - [`replication`]: changes the replication factor.
+//! - [`coding`]: switches blocks between replicas and erasure-coded shards.
+//! - [`epoch`]: skips inode and block numbers after a recovery, so that none is used twice.
 
 pub mod coding;
 pub(super) mod data_servers;

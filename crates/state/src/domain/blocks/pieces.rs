@@ -1,9 +1,14 @@
-//! The content of files: pieces, which files, their versions and copies share.
+//! Counts the references from files to their blocks.
+//!
+//! The content of a file is a list of *pieces*: ranges of consecutive block numbers. A file, its older versions and its
+//! copies can share the same blocks.
 //!
 //! Invariants:
-//! - A piece begins and ends where runs do. Runs are split for that.
-//! - A run counts how often entries, present and past, have it. So a block becomes garbage when nothing readable has it.
-//!   An entry of very many runs gives them up in steps. Meanwhile the rest is an *unreleased* list of pieces.
+//!
+//! - Every piece begins and ends at the boundary of a run. Runs are split where necessary.
+//! - Each run counts the references from current entries and from entries in the history. So a block becomes garbage
+//!   only when no readable file uses it. An entry with very many runs releases them over several commands; meanwhile
+//!   its remaining pieces are stored as an *unreleased* list.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,7 +21,8 @@ use crate::domain::formats::WITH_STEADY_WRITES;
 use crate::domain::state::{Entry, GarbageReason, Piece, Storage, UsedRun, WriteState};
 use crate::domain::tables::{ReadTables, Tables};
 
-/// The runs with an entry's content, in order. They are read one at a time: a file can name the same runs again and again.
+/// Iterates over the runs that hold the content of `entry`, in file order. The runs are read lazily, because a file can
+/// refer to the same runs very many times.
 pub fn runs_of<T: ReadTables>(tables: &T, entry: &Entry) -> impl Iterator<Item = Result<UsedRun, T::Error>> {
     entry
         .pieces()
@@ -24,7 +30,7 @@ pub fn runs_of<T: ReadTables>(tables: &T, entry: &Entry) -> impl Iterator<Item =
         .flat_map(|piece| each_run(tables, piece.blocks()))
 }
 
-/// All of [`runs_of`] at once.
+/// Collects the runs of a file ([`runs_of`]) into a vector.
 ///
 /// # Errors
 /// Those of the tables.
@@ -50,8 +56,8 @@ fn each_run<T: ReadTables>(
     })
 }
 
-/// The blocks of these pieces in the order of their numbers, each once, with the number of pieces that have them. So a file that
-/// repeats a piece costs no more than one that has it once.
+/// Returns the blocks of `pieces` as sorted, disjoint ranges, each with the number of pieces that contain it. This lets
+/// the caller update each run only once, even if a file repeats a piece.
 fn counted(pieces: &[Piece]) -> Vec<(Range<u64>, u64)> {
     if let [piece] = pieces {
         return vec![(piece.blocks(), 1)];
@@ -71,7 +77,7 @@ fn counted(pieces: &[Piece]) -> Vec<(Range<u64>, u64)> {
     counted
 }
 
-/// Records that one more entry, present or past, has the content of `entry`.
+/// Increments the reference counts of all runs that `entry` uses.
 pub(crate) fn add_references<T: Tables>(tables: &mut T, entry: &Entry) -> Result<(), T::Error> {
     for (blocks, times) in counted(entry.pieces()) {
         add_references_in(tables, blocks, times)?;
@@ -79,7 +85,7 @@ pub(crate) fn add_references<T: Tables>(tables: &mut T, entry: &Entry) -> Result
     Ok(())
 }
 
-/// The same for some blocks, which the entry has so many times.
+/// Adds `times` references to each written run in `blocks`.
 pub(crate) fn add_references_in<T: Tables>(
     tables: &mut T,
     blocks: Range<u64>,
@@ -94,17 +100,19 @@ pub(crate) fn add_references_in<T: Tables>(
     Ok(())
 }
 
-/// Records that one entry less has the content of `entry`. Blocks that no entry has any more become garbage.
+/// Decrements the reference counts of all runs that `entry` uses. Runs without references become garbage.
 pub(crate) fn remove_references<T: Tables>(tables: &mut T, now: i64, entry: &Entry) -> Result<(), T::Error> {
     release_pieces(tables, now, entry.pieces())
 }
 
-/// Two versions of a file without the pieces that both have at the same place. Older formats keep those.
+/// Returns the pieces of two versions of a file, without the pieces that both versions have at the same position. In
+/// formats before `WITH_STEADY_WRITES`, returns both lists unchanged.
 pub(crate) fn differing(old: &[Piece], new: &[Piece], format: u32) -> [Vec<Piece>; 2] {
     if format < WITH_STEADY_WRITES {
         return [old.to_vec(), new.to_vec()];
     }
-    // The rest of each version, and how many blocks are before it.
+    // For each version, `rests` holds the pieces that are still to be compared, and `passed` counts the blocks before
+    // them.
     let (mut rests, mut passed, mut differing) = ([old, new], [0_u64; 2], [Vec::new(), Vec::new()]);
     while let [[one, ..], [other, ..]] = rests {
         let is_same = one == other && passed[0] == passed[1];
@@ -119,7 +127,8 @@ pub(crate) fn differing(old: &[Piece], new: &[Piece], format: u32) -> [Vec<Piece
     differing
 }
 
-/// Records that an entry has the pieces `new` in place of `old`. Only the runs that differ are touched.
+/// Updates the reference counts for an entry whose pieces change from `old` to `new`. Only the runs that differ are
+/// touched.
 pub(crate) fn move_references<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -149,7 +158,8 @@ pub(crate) fn move_references<T: Tables>(
     release_pieces(tables, now, &lost)
 }
 
-/// The same for some pieces of an entry.
+/// Decrements the reference counts of the runs in `pieces`. Runs without references become garbage. If the work budget
+/// runs out, the remaining pieces are queued as an unreleased list.
 pub(crate) fn release_pieces<T: Tables>(tables: &mut T, now: i64, pieces: &[Piece]) -> Result<(), T::Error> {
     let mut has_begun = false;
     for (blocks, times) in counted(pieces) {
@@ -180,7 +190,7 @@ pub(crate) fn release_pieces<T: Tables>(tables: &mut T, now: i64, pieces: &[Piec
     Ok(())
 }
 
-/// Goes on with an unreleased list. Returns whether there was one.
+/// Continues to release the newest unreleased list of pieces. Returns `false` if there is no such list.
 pub(crate) fn release_more<T: Tables>(tables: &mut T, now: i64) -> Result<bool, T::Error> {
     let Some(pieces) = tables.last_unreleased()? else {
         return Ok(false);
@@ -194,7 +204,7 @@ pub(crate) fn release_more<T: Tables>(tables: &mut T, now: i64) -> Result<bool, 
     release_pieces(tables, now, &pieces).map(|()| true)
 }
 
-/// What the pieces have from this block number on.
+/// Returns the parts of `pieces` whose block numbers are at least `from`.
 fn from_block(pieces: &[Piece], from: u64) -> Vec<Piece> {
     let rest = |piece: &Piece| {
         let first = piece.first.0.max(from);
@@ -205,7 +215,8 @@ fn from_block(pieces: &[Piece], from: u64) -> Vec<Piece> {
     pieces.iter().filter_map(rest).collect()
 }
 
-/// Lets a run begin with `block`, if a run has it. Both parts of a split run keep the references.
+/// Splits the run that contains `block`, if any, so that a run begins at `block`. Both halves keep the original
+/// reference count.
 pub(crate) fn split_before<T: Tables>(tables: &mut T, block: u64) -> Result<(), T::Error> {
     let found = tables.run_of(BlockId(block))?;
     if let Some(mut used) = found.filter(|used| used.run.first.0 < block) {

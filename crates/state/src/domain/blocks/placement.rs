@@ -1,14 +1,34 @@
-//! Places the replicas of a file's blocks on DataServers.
+//! Chooses the DataServers for the blocks of a new allocation, and computes where each block of a run is.
 //!
-//! A file has a list of DataServers, used round robin: replica `j` of block `i` is on the server
-//! `servers[(i + j) % servers.len()]`. The servers in the list are distinct, so the replicas of a block are on
-//! different DataServers. Each server has the first replica of equally many blocks (the numbers differ by 1 at most),
-//! and so for the second and the others. Successive files start at successive servers, so many small files are spread
-//! as evenly as one large file. (Small files of one request start at the same one.) The order of the list keeps the replicas of a block in different failure domains
-//! ([`super::failure_domains`]).
+//! A file of 1 TiB has 262,144 blocks of 4 MiB. A record with the locations of each block would make the state and the
+//! Raft log grow with the amount of data. So an allocation gets consecutive block numbers, and a single record, the
+//! *run*, stores a rule for all of them: the first number, the count, and a list of DataServers that is used round
+//! robin. Replica `j` of block `i` is on `servers[(i + j) % servers.len()]`. Erasure-coded shards follow the same rule.
 //!
-//! If the list is shorter than the replication, each block is on all of its servers. The run still records the full
-//! number, and FSCK adds the missing replicas later.
+//! For example, a run with `first = 100`, `count = 5`, three replicas and the servers `[A, B, C, D]` means:
+//!
+//! ```text
+//! block      100  101  102  103  104
+//! replica 0   A    B    C    D    A
+//! replica 1   B    C    D    A    B
+//! replica 2   C    D    A    B    C
+//! ```
+//!
+//! A run can be split without moving data. After a split before block 102, the second half has the rotated list
+//! `[C, D, A, B]`.
+//!
+//! Invariant: the servers in the list are distinct, so the replicas of a block are on different DataServers. The order
+//! of the list also keeps them in different failure domains ([`super::failure_domains`]).
+//!
+//! In each row of the table, all servers appear equally often, give or take one. Successive files start at successive
+//! servers, so many small files are spread as evenly as one large file. (The small files of one request all start at
+//! the same server.)
+//!
+//! If the list is shorter than the replication factor, each block is on all listed servers. The run still records the
+//! full factor, and FSCK adds the missing replicas later.
+//!
+//! The trade-off is that the rule cannot express exceptions. When a repair moves one replica, that block gets a *moved*
+//! record with its own list of servers, which overrides the rule (see `replicas::replicas_of`).
 
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::refusals;
@@ -18,7 +38,8 @@ use super::failure_domains::{FailureDomains, Spread, arrange, spreads_shards, ta
 use crate::domain::command::{AllocationPlan, Refusal};
 use crate::domain::state::BlockRun;
 
-/// A smaller run keeps its replicas: its shards would cost more seeks and files than they save space. In bytes.
+/// The minimum size of an erasure-coded run, in bytes. A smaller run stays replicated, because the saved space would
+/// not be worth the extra seeks and files.
 pub const MIN_CODED_BYTES: u64 = 256 << 10;
 
 /// The number of replicas of a new file's blocks.
@@ -30,9 +51,10 @@ pub struct Replicas {
     pub at_least: u32,
 }
 
-/// Plans an allocation of `size` bytes (more than 0). `None`: there are fewer DataServers than a write needs.
+/// Chooses the DataServers for an allocation of `size` bytes (more than 0). Returns `None` if there are fewer
+/// DataServers than a write needs.
 ///
-/// `eligible` are the DataServers that may take blocks, without duplicates, in a stable order. The caller increases
+/// `eligible` lists the DataServers that may take blocks, without duplicates, in a stable order. The caller increases
 /// `start` by 1 for each allocation, so that successive files begin at different DataServers.
 pub fn plan(
     eligible: &[(ServerId, FailureDomains)],
@@ -56,8 +78,9 @@ pub fn plan(
     })
 }
 
-/// Gives a plan for `size` bytes a scheme, and DataServers for its shards. `None`: the `eligible` ones cannot spread the shards over
-/// the `domains` that the cluster has.
+/// Converts a plan for `size` bytes into an erasure-coded plan with `scheme`, and chooses DataServers for the shards.
+/// Returns `None` if the sizes are unsuitable for erasure coding, or if the `eligible` DataServers cannot spread the
+/// shards over the cluster's failure `domains`.
 pub fn plan_shards(
     (eligible, domains): (&[(ServerId, FailureDomains)], Spread),
     scheme: Scheme,
@@ -81,7 +104,8 @@ pub fn plan_shards(
     };
     let all = arrange(eligible, width, start);
     let used = usize::try_from(blocks.saturating_add(width as u64 - 1)).unwrap_or(usize::MAX);
-    // If a stretch of the whole list is not spread, all blocks share the best DataServers.
+    // Fallback: if round robin over the whole list would spread some block badly, all blocks use the same, best-spread
+    // set of DataServers.
     let best = || {
         let mut rest = Vec::from_iter(all.iter().filter_map(|server| Some((*server, place(server)?))));
         take_spread(&mut rest, Some(scheme), width).filter(is_spread)
@@ -95,8 +119,8 @@ pub fn plan_shards(
     })
 }
 
-/// The refusal when there is no plan. `have` DataServers may take blocks; `full` others are healthy but have no free
-/// space.
+/// Builds the refusal for an allocation that finds too few DataServers. `have` counts the DataServers that may take
+/// blocks, and `full` counts those that are healthy but have no free space.
 pub fn too_few(replicas: Replicas, have: usize, full: usize) -> Refusal {
     let need = replicas.at_least;
     Refusal::from(match full {
@@ -138,16 +162,16 @@ impl BlockRun {
         self.scheme.map_or(self.replication as usize, Scheme::width)
     }
 
-    /// The DataServers on which `block` was placed. `block` must be in the run. If the run has fewer DataServers than
-    /// `replication`, all of them.
+    /// Returns the DataServers on which the run's rule places `block`, ignoring later moves. `block` must be in the
+    /// run. If the run lists fewer DataServers than `replication`, returns all of them.
     pub fn placed(&self, block: BlockId) -> impl Iterator<Item = ServerId> + '_ {
         let len = self.servers.len() as u64;
         let index = block.0 - self.first.0;
         (0..len.min(self.width() as u64)).map(move |j| self.servers[((index + j) % len) as usize])
     }
 
-    /// Cuts the run after `kept` blocks (fewer than `count`). Returns the others as a new run; their placement does not
-    /// change.
+    /// Shortens the run to its first `kept` blocks (fewer than `count`), and returns the remaining blocks as a new run.
+    /// Every block stays on the same DataServers.
     pub fn split_off(&mut self, kept: u64) -> BlockRun {
         let mut rest = self.clone();
         rest.first = BlockId(self.first.0 + kept);

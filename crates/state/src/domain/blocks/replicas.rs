@@ -1,8 +1,9 @@
-//! The rules of replicas and garbage: which DataServers have the replicas of a block, and which blocks no file has.
+//! Records which DataServers hold the replicas of a block, and turns blocks that no file uses into garbage.
 //!
-//! `apply` calls the functions that change the state. Invariant: from its allocation until no DataServer holds
-//! it, a block is either in a used run or in a garbage record, never in both. So a record justifies each
-//! deletion of a block.
+//! `apply` calls the functions that change the state.
+//!
+//! Invariant: from its allocation until no DataServer holds it, a block is either in a used run or in a garbage record,
+//! never in both. So each deletion of a block is justified by a replicated record.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,8 @@ use crate::domain::state::{BlockRun, Entry, EntryKind, Garbage, GarbageReason, S
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::release;
 
-/// The DataServers that should have the replicas of a block of `run`, or its shards in their order.
+/// Returns the DataServers that should hold the replicas of `block`, which belongs to `run`. For an erasure-coded
+/// block, returns the holders of the shards in shard order.
 ///
 /// # Errors
 /// Those of the tables.
@@ -97,7 +99,8 @@ pub(crate) fn move_replica<T: Tables>(
     Ok(Ok(Outcome::ReplicaMoved))
 }
 
-/// Places blocks anew. A whole run gets the new rule, and so stays one record. Blocks that no file has any more are skipped.
+/// Records the new placement that `runs` specify. If a whole run moves, its server list is replaced, so it stays a
+/// single record. Otherwise each block gets a moved record. Blocks that no file uses are skipped.
 pub(crate) fn place_blocks<T: Tables>(tables: &mut T, runs: &[BlockRun]) -> Result<Applied, T::Error> {
     for new in runs {
         let last = BlockId(new.first.0 + new.count - 1);

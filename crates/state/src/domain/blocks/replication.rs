@@ -1,4 +1,4 @@
-//! Changes the replication factor of written blocks. FSCK then finds what is missing, or more than needed.
+//! Changes the recorded replication factor of written blocks. FSCK later finds the missing or surplus replicas.
 
 use super::extents::stored_runs;
 use super::pieces::{runs_in, runs_of};
@@ -10,7 +10,7 @@ use crate::domain::tables::{ReadTables, Tables};
 /// Checks a replication factor for `target`.
 ///
 /// # Errors
-/// It is out of range.
+/// Returns an `InvalidArgument` refusal unless `replicas` is between 1 and `MAX_REPLICAS`.
 pub fn check_factor(replicas: u32, target: impl std::fmt::Display) -> Result<(), Refusal> {
     match replicas {
         1..=MAX_REPLICAS => Ok(()),
@@ -20,7 +20,8 @@ pub fn check_factor(replicas: u32, target: impl std::fmt::Display) -> Result<(),
     }
 }
 
-/// The runs of a file that lack this factor. That of a shared run is lowered only with `lowers_shared`.
+/// Returns the runs of `file` whose replication factor must change to become `replicas`. The factor of a run that is
+/// shared with another entry is lowered only if `lowers_shared` is set.
 ///
 /// # Errors
 /// Those of the tables.
@@ -55,7 +56,8 @@ pub fn runs_to_set<T: ReadTables>(
     Ok(found)
 }
 
-/// The factor that new blocks of a file inherit: that of its first block. `None`: it has none, or the format is too old.
+/// Returns the replication factor that new blocks of `file` inherit, which is the factor of its first block. Returns
+/// `None` if the file has no blocks, or if the format does not support inheritance.
 pub(crate) fn inherited<T: ReadTables>(tables: &T, file: &Entry) -> Result<Option<u32>, T::Error> {
     Ok(match file.pieces().first() {
         Some(piece) if tables.counters()?.format >= WITH_INHERITED_REPLICATION => {
@@ -65,22 +67,23 @@ pub(crate) fn inherited<T: ReadTables>(tables: &T, file: &Entry) -> Result<Optio
     })
 }
 
-/// Gives the plan for new blocks of `file` the factor of that file, if it is lower. The plan may have too few DataServers for a
-/// higher factor, so the end of the write calls [`raise`].
+/// Lowers the replication factor in `plan` to the factor of `file`, if that is lower. A higher factor is applied only
+/// at the end of the write, by [`raise`], because the plan may list too few DataServers for it.
 pub(crate) fn fit_plan<T: ReadTables>(
     tables: &T,
     plan: &mut AllocationPlan,
     file: &Entry,
 ) -> Result<(), T::Error> {
     if let Some(factor) = inherited(tables, file)? {
-        // Only files with the default factor are coded.
+        // Only files with the default replication factor are erasure-coded.
         plan.scheme = plan.scheme.filter(|_| factor == plan.replication);
         plan.replication = plan.replication.min(factor);
     }
     Ok(())
 }
 
-/// Raises the factor of blocks that a client has just written. It is never lowered: the first replica may be one that failed.
+/// Raises the replication factor of blocks that a client has just written. The factor is never lowered here: that would
+/// keep only the first replicas, and the client may have failed to write exactly those.
 pub(crate) fn raise<T: Tables>(
     tables: &mut T,
     pieces: &[Piece],
@@ -95,7 +98,7 @@ pub(crate) fn raise<T: Tables>(
     Ok(())
 }
 
-/// Sets the factor of these blocks. Those that no file has any more are skipped.
+/// Sets the replication factor of the blocks in `pieces`. Skips blocks that no file uses.
 pub(crate) fn set_of_pieces<T: Tables>(
     tables: &mut T,
     pieces: &[Piece],
@@ -110,7 +113,7 @@ pub(crate) fn set_of_pieces<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// Sets the factor of these runs.
+/// Sets the replication factor of `runs`, and drops surplus DataServers from their moved records.
 pub(crate) fn set<T: Tables>(tables: &mut T, runs: Vec<UsedRun>, replicas: u32) -> Result<(), T::Error> {
     for mut used in runs {
         used.run.replication = replicas;

@@ -11,31 +11,32 @@ use crate::domain::state::{BlockRun, Lock, SessionId, Stamp};
 /// What a command did.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// Something was created, or copied.
+    /// An entry was created or copied.
     Created {
-        /// Its inode number.
+        /// The inode number of the new entry.
         inode: InodeId,
     },
     /// The entry was deleted.
     Deleted,
     /// The entry was renamed, or its attributes or rules were changed.
     Changed,
-    /// It is back.
+    /// An entry was restored from the history.
     Restored {
-        /// The moment from which it came: directly before it was deleted or replaced.
+        /// The moment whose state was restored: directly before the entry was deleted or replaced.
         at: Stamp,
-        /// Whether everything below a directory is back, too. If not, the directory lives elsewhere, or records of it
-        /// have expired: copy its children as they were at `at`.
+        /// Whether the contents of a restored directory are back, too. This is `false` if the original directory exists
+        /// at another path, or if some of its records have expired. The client must then copy the children as they were
+        /// at `at`.
         complete: bool,
     },
-    /// The snapshot exists.
+    /// The snapshot was created.
     SnapshotCreated {
-        /// Its moment.
+        /// The moment that the snapshot preserves.
         at: Stamp,
     },
     /// The snapshot is deleted.
     SnapshotDeleted,
-    /// The file has new blocks.
+    /// Blocks were allocated for the file.
     Allocated {
         /// The file's inode number.
         inode: InodeId,
@@ -44,30 +45,31 @@ pub enum Outcome {
     },
     /// The file has its new content.
     Finalized {
-        /// Its version: since when it stands.
+        /// The stamp of the change, which identifies the file's new version.
         since: Stamp,
     },
-    /// Bytes of the file are changed.
+    /// Bytes of the file were changed in place.
     Written {
-        /// Its version: since when it stands.
+        /// The stamp of the change, which identifies the file's new version.
         since: Stamp,
-        /// Its size in bytes.
+        /// The file's new size in bytes.
         size: u64,
-        /// The version before.
+        /// The stamp of the version that the write replaced.
         replaced: Stamp,
     },
-    /// Nothing was changed, because another lock is in the way.
+    /// Nothing was changed, because the requested file lock conflicts with an existing lock.
     LockConflict {
-        /// The session that has it.
+        /// The session that holds the conflicting lock.
         session: SessionId,
-        /// The lock, without its owner and kind.
+        /// The conflicting lock. Its owner and kind are not filled in.
         lock: Lock,
     },
-    /// A session has a write lease below a quota.
+    /// The session got a write lease on a directory that is subject to a quota, and a share of that quota was booked
+    /// for it.
     Booked {
         /// The nearest directory with a quota.
         quota: InodeId,
-        /// What its steps may add there.
+        /// How much the session's queued changes may add below that directory.
         room: minfs_leases::records::Room,
     },
     /// The blocks of abandoned writes were freed.
@@ -79,7 +81,7 @@ pub enum Outcome {
     ReplicaMoved,
     /// The DataServer is registered.
     DataServerRegistered {
-        /// Its number.
+        /// The number that the cluster has assigned to the DataServer.
         server: ServerId,
     },
     /// The DataServer's new status, or its admission, is recorded.
@@ -95,28 +97,30 @@ pub enum Outcome {
     Reclaimed {
         /// The number of records.
         records: u32,
-        /// Whether more have expired.
+        /// Whether more expired records are waiting to be removed.
         more: bool,
     },
-    /// The time is recorded.
+    /// The time for which the leader has served was added to the cluster's total.
     ServedTimeAdded,
-    /// What each change of a [`Group`](super::Group) did, in their order. If the group is not atomic and needs much work, these
-    /// are the first changes only. The others need another command.
+    /// The answers to the changes of a [`Group`](super::Group), in order. If a non-atomic group runs out of its work
+    /// budget, the list covers only the first changes, and the remaining changes need another command.
     Group(Vec<Applied>),
-    /// A part of the change is done. Another command with the same change goes on with it.
+    /// The change is only partly done. Another command with the same change continues it.
     Unfinished,
-    /// Nothing was done, and the request id is not recorded: the log entry had no work left. The leader proposes it again.
+    /// The log entry had used up its work budget, so nothing was done and the request id was not recorded. The leader
+    /// proposes the command again.
     Postponed,
-    /// Nothing was done, and the request id is not recorded: leases are in the way. They are recalled.
+    /// The change conflicts with leases of mounts, which are being recalled. The change was not applied, and its
+    /// request id was not recorded.
     Leased {
-        /// The first directory with such a lease.
+        /// The first directory with a conflicting lease.
         directory: InodeId,
-        /// What the change needs there.
+        /// The kind of access that the change needs in that directory.
         need: Need,
     },
 }
 
-/// The answer to a command. The command is committed in both cases.
+/// The answer to a command: an outcome or a refusal. A refused command is still committed in the Raft log.
 pub type Applied = Result<Outcome, Refusal>;
 
 /// The rules forbid the command. Nothing was changed.
@@ -125,14 +129,14 @@ pub type Applied = Result<Outcome, Refusal>;
 pub struct Refusal {
     /// The kind of mistake. It decides the gRPC status.
     pub kind: RefusalKind,
-    /// Lower case, and names the thing: `directory not empty: /a/b`.
+    /// The message for the user. It is in lower case and names the affected object: `directory not empty: /a/b`.
     pub message: String,
 }
 
 /// The kinds of mistakes that a caller can make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalKind {
-    /// The request is wrong in every state.
+    /// The request is invalid regardless of the current state.
     InvalidArgument,
     /// Something that the request names does not exist.
     NotFound,
@@ -140,7 +144,7 @@ pub enum RefusalKind {
     AlreadyExists,
     /// The present state does not allow the request.
     FailedPrecondition,
-    /// Whoever asks may not do this.
+    /// The caller lacks the right to make this request.
     PermissionDenied,
 }
 
@@ -151,7 +155,8 @@ impl From<InvalidPath> for Refusal {
 }
 
 impl From<v1::Refusal> for Refusal {
-    /// One of [`minfs_proto::refusals`]. Its reason is not stored: it follows from the kind and the message.
+    /// Converts a refusal from [`minfs_proto::refusals`]. Its machine-readable reason is not stored, because it can be
+    /// derived from the kind and the message.
     fn from(refusal: v1::Refusal) -> Self {
         let kind = match refusal.status_code() {
             Code::InvalidArgument => RefusalKind::InvalidArgument,
@@ -190,8 +195,9 @@ impl Refusal {
         }
     }
 
-    /// A refusal of kind [`RefusalKind::FailedPrecondition`] about servers or replicas. Only people read it: its reason is
-    /// `OTHER`. Every other refusal of this kind needs a reason, and comes from [`minfs_proto::refusals`].
+    /// Creates a refusal of kind [`RefusalKind::FailedPrecondition`] about servers or replicas. No program interprets
+    /// it, so its machine-readable reason is `OTHER`. All other refusals of this kind need a specific reason, and come
+    /// from [`minfs_proto::refusals`].
     pub fn about_servers(message: impl Into<String>) -> Self {
         Refusal {
             kind: RefusalKind::FailedPrecondition,

@@ -1,25 +1,25 @@
-//! What S3 gateways ask for about one version of an object.
+//! Defines the command with which an S3 gateway changes one version of an object.
 
 use super::Target;
 use crate::domain::state::RetentionMode;
 
-/// Changes one version of an object in place. What is `None` stays as it is.
+/// Changes one version of an object in place. A field that is `None` leaves its property unchanged.
 #[derive(Clone, Debug, PartialEq)]
 pub struct VersionChange {
     /// The directory of the bucket.
     pub bucket: Target,
-    /// The key in it.
+    /// The object's key in the bucket.
     pub key: String,
-    /// The version id. Empty: the newest version.
+    /// The version id, or an empty string for the newest version.
     pub id: String,
-    /// The mode, and the date in Unix milliseconds. `Some(None)` removes the retention.
+    /// The new retention mode and its end date in Unix milliseconds. `Some(None)` removes the retention.
     pub retention: Option<Option<(RetentionMode, i64)>>,
-    /// Whether it has a legal hold.
+    /// Turns the version's legal hold on or off.
     pub legal_hold: Option<bool>,
-    /// A retention in this mode may end earlier, or change its mode.
+    /// Allows the change to shorten a retention in governance mode, or to change its mode.
     pub bypass_governance: bool,
-    /// One of [`CHANGING_FIELDS`](minfs_proto::object_keys::CHANGING_FIELDS) of a noncurrent version, and its JSON. An empty
-    /// text removes it.
+    /// The name and the new JSON value of a metadata field of a noncurrent version. The name must be one of
+    /// [`CHANGING_FIELDS`](minfs_proto::object_keys::CHANGING_FIELDS). An empty value removes the field.
     pub field: Option<(String, String)>,
 }
 

@@ -1,20 +1,22 @@
-//! Who asks for a change.
+//! Defines the identity and the credential of the caller who requests a command.
 
 use minfs_proto::path::CleanPath;
 
 use crate::domain::state::Right;
 
-/// Who asks for a command.
+/// The caller who requests a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Caller {
-    /// For people: a user, an address, or both (`anna@10.0.0.7`). Empty for upkeep.
+    /// The name that is shown to people: a user, an address, or both (`anna@10.0.0.7`). It is empty for upkeep
+    /// commands.
     pub name: String,
-    /// For the rules: whose rights count.
+    /// The identity that permission checks use.
     pub subject: Subject,
 }
 
 impl Caller {
-    /// Whose share of the cluster's time the command uses: that of the proven user from any address, or else that of the name.
+    /// Returns the tenant whose fair share of the cluster's time the command uses. This is the authenticated user,
+    /// regardless of address, or otherwise the caller's `name`.
     pub fn tenant(&self) -> &str {
         match &self.subject {
             Subject::User(credential) => &credential.user,
@@ -24,7 +26,7 @@ impl Caller {
 }
 
 impl From<&str> for Caller {
-    /// Somebody of this name who may do everything.
+    /// Creates a caller with this display name and unrestricted rights.
     fn from(name: &str) -> Self {
         Caller {
             name: name.to_owned(),
@@ -33,42 +35,45 @@ impl From<&str> for Caller {
     }
 }
 
-/// Whose rights count.
+/// The identity whose rights apply to a command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Subject {
-    /// Everything is allowed: the cluster asks for itself, or it is open.
+    /// Everything is allowed, because the command comes from the cluster itself or the cluster has no authentication.
     #[default]
     Anyone,
-    /// The rights of a user count.
+    /// The rights of the user with this credential apply.
     User(Credential),
-    /// A DataServer may write anew those files that need it, and nothing else.
+    /// The caller is a DataServer. It may rewrite (defragment) the files that need it, and nothing else.
     DataServer,
 }
 
-/// What proves that a user asks, as far as its rights depend on it.
+/// The parts of a user's certificate or token that determine the rights of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credential {
     /// The user's name.
     pub user: String,
-    /// The id of the key behind its token. Without this key the token is worth nothing. `None`: it has a certificate.
+    /// The id of the access key with which the token was made. Deleting that key invalidates the token. `None` if the
+    /// user presented a certificate.
     pub key: Option<String>,
-    /// What the token leaves of the user's rights.
+    /// The restrictions that the token puts on the user's rights.
     pub limits: Vec<Limit>,
-    /// What policies and ACLs of buckets add to them for this request, as a gateway has found.
+    /// The extra rights that bucket policies and ACLs grant to this request, as evaluated by an S3 gateway.
     pub by_policy: Vec<(CleanPath, Right)>,
 }
 
-/// Something that a token or a gateway does not allow, although its user may do it.
+/// A restriction that a token or an S3 gateway puts on the rights of a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// What is not at this path or below it.
+    /// Allows access only to this path and below it.
     Below(CleanPath),
-    /// Changes.
+    /// Forbids all changes.
     ReadOnly,
-    /// Everything from this time on, Unix milliseconds.
+    /// Forbids everything from this time on (Unix milliseconds).
     Until(i64),
-    /// What a link leads to in a bucket that may deny it. An S3 gateway has judged the key, and its buckets are in this directory.
+    /// Forbids following a link to an object whose bucket policy might deny the request, because the S3 gateway has
+    /// checked only the requested key. The path is the directory that contains the gateway's buckets.
     ByKey(CleanPath),
-    /// What none of these grants allows. They are those of the rules that have admitted a session of single sign-on.
+    /// Allows only what at least one of these grants allows. The grants come from the single sign-on rules that
+    /// admitted the user's session.
     Within(Vec<(CleanPath, Right)>),
 }

@@ -1,4 +1,4 @@
-//! What clients ask for.
+//! Defines the changes that clients can request, and their parameters.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,11 +16,11 @@ use crate::domain::state::{BucketLock, Checksums, Quota, Special, Stamp};
 pub enum ClientOp {
     /// Creates an empty file, a directory or a symbolic link. Its directory must exist.
     Create {
-        /// The new entry.
+        /// The path of the new entry.
         target: Target,
         /// What to create.
         kind: NewKind,
-        /// Its attributes, where they differ from those of something new.
+        /// The attributes that differ from the defaults for a new entry.
         attributes: AttributeChange,
     },
     /// Deletes a file, an empty directory or, with `recursive`, a whole subtree.
@@ -30,11 +30,11 @@ pub enum ClientOp {
         /// Whether a directory may have children.
         recursive: bool,
     },
-    /// Gives something another name or directory, with everything below it, in one step.
+    /// Atomically renames or moves an entry, including everything below it.
     Rename {
         /// What to rename. A symbolic link is renamed, not what it points to.
         from: Target,
-        /// The new place.
+        /// The new path.
         to: Target,
         /// What happens if there is something at `to`.
         replace: Replace,
@@ -46,7 +46,7 @@ pub enum ClientOp {
         /// The new values.
         attributes: AttributeChange,
     },
-    /// Changes the rules for everything below a directory.
+    /// Changes the quota of a directory, or whether all file versions below it are kept.
     SetRules {
         /// The directory.
         target: Target,
@@ -55,45 +55,45 @@ pub enum ClientOp {
         /// See [`Directory::keeps_versions`](crate::domain::state::Directory::keeps_versions); `None` leaves it as it is.
         keeps_versions: Option<bool>,
     },
-    /// Changes how many replicas the blocks of a file should have. The upkeep makes and removes them.
+    /// Changes the replication factor of a file's blocks. The leader adds or removes replicas later, in the background.
     SetReplicas {
         /// The file. Copies and versions with the same blocks have the same replicas.
         target: Target,
-        /// From 1 to [`MAX_REPLICAS`].
+        /// The new replication factor, from 1 to [`MAX_REPLICAS`].
         replicas: u32,
     },
-    /// Copies something as it was at a moment. No block is copied: both have the same ones. Of a directory only the
-    /// attributes are copied, not what is in it.
+    /// Copies an entry as it was at a given moment. No data is moved: the copy shares the blocks of the original. For a
+    /// directory, only the attributes are copied, not the children.
     Copy {
         /// What to copy.
         from: Target,
-        /// The moment; [`Stamp::PRESENT`] for the present.
+        /// The moment at which the source is read, or [`Stamp::PRESENT`] for its current state.
         at: Stamp,
-        /// The place of the copy.
+        /// The path of the copy.
         to: Target,
         /// Whether a file at `to` is replaced.
         replace: bool,
-        /// What it is for.
+        /// Whether this is an ordinary copy or part of a restore.
         purpose: Purpose,
     },
-    /// Brings back what was deleted last under a name, in one step, however much is below it. If a file is there, its
-    /// version before the present one comes back.
+    /// Restores the entry that was last deleted at a path. A directory comes back in one step, however large it is. If
+    /// a file exists at the path, its previous version is restored.
     Restore {
-        /// The path that it had.
+        /// The original path of the entry.
         from: Target,
-        /// The place that it gets.
+        /// The path to which the entry is restored.
         to: Target,
     },
-    /// Names a moment. It stays readable until the snapshot is deleted.
+    /// Creates a snapshot: a named moment that stays readable until the snapshot is deleted.
     CreateSnapshot {
-        /// The new name.
+        /// The name of the new snapshot.
         name: String,
-        /// The moment; [`Stamp::PRESENT`] for the present.
+        /// The moment to preserve, or [`Stamp::PRESENT`] for the current state.
         at: Stamp,
     },
-    /// Deletes a snapshot. What only it kept expires.
+    /// Deletes a snapshot. History that was kept only for this snapshot then expires.
     DeleteSnapshot {
-        /// Its name.
+        /// The name of the snapshot.
         name: String,
     },
     /// Allocates new blocks for a file. Creates the file if it is missing.
@@ -104,18 +104,18 @@ pub enum ClientOp {
         size: u64,
         /// Bytes in earlier allocations for the same version.
         before: u64,
-        /// The leader fills it in. A command without a plan never enters the log.
+        /// The placement of the blocks. The leader sets it before the command enters the log.
         plan: Option<AllocationPlan>,
         /// Keeps the blocks and their inode outside the tree until they are finalized.
         staged: bool,
-        /// What the writer asks of the plan. The leader empties it before the log.
+        /// The writer's preferences for the placement. The leader clears them before the command enters the log.
         wishes: Wishes,
     },
     /// Gives up a staged write, and frees its blocks.
     Abandon {
         /// The inode of the allocation.
         inode: InodeId,
-        /// Its first block.
+        /// The first block of the allocation.
         first: BlockId,
     },
     /// Ends a write: sets the file's size and MD5, and frees the blocks beyond the size.
@@ -126,65 +126,70 @@ pub enum ClientOp {
         inode: InodeId,
         /// Bytes written.
         size: u64,
-        /// Those of the content.
+        /// The checksums of the whole content.
         checksums: Checksums,
-        /// The first block of a staged allocation. Its inode replaces the file.
+        /// The first block of the allocation, if the write is staged. The staged inode then replaces the file at
+        /// `target`.
         staged: Option<BlockId>,
-        /// The attributes of the new version, where they differ from those of the one before.
+        /// The attributes that differ from the previous version of the file.
         attributes: AttributeChange,
-        /// Which version the write builds on.
+        /// The precondition on the version that the write replaces.
         condition: Condition,
     },
     /// Writes a small file in one step. Its content is in the command: see [`inline`](crate::domain::content::inline).
     Put {
-        /// The file. A missing one is created.
+        /// The file to write. It is created if it does not exist.
         target: Target,
         /// The whole content.
         content: Bytes,
-        /// Those of the content.
+        /// The checksums of `content`.
         checksums: Checksums,
-        /// The attributes of the new version, where they differ from those of the one before.
+        /// The attributes that differ from the previous version of the file.
         attributes: AttributeChange,
-        /// Which version the write builds on.
+        /// The precondition on the version that the write replaces.
         condition: Condition,
-        /// The leader fills it in. An empty file needs none.
+        /// The placement of the content's block, which the leader sets. An empty file needs no placement.
         plan: Option<AllocationPlan>,
     },
-    /// Gives a file content that exists already. No data is moved. A missing file is created.
+    /// Builds the content of a file from blocks that are already stored, without moving data. Creates the file if it
+    /// does not exist.
     Compose {
         /// The file.
         target: Target,
         /// The content, in order.
         parts: Vec<Part>,
-        /// Those of the whole content, if the client knows them.
+        /// The checksums of the whole content, if the client knows them.
         checksums: Checksums,
-        /// The attributes of the new version, where they differ from those of the one before.
+        /// The attributes that differ from the previous version of the file.
         attributes: AttributeChange,
-        /// Which version the composition builds on.
+        /// The precondition on the version that the composed file replaces.
         condition: Condition,
     },
-    /// Deletes what is at a path, and everything that the past has of it. Snapshots do not keep it either.
+    /// Permanently deletes the entry at a path together with its whole history. It disappears from snapshots, too.
     DeleteForever {
         /// What to delete. It may be deleted already.
         target: Target,
         /// Whether an existing directory may have children.
         recursive: bool,
     },
-    /// Forgets one change of a file, as if it had never happened: what stood before stands on until the next change.
+    /// Erases one change of a file from the history, as if it had never happened. The state before that change then
+    /// lasts until the next change.
     ForgetChange {
-        /// The name. It may stand for nothing now.
+        /// The path of the file, which may have been deleted since.
         target: Target,
-        /// When a version of the file began or ended.
+        /// The stamp of the change, at which a version of the file began or ended.
         change: Stamp,
     },
-    /// Changes nothing, and is refused unless the file has this version: a condition for the others of an atomic group.
+    /// Changes nothing, but is refused unless the entry has the given version. It serves as a precondition for the
+    /// other changes in an atomic group.
     Require {
         /// The file or directory. Symbolic links are followed.
         target: Target,
-        /// Since when it must have stood.
+        /// The stamp of the version that the entry must have.
         version: Stamp,
     },
-    /// Moves the object that a name stands for into the directory of this name. It stays the same version.
+    /// Moves the S3 object at a path into a directory of the same name, so that keys below that name can exist, too.
+    /// The object keeps its version.
     MoveInside {
         /// A file, or a directory that is an object. Anything else stays as it is.
         target: Target,
@@ -193,46 +198,49 @@ pub enum ClientOp {
     DeleteObject {
         /// The directory of the bucket.
         bucket: Target,
-        /// The key in it.
+        /// The object's key in the bucket.
         key: String,
-        /// What the present object must be.
+        /// The precondition on the current version of the object.
         condition: Condition,
     },
     /// Deletes one version of an object, or a delete marker.
     DeleteVersion {
         /// The directory of the bucket.
         bucket: Target,
-        /// The key in it.
+        /// The object's key in the bucket.
         key: String,
         /// The version id.
         id: String,
-        /// A lifecycle rule asks for it: the present object must not change, and the content stays in the past.
+        /// Whether a lifecycle rule requests the deletion. If so, the current object must not change, and the deleted
+        /// content stays in the history.
         expired: bool,
-        /// A retention in this mode is not in the way.
+        /// Allows the deletion even if the version has a retention in governance mode.
         bypass_governance: bool,
     },
-    /// Changes the settings of a bucket that are no extended attributes. What is `None` stays as it is.
+    /// Changes the bucket settings that are not stored as extended attributes. A field that is `None` leaves its
+    /// setting unchanged.
     ConfigureBucket {
-        /// Its directory.
+        /// The directory of the bucket.
         bucket: Target,
-        /// See [`Attributes::access`](crate::domain::state::Attributes::access).
+        /// The new policy and ACL. See [`Attributes::access`](crate::domain::state::Attributes::access).
         access: Option<Vec<u8>>,
-        /// Enables object lock for ever.
+        /// The new object lock settings. Once enabled, object lock cannot be disabled.
         object_lock: Option<BucketLock>,
     },
-    /// Changes the lock of a version, or the tags or the ACL of a noncurrent one.
+    /// Changes the object lock of a version, or the tags or the ACL of a noncurrent version.
     ChangeVersion(Box<VersionChange>),
-    /// Allocates blocks for bytes that a [`ClientOp::Write`] of the file will name.
+    /// Allocates blocks for data that a later [`ClientOp::Write`] will add to the file.
     Stage {
         /// The file.
         file: Handle,
-        /// The file is empty, and may not exist yet. The target only shows the right to write.
+        /// Whether the blocks are allocated in advance for an empty file that may not exist yet. The target of `file`
+        /// then only serves to check the right to write.
         ahead: bool,
-        /// The bytes; more than 0.
+        /// The number of bytes to allocate; more than 0.
         size: u64,
-        /// The leader fills it in.
+        /// The placement of the blocks, which the leader sets.
         plan: Option<AllocationPlan>,
-        /// What the writer asks of the plan. The leader empties it before the log.
+        /// The writer's preferences for the placement. The leader clears them before the command enters the log.
         wishes: Wishes,
     },
     /// Changes bytes of a file in place.
@@ -244,12 +252,13 @@ pub enum ClientOp {
 /// What a [`ClientOp::Copy`] is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Purpose {
-    /// Something new.
+    /// An ordinary copy, which creates a new entry.
     #[default]
     Copy,
-    /// The place becomes what it was, with its protection and its settings.
+    /// A restore: the entry also gets back the protection and the settings that it had at that moment.
     Restore,
-    /// The same, but a directory that was deleted there comes back itself if it can, with all that it had at last.
+    /// Like `Restore`, but if a directory was deleted at the path, the original directory is brought back where
+    /// possible, with the contents that it had when it was deleted.
     Undelete,
 }
 
@@ -259,21 +268,20 @@ pub const MAX_REPLICAS: u32 = 32;
 /// A part of a composed file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Blocks of a file. Both have them afterwards.
+    /// A range of blocks from an existing file. The source and the composed file share these blocks afterwards.
     File {
-        /// The file, which may be the composed one.
+        /// The source file, which may be the composed file itself.
         file: Target,
-        /// The moment; [`Stamp::PRESENT`] for the present.
+        /// The moment at which the source is read, or [`Stamp::PRESENT`] for its current state.
         at: Stamp,
-        /// The first block, counted from 0, and the one behind the last. What is behind the end of the file does not
-        /// count.
+        /// The zero-based indices of the blocks within the source file. Indices beyond the end of the file are ignored.
         blocks: Range<u64>,
     },
-    /// A staged write for the composed file. It ends with this.
+    /// The blocks of a staged write for the composed file. The composition finalizes that write.
     Write {
         /// The inode of the allocation.
         inode: InodeId,
-        /// Its first block.
+        /// The first block of the allocation.
         first: BlockId,
         /// Bytes written.
         size: u64,
@@ -293,30 +301,31 @@ pub enum NewKind {
     Special(Special),
 }
 
-/// What [`ClientOp::Rename`] does with something that has the new name already.
+/// What [`ClientOp::Rename`] does if the destination already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replace {
     /// The command is refused.
     No,
-    /// It is deleted: a file by a file, an empty directory by a directory.
+    /// The destination is replaced. A file can replace a file, and a directory can replace an empty directory.
     Yes,
-    /// It gets the old name. Both must exist.
+    /// The source and the destination swap names. Both must exist.
     Exchange,
 }
 
-/// Which version a write must replace. Otherwise it is refused.
+/// A precondition on the version that a write replaces. The write is refused if the condition does not hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
-    /// Any, or none.
+    /// The write is unconditional.
     #[default]
     Any,
-    /// There is no file yet.
+    /// The file must not exist yet.
     Missing,
-    /// The one that has stood since this stamp.
+    /// The current version of the file must have this stamp.
     Version(Stamp),
 }
 
-/// New values of [`Attributes`](crate::domain::state::Attributes) and of the time. What is `None` stays as it is.
+/// New values for the [`Attributes`](crate::domain::state::Attributes) and the mtime of an entry. A field that is
+/// `None` leaves its attribute unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AttributeChange {
     /// Permission bits.
@@ -327,7 +336,7 @@ pub struct AttributeChange {
     pub gid: Option<u32>,
     /// The last change of the content, Unix milliseconds.
     pub mtime_ms: Option<i64>,
-    /// Extended attributes by name. `None` removes one.
+    /// The extended attributes to set, by name. The value `None` removes an attribute.
     pub extended: BTreeMap<String, Option<Vec<u8>>>,
 }
 
@@ -338,9 +347,9 @@ pub struct AllocationPlan {
     pub block_size: u64,
     /// Replicas per block.
     pub replication: u32,
-    /// See [`crate::domain::blocks::placement`].
+    /// The DataServers that the blocks use round robin. See [`crate::domain::blocks::placement`].
     pub servers: Vec<ServerId>,
-    /// The writer stores shards of this scheme, and no replicas.
+    /// If set, the writer stores erasure-coded shards of this scheme instead of replicas.
     pub scheme: Option<Scheme>,
 }
 
@@ -351,7 +360,7 @@ impl Target {
 }
 
 impl AttributeChange {
-    /// Whether it changes nothing.
+    /// Returns whether all attributes are left unchanged.
     pub fn is_empty(&self) -> bool {
         *self == AttributeChange::default()
     }

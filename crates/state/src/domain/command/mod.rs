@@ -1,14 +1,17 @@
-//! Commands: every change of the replicated state, and the answer to each.
+//! Defines the commands that change the replicated state, and their answers.
 //!
-//! There are three families. A [`ClientOp`] is what a client asks for. An [`UpkeepOp`] is what the cluster does for
-//! itself or at an operator's request. A [`UserOp`] changes a user. Code that handles only one family needs one match arm
-//! for each other one.
+//! The MetaServer's services and its scheduler build commands, the leader writes them to the Raft log, and `apply`
+//! executes them on every node. Begin with [`Command`] and [`Op`].
 //!
-//! Invariant: a command is complete. The leader's time, the placement and the limits are inside it, so a node needs
-//! only the state to apply it. [`crate::encoding`] defines the bytes of commands and answers.
+//! There are three families of operations. A [`ClientOp`] is a change that a client requests. An [`UpkeepOp`] is
+//! maintenance that the cluster does by itself or at an operator's request. A [`UserOp`] changes a user. Code that
+//! handles only one family needs just one match arm for each other family.
 //!
-//! To add a command: add it here, its rule in `apply` and the module that it calls, its message in `raft.proto`
-//! and `encoding/commands.rs`, and propose it. Then the compiler names the tests that need it, too.
+//! Invariant: a command is self-contained. It includes the leader's time, the block placement and the limits, so a node
+//! needs only the state to apply it. [`crate::encoding`] defines the bytes of commands and answers.
+//!
+//! To add a command, define it here, add its rule to `apply` and to the module that `apply` calls, add its message to
+//! `raft.proto` and `encoding/commands.rs`, and propose it. Compiler errors then point to the tests that must cover it.
 
 use std::fmt;
 
@@ -42,22 +45,25 @@ pub use user::{UserChange, UserOp};
 pub struct Command {
     /// The leader's clock when it proposed the command, Unix milliseconds.
     pub time_ms: i64,
-    /// A command with an id that is already recorded changes nothing and gets the first answer.
+    /// The client's idempotency key. If this id is already recorded, the command changes nothing and gets the recorded
+    /// answer.
     pub request_id: Option<RequestId>,
     /// The digest of the request that the id belongs to, see [`crate::encoding::digest`]. 0 without an id.
     pub digest: u64,
-    /// Who asks.
+    /// The caller who requested the command.
     pub caller: Caller,
-    /// The largest file that it may compose or write, in bytes. The leader fills it in. `None`: no limit.
+    /// The maximum size in bytes of a file that the command composes or writes, or `None` for no limit. The leader sets
+    /// this field.
     pub max_file_size: Option<u64>,
-    /// The leader fills it in, for the clock of object locks.
+    /// How long the proposing leader has been leader. The leader sets this field, which advances the clock for object
+    /// locks.
     pub tenure: Option<Tenure>,
-    /// What to do.
+    /// The operation to apply.
     pub op: Op,
 }
 
 impl Command {
-    /// A command of the cluster itself. `time_ms`: Unix milliseconds.
+    /// Creates an upkeep command, which has no caller and no request id. `time_ms` is in Unix milliseconds.
     pub fn upkeep(time_ms: i64, op: UpkeepOp) -> Command {
         Command {
             time_ms,
@@ -74,34 +80,34 @@ impl Command {
 /// What a command does.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Op {
-    /// A client asked for it.
+    /// A single change that a client requested.
     Client(ClientOp),
     /// A client asked for several changes in one request.
     Group(Group),
     /// A mount asked for changes in its session.
     Session(SessionGroup),
-    /// The cluster does it for itself, or an operator asked for it.
+    /// Maintenance that the cluster started by itself, or that an operator requested.
     Upkeep(UpkeepOp),
-    /// Somebody changes a user.
+    /// A change to a user, or to the user's grants or keys.
     User(UserOp),
 }
 
 /// Several changes of one request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Group {
-    /// In the order in which they happen.
+    /// The changes, in the order in which they are applied.
     pub ops: Vec<ClientOp>,
-    /// All happen, or none. Otherwise each is by itself.
+    /// If `true`, either all changes are applied or none. If `false`, each change succeeds or fails independently.
     pub atomic: bool,
 }
 
-/// What a request names: a path, seen from a directory.
+/// The file or directory that a request refers to, given as a path relative to a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Where the path begins: [`InodeId::ROOT`], or a directory that the client holds open. Such a client does not lose
-    /// it when a directory above is renamed.
+    /// The directory at which the path starts: [`InodeId::ROOT`], or a directory that the client holds open. The inode
+    /// stays valid when an ancestor of the directory is renamed.
     pub directory: InodeId,
-    /// The path from there. `/` is the directory itself.
+    /// The path relative to `directory`. `/` means the directory itself.
     pub path: CleanPath,
 }
 
@@ -115,7 +121,7 @@ impl From<CleanPath> for Target {
 }
 
 impl From<InodeId> for Target {
-    /// The directory itself.
+    /// Returns a target that refers to the directory itself.
     fn from(directory: InodeId) -> Self {
         let path = CleanPath::root();
         Target { directory, path }
@@ -123,7 +129,7 @@ impl From<InodeId> for Target {
 }
 
 impl fmt::Display for Target {
-    /// `/a/b`, or `b in directory 17`.
+    /// Writes, for example, `/a/b` or `b in directory 17`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.directory {
             InodeId::ROOT => self.path.fmt(f),
@@ -162,7 +168,7 @@ impl Op {
         }
     }
 
-    /// The same, to complete them.
+    /// Returns the client's changes mutably, so that the leader can fill in its fields.
     pub fn client_ops_mut(&mut self) -> &mut [ClientOp] {
         match self {
             Op::Client(op) => std::slice::from_mut(op),
@@ -172,25 +178,25 @@ impl Op {
         }
     }
 
-    /// Whether it makes a file whose size only the state knows.
+    /// Returns whether the operation produces a file whose size is known only when the command is applied.
     pub fn decides_size(&self) -> bool {
         let mut ops = self.client_ops().iter();
         ops.any(|op| matches!(op, ClientOp::Compose { .. } | ClientOp::Write(_)))
     }
 
-    /// Whether it creates a snapshot.
+    /// Returns whether the operation creates a snapshot.
     pub fn creates_snapshot(&self) -> bool {
         let mut ops = self.client_ops().iter();
         ops.any(|op| matches!(op, ClientOp::CreateSnapshot { .. }))
     }
 
-    /// Whether it makes a snapshot of the present, and not of an earlier moment.
+    /// Returns whether the operation creates a snapshot of the current state, rather than of an earlier moment.
     pub fn snapshots_the_present(&self) -> bool {
         let mut ops = self.client_ops().iter();
         ops.any(|op| matches!(op, ClientOp::CreateSnapshot { at, .. } if *at == Stamp::PRESENT))
     }
 
-    /// The session that asks for it.
+    /// Returns the mount session that sent the operation, if any.
     pub fn session(&self) -> Option<SessionId> {
         match self {
             Op::Session(group) => Some(group.session),
@@ -198,7 +204,7 @@ impl Op {
         }
     }
 
-    /// The user who may lose a right by it.
+    /// Returns the name of the user who may lose a right through this operation, if any.
     pub fn restricted_user(&self) -> Option<&str> {
         match self {
             Op::User(UserOp { user, change }) if !matches!(change, UserChange::AddKey { .. }) => Some(user),
@@ -206,12 +212,13 @@ impl Op {
         }
     }
 
-    /// Whether it makes the state larger by more than a few bytes. A node whose state is full refuses such commands.
+    /// Returns whether the operation enlarges the state by more than a few bytes. A node whose database is full refuses
+    /// such commands.
     pub fn grows_state(&self) -> bool {
         self.client_ops().iter().any(ClientOp::grows_state)
     }
 
-    /// The approximate size of its parameters in the log, in bytes, without those of fixed size.
+    /// Estimates how many bytes the operation's variable-length parameters take in the Raft log.
     pub fn size_hint(&self) -> usize {
         match self {
             Op::Client(op) => op.size_hint(),
@@ -224,7 +231,7 @@ impl Op {
     }
 }
 
-/// A client's id for one request and its repeats: 1 to 64 bytes.
+/// An idempotency key of 1 to 64 bytes. A client sends the same id with a request and with all its retries.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(Box<[u8]>);
 
@@ -247,7 +254,8 @@ impl RequestId {
         Ok(RequestId(bytes.into()))
     }
 
-    /// The id of a later command of the same request. The first one, 0, has this id.
+    /// Derives the id for command number `round` of a request that needs several commands. Command 0 uses the request's
+    /// own id.
     pub fn of_round(self, round: u32) -> Self {
         match round {
             0 => self,

@@ -1,4 +1,4 @@
-//! What mounts ask for. `minfs.proto` explains each part for clients.
+//! Defines the changes that mounts request. `minfs.proto` documents each of them from the client's point of view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,46 +9,49 @@ use minfs_proto::ids::{BlockId, InodeId};
 use super::{AllocationPlan, AttributeChange, ClientOp, Target};
 use crate::domain::state::{Lock, SessionId, Stamp, Time};
 
-/// A file, link or directory, whatever its name is by now.
+/// A reference to a file, link or directory that stays valid when the entry is renamed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Handle {
-    /// Where the client saw it last.
+    /// The path at which the client last saw the entry.
     pub target: Target,
-    /// Its inode.
+    /// The inode number of the entry.
     pub inode: InodeId,
 }
 
-/// A request of a session. Its changes happen each by itself, and once.
+/// A batch of changes (*steps*) from a mount's session. The batch is not atomic, and each step is applied only once,
+/// even if the request is retried.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SessionGroup {
     /// The session.
     pub session: SessionId,
-    /// Higher than that of the session's request before.
+    /// The sequence number of the request. It must be higher than the number of the session's previous request.
     pub number: u64,
-    /// In the order in which they happen.
+    /// The steps, in the order in which they are applied.
     pub ops: Vec<ClientOp>,
-    /// The time of each, by the client's clock.
+    /// The time of each step, by the client's clock.
     pub times: Vec<Time>,
-    /// The indices of those that have returned under a write lease. Nothing happens behind one of them that fails.
+    /// The indices of the steps that the mount queued under a write lease, and whose system calls have already
+    /// returned. If such a step fails, no later step is applied.
     pub returned: BTreeSet<usize>,
-    /// What some of them expect, by their indices.
+    /// The preconditions of the steps that have any, by step index.
     pub expected: BTreeMap<usize, Expected>,
 }
 
-/// What a kernel or a mount has checked before a step. `None`: anything.
+/// Facts that the kernel or the mount checked before it sent a change, and that must still hold when the change is
+/// applied. A field that is `None` is not checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Expected {
-    /// Whether what is deleted or renamed is a directory.
+    /// Whether the deleted or renamed entry is a directory.
     pub is_directory: Option<bool>,
-    /// Its inode.
+    /// The inode of the deleted or renamed entry.
     pub inode: Option<InodeId>,
     /// The inode that a rename replaces, if it replaces one.
     pub replaced: Option<InodeId>,
-    /// Whether the extended attributes exist that are set or removed.
+    /// Whether the extended attributes that the change sets or removes already exist.
     pub has_attributes: Option<bool>,
-    /// The mode from which a new one was computed.
+    /// The old mode from which the mount computed the new mode.
     pub mode: Option<u32>,
-    /// The uid of the owner, who may change it.
+    /// The uid that must still own the entry, because the change was permitted to the owner.
     pub owner: Option<u32>,
 }
 
@@ -61,9 +64,9 @@ pub enum MountOp {
     CloseSession,
     /// Creates a file without a name.
     CreateUnnamed {
-        /// Where it counts for rights and quotas.
+        /// The path that is used to check rights and quotas.
         target: Target,
-        /// Its attributes.
+        /// The attributes of the new file.
         attributes: AttributeChange,
     },
     /// Renames, and leaves the character device 0:0 at the old name.
@@ -72,32 +75,32 @@ pub enum MountOp {
         from: Target,
         /// The new name.
         to: Target,
-        /// What is there may be replaced.
+        /// Whether an existing entry at `to` may be replaced.
         replaces: bool,
-        /// Those of the device.
+        /// The attributes of the whiteout device.
         attributes: AttributeChange,
     },
-    /// Gives a file or a symbolic link one more name.
+    /// Creates a hard link to a file or a symbolic link.
     Link {
-        /// What gets the name.
+        /// The existing file or symbolic link.
         file: Handle,
         /// The new name.
         to: Target,
     },
     /// Changes owner, permissions, times or extended attributes.
     SetInode {
-        /// What is changed.
+        /// The entry to change.
         file: Handle,
-        /// The new values, without a time.
+        /// The new attributes. The times are in the separate fields below.
         attributes: AttributeChange,
         /// The last change of the content.
         mtime: Option<Time>,
         /// The last access.
         atime: Option<Time>,
     },
-    /// Keeps a file reachable by its inode.
+    /// Pins an open file, so that it stays reachable by its inode even after it is deleted.
     Pin(Handle),
-    /// Gives up a pin, with its locks.
+    /// Releases the session's pin on a file, together with its locks on that file.
     Unpin(InodeId),
     /// Takes, gives up or tests a lock.
     Lock {
@@ -105,7 +108,7 @@ pub enum MountOp {
         file: Handle,
         /// The owner and the range.
         lock: Lock,
-        /// What to do with it.
+        /// Whether to take, test or release the lock.
         action: LockAction,
     },
     /// Changes the leases of the session.
@@ -117,43 +120,44 @@ pub enum MountOp {
 pub enum LeaseOp {
     /// Takes a lease.
     Take {
-        /// On this directory.
+        /// The directory to lease.
         directory: InodeId,
-        /// Of this kind.
+        /// Whether a read lease or a write lease is requested.
         mode: Mode,
-        /// How many revocations the mount knows of.
+        /// The number of lease revocations in this session that the mount knows of.
         generation: u64,
-        /// The mount can keep to the room of a quota.
+        /// Whether the mount supports bookings, that is, can limit its queued changes to a share of a quota.
         books: bool,
-        /// What it does about others.
+        /// How the request deals with other sessions that use the directory.
         manner: Manner,
     },
-    /// Ends leases.
+    /// Returns leases that the session holds.
     GiveBack {
-        /// On these directories.
+        /// The directories whose leases are returned.
         directories: Vec<InodeId>,
-        /// Read leases stay.
+        /// If `true`, only write leases are returned, and the session keeps read leases on the directories.
         keeps_reading: bool,
     },
-    /// Reserves inode numbers, for steps that return early.
+    /// Reserves inode numbers, so that the mount can create files under a write lease without waiting for the
+    /// MetaServers.
     Reserve {
-        /// The leader fills it in.
+        /// Whether the cluster is short of space. The leader sets this field.
         lacks_space: bool,
     },
-    /// Says what is mounted where.
+    /// Stores a description of the session, which tells operators what is mounted where.
     Describe(String),
 }
 
 /// What [`MountOp::Lock`] does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockAction {
-    /// Takes the lock, unless another one is in the way.
+    /// Takes the lock, unless it conflicts with an existing lock.
     Take,
-    /// Only looks for one that is in the way.
+    /// Looks for a conflicting lock, and changes nothing.
     Test,
-    /// The same among the locks of other sessions.
+    /// Looks for a conflicting lock in other sessions only, and changes nothing.
     TestOthers,
-    /// Gives up what the owner has in the range.
+    /// Releases the owner's locks within the range.
     Release,
 }
 
@@ -162,66 +166,68 @@ pub enum LockAction {
 pub struct Write {
     /// The file.
     pub file: Handle,
-    /// The file first gets this size.
+    /// If set, the file is truncated or extended to this size before the ranges are written.
     pub truncate: Option<u64>,
-    /// In order: a later one covers an earlier one.
+    /// The ranges to write, in order. Where they overlap, the later range wins.
     pub ranges: Vec<WriteRange>,
-    /// At last, a smaller file grows to this size.
+    /// After the ranges are written, the file is extended to this size if it is smaller.
     pub extend_to: u64,
-    /// The version that the session has written last needs no place in the past.
+    /// Whether this write amends the version that the session wrote last, so that the history need not keep that
+    /// version.
     pub amends: bool,
-    /// It amends a version that no program has synced.
+    /// Whether the amended version belongs to the same save, which means that no program has synced it.
     pub is_same_save: bool,
-    /// The ranges have the bytes that the file has there.
+    /// Whether this write only defragments the file: the ranges contain the bytes that the file already has at those
+    /// offsets.
     pub compacts: bool,
-    /// The writer has no privileges, so the file loses its own.
+    /// Whether the writer is unprivileged, so that the write clears the file's setuid and similar privileges.
     pub clears_setuid: bool,
     /// The block that the file must have at each of these offsets.
     pub expected: Vec<(u64, BlockId)>,
-    /// For the ranges with content. The leader fills it in.
+    /// The placement for the ranges whose content is in the command. The leader sets this field.
     pub plan: Option<AllocationPlan>,
 }
 
 /// New bytes of a file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WriteRange {
-    /// Where they begin. `None`: at the end of the file.
+    /// The file offset at which the bytes are written, or `None` to append them.
     pub offset: Option<u64>,
-    /// What they are.
+    /// The source of the bytes.
     pub source: Source,
 }
 
 /// Where the bytes of a [`WriteRange`] come from.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Source {
-    /// The command.
+    /// The bytes are in the command itself.
     Content(Bytes),
-    /// An allocation of [`ClientOp::Stage`].
+    /// The bytes are in blocks that were allocated with [`ClientOp::Stage`].
     Staged {
-        /// Its first block.
+        /// The first block of the allocation.
         first: BlockId,
-        /// Where the bytes begin in it.
+        /// The offset of the bytes within the allocation.
         offset: u64,
-        /// How many they are.
+        /// The number of bytes.
         length: u64,
     },
-    /// So many zeros, as far as the file reaches.
+    /// This many zero bytes. They stop at the end of the file and never extend it.
     Zeros(u64),
-    /// Whole blocks of a file.
+    /// The bytes are whole blocks of an existing file, which both files then share.
     Shared {
-        /// The file, which may be the written one.
+        /// The source file, which may be the written file itself.
         file: Handle,
-        /// The moment; [`Stamp::PRESENT`] for the present.
+        /// The moment at which the source is read, or [`Stamp::PRESENT`] for its current state.
         at: Stamp,
-        /// Where the bytes begin in it.
+        /// The offset of the bytes within the source file.
         offset: u64,
-        /// How many they are.
+        /// The number of bytes.
         length: u64,
     },
 }
 
 impl Write {
-    /// The bytes of content that it carries.
+    /// Returns how many bytes of file content the command itself carries.
     pub fn inline_bytes(&self) -> usize {
         let bytes = |range: &WriteRange| match &range.source {
             Source::Content(content) => content.len(),
@@ -243,7 +249,8 @@ impl Write {
 }
 
 impl MountOp {
-    /// Sessions, pins and locks have limits of their own. A program needs them to free space, too.
+    /// Returns whether a node with a full database refuses the operation. Sessions, pins and locks are exempt: they
+    /// have their own limits, and a program needs them in order to free space.
     pub(super) fn grows_state(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! What the cluster does for itself, or at an operator's request.
+//! Defines the maintenance commands that the cluster issues by itself or at an operator's request.
 
 use minfs_leases::Need;
 use minfs_leases::table::Revocation;
@@ -6,7 +6,7 @@ use minfs_proto::ids::{BlockId, ServerId};
 
 use crate::domain::state::{BlockRun, Erasure, ExpiryKey, Piece, ServerMode, ServerStatus, SessionId, Stamp};
 
-/// A change that keeps the cluster in order.
+/// A maintenance operation, such as a repair, a garbage collection step or the update of a DataServer's record.
 #[derive(Clone, Debug, PartialEq)]
 pub enum UpkeepOp {
     /// Frees the blocks of writes that were never finalized.
@@ -14,40 +14,42 @@ pub enum UpkeepOp {
         /// The first block of each write.
         runs: Vec<BlockId>,
     },
-    /// Lets plain writes count for quotas, because DataServers have blocks of them. Abandons writes that hold a quota although their
-    /// directory is deleted.
+    /// Reserves quota for plain (unstaged) writes whose blocks have appeared on DataServers. Also abandons writes that
+    /// still reserve quota although their directory has been deleted.
     ReviewWrites {
         /// The first block of each write.
         runs: Vec<BlockId>,
     },
-    /// Lets these past entries expire before older ones of other directories, or the first of them.
+    /// Expires the given history entries early, ahead of older entries in other directories. If the work budget runs
+    /// out, only the first entries expire.
     ExpireEarly {
-        /// The oldest first.
+        /// The entries to expire, oldest first.
         entries: Vec<ExpiryKey>,
     },
-    /// Replaces the encrypted secret of a key by the same one under the cluster's present secret.
+    /// Stores the secret of an access key again, encrypted with the cluster's current secret.
     ResealKey {
-        /// Who has the key.
+        /// The name of the user who owns the key.
         user: String,
         /// The key's public name.
         id: String,
         /// See [`Key::sealed`](crate::domain::state::Key::sealed).
         sealed: Vec<u8>,
     },
-    /// Records that DataServers have stored blocks whose content the MetaServers have, and removes such content.
+    /// Records that the inline content of small files has reached the DataServers, and removes inline content that the
+    /// MetaServers need not keep.
     RecordDelivery {
-        /// These blocks are on DataServers now.
+        /// The blocks that DataServers have stored.
         delivered: Vec<BlockId>,
-        /// The MetaServers do not keep the content of these any longer.
+        /// The blocks whose inline content is removed from the MetaServers.
         dropped: Vec<BlockId>,
     },
-    /// Replaces one replica or shard of a block in its record.
+    /// Records that one replica or shard of a block has moved to another DataServer.
     MoveReplica {
         /// The block, or the shard.
         block: BlockId,
-        /// The DataServer that no longer has the replica.
+        /// The DataServer that is removed from the block's record.
         from: ServerId,
-        /// The DataServer that has it now.
+        /// The DataServer that holds the new replica.
         to: ServerId,
     },
     /// Adds one replica to the record of a block that has too few.
@@ -57,12 +59,13 @@ pub enum UpkeepOp {
         /// The DataServer that has the new replica.
         to: ServerId,
     },
-    /// Gives blocks that have lost all their replicas other DataServers, so that a backup can bring them back.
+    /// Assigns new DataServers to blocks that have lost all their replicas, so that the blocks can be restored from a
+    /// backup.
     PlaceBlocks {
         /// The blocks, and the rule that places them. Each is a written run, or a part of one.
         runs: Vec<BlockRun>,
     },
-    /// Changes the replication factor of blocks, whichever files have them.
+    /// Changes the replication factor of blocks, regardless of which files use them.
     SetReplication {
         /// The blocks. Each piece was one run when the command was made.
         runs: Vec<Piece>,
@@ -71,16 +74,16 @@ pub enum UpkeepOp {
     },
     /// Sets the scheme of erasure coding, or turns it off.
     SetErasure(Option<Erasure>),
-    /// Records that blocks have shards in the place of replicas, or the other way round.
+    /// Records that blocks were converted from replicas to erasure-coded shards, or back.
     SetStorage {
         /// The blocks, their scheme and their DataServers. Each is a written run, or a part of one.
         runs: Vec<BlockRun>,
     },
-    /// Registers a DataServer, or its new address. It is healthy from then on.
+    /// Registers a DataServer or updates its address, and marks the DataServer as healthy.
     RegisterDataServer {
         /// The id that the DataServer has in its own configuration.
         id: String,
-        /// `host:port`.
+        /// The DataServer's address, as `host:port`.
         addr: String,
         /// [`DataServer::own_from`](crate::domain::state::DataServer::own_from) for a new DataServer. A registered one keeps
         /// its value.
@@ -90,7 +93,7 @@ pub enum UpkeepOp {
     AdmitDataServer {
         /// The DataServer.
         server: ServerId,
-        /// A number above every block that it holds.
+        /// A number that is higher than the number of every block on this DataServer.
         own_from: BlockId,
         /// No block number below this one is allocated from now on: a DataServer may hold another cluster's block with
         /// that number.
@@ -103,32 +106,32 @@ pub enum UpkeepOp {
         /// The new status.
         status: ServerStatus,
     },
-    /// Records the zone that a DataServer says that it is in.
+    /// Records the zone that a DataServer has reported.
     SetDataServerZone {
         /// The DataServer.
         server: ServerId,
         /// See [`DataServer::zone`](crate::domain::state::DataServer::zone).
         zone: String,
     },
-    /// Records whether a DataServer says that it assembles patched blocks.
+    /// Records whether a DataServer can assemble patched blocks for old clients.
     SetDataServerAssembles {
         /// The DataServer.
         server: ServerId,
-        /// What it says.
+        /// Whether the DataServer has reported that it can assemble patched blocks.
         assembles: bool,
         /// See [`DataServer::assembles_wide`](crate::domain::state::DataServer::assembles_wide).
         wide: bool,
     },
-    /// Records how a DataServer says that it encrypts.
+    /// Records the encryption status that a DataServer has reported.
     SetDataServerEncryption {
         /// The DataServer.
         server: ServerId,
-        /// `None`: it does not.
+        /// The reported status, or `None` if the DataServer does not encrypt its data.
         encryption: Option<minfs_proto::admin::Encryption>,
     },
-    /// Sets or ends the rule that all servers encrypt.
+    /// Turns on or off the requirement that all servers encrypt their data.
     RequireEncryption(bool),
-    /// Records what an operator has decided about a DataServer.
+    /// Records the mode that an operator has chosen for a DataServer, such as draining or maintenance.
     SetDataServerMode {
         /// The DataServer.
         server: ServerId,
@@ -140,20 +143,21 @@ pub enum UpkeepOp {
         /// The first block of each garbage record.
         runs: Vec<BlockId>,
     },
-    /// Turns orphans into garbage.
+    /// Creates garbage records for orphans (blocks that no record refers to), so that they can be deleted.
     DiscardOrphans {
         /// The orphans.
         orphans: Vec<Orphan>,
     },
     /// Removes past entries that have expired, and the records below deleted directories.
     Reclaim {
-        /// The most records to remove.
+        /// The maximum number of records to remove.
         limit: u32,
-        /// Everything that ended before expires. [`Stamp::default`] lets nothing more expire.
+        /// All history entries that ended at or before this stamp expire. [`Stamp::default`] expires no additional
+        /// entries.
         horizon: Stamp,
     },
-    /// Records that leaders have served for some more time. The age of past entries is measured in it, so neither a
-    /// jump of a clock nor an outage lets anything expire early.
+    /// Adds to the total time for which the cluster has had a working leader. The age of history entries is measured by
+    /// this total, so neither a clock jump nor an outage makes them expire early.
     AddServedTime {
         /// The time since the last such command, in milliseconds of the leader's monotonic clock.
         ms: u64,
@@ -168,33 +172,34 @@ pub enum UpkeepOp {
         /// How many numbers are skipped.
         skip: u64,
     },
-    /// Ends sessions, and clears a part of what they have held and of the forwards that nobody needs.
+    /// Ends sessions and releases a batch of their pins and locks. Also removes *forwards* (records that lead to a
+    /// renamed or deleted file) that no session needs.
     TidySessions {
-        /// These are silent, or have ended already.
+        /// The sessions that have stopped renewing, or that have already ended.
         ended: Vec<SessionId>,
-        /// All sessions have acknowledged the changes up to here.
+        /// The stamp up to which all sessions have acknowledged the changes. Forwards up to this stamp can be removed.
         through: Stamp,
     },
-    /// Recalls the leases that are in the way of a read or a snapshot.
+    /// Recalls the leases that block a read or a snapshot.
     RecallLeases {
-        /// Where.
+        /// The directories that the read or the snapshot needs.
         directories: Vec<minfs_proto::ids::InodeId>,
-        /// What is needed there.
+        /// The kind of access that is needed in these directories.
         need: Need,
     },
-    /// Takes leases away that were not given back in time.
+    /// Revokes leases that a mount did not return in time.
     RevokeLeases(Revocation),
-    /// All members can read this format of commands and records now.
+    /// Switches the state to a newer format of commands and records, after all members have become able to read it.
     RaiseFormat {
-        /// Its number.
+        /// The version number of the new format.
         format: u32,
     },
 }
 
-/// A block that DataServers hold and no record names.
+/// A block that DataServers hold, but that no record in the state refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Orphan {
-    /// Its number.
+    /// The block number.
     pub block: BlockId,
     /// The DataServers that reported it; at least one.
     pub holders: Vec<ServerId>,

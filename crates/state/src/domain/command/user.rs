@@ -1,4 +1,4 @@
-//! Changes of users.
+//! Defines the commands that change users, their grants and their access keys.
 
 use std::fmt;
 
@@ -18,35 +18,35 @@ pub struct UserOp {
 /// What changes about a user.
 #[derive(Clone, PartialEq, Eq)]
 pub enum UserChange {
-    /// It is new, and has no rights.
+    /// Creates the user, without any rights.
     Add {
-        /// See [`User::uid`](crate::domain::state::User::uid). `None`: the next free number.
+        /// The user's [`uid`](crate::domain::state::User::uid), or `None` to assign the next free number.
         uid: Option<u32>,
         /// See [`User::groups`](crate::domain::state::User::groups).
         groups: Vec<u32>,
     },
-    /// It is deleted, with its rights and keys.
+    /// Deletes the user, including all grants and keys.
     Delete,
-    /// It gets a right at a path and below. A right that it has at exactly this path is replaced.
+    /// Grants the user a right at a path and below it. Replaces an existing grant at exactly this path.
     Grant {
         /// The path. It need not exist.
         path: CleanPath,
         /// The right.
         right: Right,
     },
-    /// It loses the right that was granted at exactly this path.
+    /// Removes the user's grant at exactly this path.
     Revoke {
         /// The path.
         path: CleanPath,
     },
-    /// It gets a key.
+    /// Adds an access key to the user.
     AddKey {
         /// The key's public name.
         id: String,
         /// See [`Key::sealed`](crate::domain::state::Key::sealed).
         sealed: Vec<u8>,
     },
-    /// A key is deleted. Every token that was made with it is worth nothing from now on.
+    /// Deletes an access key, which invalidates all tokens that were made with it.
     DeleteKey {
         /// The key's public name.
         id: String,
@@ -54,7 +54,7 @@ pub enum UserChange {
 }
 
 impl fmt::Debug for UserChange {
-    /// Without secrets.
+    /// Formats the change without the secret of a key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             UserChange::Add { uid, groups } => write!(f, "Add({uid:?}, {groups:?})"),

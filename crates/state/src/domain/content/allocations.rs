@@ -1,13 +1,16 @@
-//! How a write begins, what it reserves of quotas, and how it is given up. `finalize` ends it.
+//! Starts a write by allocating blocks and reserving quota, and abandons unfinished writes. `finalize` completes a
+//! write.
 //!
 //! An allocation does not change the content of a file. There are two kinds:
 //!
-//! - A *plain* allocation belongs to the file at the path. The file is created if it is missing, and keeps its inode. Old
-//!   clients that only read make such allocations by accident. So one counts for quotas only when a DataServer reports a block.
-//! - A *staged* allocation has a new inode, which is not in the tree until the write is finalized. It counts at once.
+//! - A *plain* allocation belongs to the file at the path. A missing file is created, and an existing file keeps its
+//!   inode. Old clients make such allocations by accident when they only read. So a plain allocation counts against
+//!   quotas only after a DataServer has reported one of its blocks.
+//! - A *staged* allocation has a new inode, which appears in the tree only when the write is finalized. It counts
+//!   against quotas immediately.
 //!
-//! Invariants: a run is [`WriteState::Open`] from its allocation until it is finalized. An open run names its entry, so
-//! the blocks of an abandoned write are freed without a search of the tree.
+//! Invariants: a run is [`WriteState::Open`] from its allocation until it is finalized. An open run records the
+//! directory and name of its file, so an abandoned write can be cleaned up without searching the tree.
 
 use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, STREAM_PART, STREAM_START};
@@ -33,24 +36,26 @@ use crate::domain::tree::quotas::{Quotas, quotas_above};
 use crate::domain::tree::totals::Growth;
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, assign_inode, is_in_tree};
 
-/// The most plain allocations of one file that are open at once. More are refused. The server must not drop an old one
-/// instead, because a client may still write it.
+/// The maximum number of open plain allocations per file. Further allocations are refused. The server must not drop an
+/// old allocation instead, because a client may still be writing its blocks.
 pub const OPEN_MAX: usize = 8;
 
 /// What a client asks for when it begins a write.
 pub(crate) struct Request<'a> {
     pub(crate) size: u64,
-    /// Bytes in its earlier allocations for the same version.
+    /// The bytes that the client has already allocated for the same version of the file.
     pub(crate) before: u64,
     pub(crate) plan: Option<&'a AllocationPlan>,
     pub(crate) staged: bool,
-    /// Another allocation has reserved its room. If that is not true, the quota refuses the file at the end.
+    /// Whether the client states that an earlier allocation has already reserved the quota for these bytes. A false
+    /// claim gains nothing, because the quota is checked again at the end of the write.
     pub(crate) is_reserved: bool,
-    /// The blocks will change a part of the file, and do not replace it.
+    /// Whether the blocks will change only a part of the file instead of replacing it.
     pub(crate) edits: bool,
 }
 
-/// The place of a file that shall get new content. The file may be missing.
+/// Resolves the path of a file that is about to be written, and checks the right to write. The file need not exist, but
+/// a directory is refused.
 pub(crate) fn place_to_write<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -64,7 +69,8 @@ pub(crate) fn place_to_write<T: ReadTables>(
 }
 
 impl Request<'_> {
-    /// The fewest bytes that help the client. It is less than `size` for a stream, whose size is a guess.
+    /// Returns the smallest allocation, in bytes, that is still useful to the client. It is less than `size` for a
+    /// stream, because a client can only guess the size of a stream.
     fn least(&self) -> u64 {
         match (self.before, self.size) {
             (0, STREAM_PART) => STREAM_START,
@@ -95,7 +101,8 @@ pub(crate) fn allocate<T: Tables>(
     }
     if let Some(file) = place.entry.as_ref().filter(|_| !staged) {
         let open = open_runs(tables, file)?;
-        // A lost epoch may have finalized an earlier allocation, and a newer backup may have that file.
+        // Do not reuse an allocation from before a recovery. A command that the recovery lost may have finalized it,
+        // and a newer backup may contain that file.
         let counters = tables.counters()?;
         let is_spent = |used: &UsedRun| {
             counters.format >= WITH_NO_REUSE_ACROSS_EPOCHS && is_earlier(&counters, used.run.first)
@@ -115,7 +122,7 @@ pub(crate) fn allocate<T: Tables>(
     }
     let quotas = Quotas::at(tables, place.directory)?;
     let mut growth = None;
-    // A rewrite adds nothing, and must not take the room of the user's own writes.
+    // A DataServer's rewrite does not enlarge the file, so it must not reserve quota that the user's own writes need.
     if !quotas.is_empty() && !cause.access.only_rewrites() {
         match staged {
             true if request.is_reserved => {
@@ -136,7 +143,8 @@ pub(crate) fn allocate<T: Tables>(
     let (run, mut write) = allowed!(begin(tables, cause, place, (size, staged), &plan)?);
     if let Some(credit) = growth {
         let mut growth = credit.map(|credit| credit.growth(size)).unwrap_or_default();
-        // A guess at a size is no reason to take booked room from a mount. The end of the write checks the exact size.
+        // If the size is only a guess, do not reserve quota that mounts have booked, because that would recall their
+        // leases. The exact size is checked at the end of the write.
         if request.least() < request.size && tables.counters()?.format >= WITH_SOFT_RECALLS {
             growth.bytes = growth.bytes.min(quotas.room_beside_bookings(tables)?);
         }
@@ -147,7 +155,7 @@ pub(crate) fn allocate<T: Tables>(
     Ok(Ok(Outcome::Allocated { inode, blocks }))
 }
 
-/// Draws the numbers of a write. The caller stores it.
+/// Assigns the block numbers and the inode of a new write. The caller stores the returned run.
 fn begin<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -180,7 +188,8 @@ fn begin<T: Tables>(
     Ok(Ok((run, write)))
 }
 
-/// The next stored blocks for `size` bytes. [`take_numbers`] follows when nothing can be refused any more.
+/// Builds a run for `size` bytes from the next free block numbers, without consuming them. Call [`take_numbers`] once
+/// the command cannot be refused any more.
 pub(crate) fn next_run<T: ReadTables>(
     tables: &T,
     size: u64,
@@ -201,7 +210,7 @@ pub(crate) fn next_run<T: ReadTables>(
     }))
 }
 
-/// Records that the numbers of a [`next_run`] are used.
+/// Marks the block numbers of a run from [`next_run`] as used.
 pub(crate) fn take_numbers<T: Tables>(tables: &mut T, run: &BlockRun) -> Result<(), T::Error> {
     let mut counters = tables.counters()?;
     counters.next_block = run.first.0 + run.count;
@@ -211,12 +220,13 @@ pub(crate) fn take_numbers<T: Tables>(tables: &mut T, run: &BlockRun) -> Result<
     tables.put_counters(counters)
 }
 
-/// What a write frees when it is finalized.
+/// The quota usage that a write frees when it is finalized, because it replaces an old version.
 #[derive(Clone, Copy)]
 struct Credit(Totals);
 
 impl Credit {
-    /// That of a write whose earlier allocations have taken `before` bytes of it.
+    /// Computes the credit for a write to `place`. Earlier allocations of the same write have already used `before`
+    /// bytes of the credit.
     fn at<T: ReadTables>(tables: &T, place: &Dentry, before: u64) -> Result<Credit, T::Error> {
         let old = place.entry.as_ref();
         let goes = what_stays(tables, place.directory, &place.name, old)? == Growth::default();
@@ -227,7 +237,7 @@ impl Credit {
         }))
     }
 
-    /// What a write of `bytes` adds in the end.
+    /// Returns the net growth of the quota usage once a write of `bytes` is finalized.
     fn growth(self, bytes: u64) -> Totals {
         // An empty file needs an allocation of one byte, and must fit into a full quota.
         let bytes = if bytes == 1 { 0 } else { bytes };
@@ -235,8 +245,11 @@ impl Credit {
     }
 }
 
-/// The bytes that the quotas allow a staged write. Clients ask for much if they do not know the size of their content, and go
-/// on with another allocation. They get half of the room if there is not enough, which leaves some for other writers.
+/// Returns how many bytes a staged write may allocate under `quotas`.
+///
+/// A client that does not know the size of its content asks for a large allocation, and allocates again when that is
+/// full. If such a request does not fit, the client gets half of the remaining room, which leaves some for other
+/// writers.
 fn granted<T: ReadTables>(
     tables: &T,
     quotas: &Quotas,
@@ -247,7 +260,8 @@ fn granted<T: ReadTables>(
     let least = request.least();
     allowed!(quotas.check(tables, least, credit.growth(least))?);
     let room = quotas.room().saturating_add(credit.0.bytes);
-    // A refusal recalls write leases, and a size that is only tried must not. Older formats have done so.
+    // A failed `check` recalls write leases, which is wrong for a size that is only being tried. Older formats still
+    // use `check`, because their behavior must not change.
     let only_tries = tables.counters()?.format >= WITH_SOFT_RECALLS;
     let fits = |size| match only_tries {
         true => Ok(quotas.allow(size, credit.growth(size))),
@@ -311,7 +325,7 @@ pub(crate) fn requested_size(used: &UsedRun) -> u64 {
     }
 }
 
-/// The open write that begins with a block.
+/// Looks up the open write whose first block is `first`.
 fn open_write<T: ReadTables>(tables: &T, first: BlockId) -> Result<Option<(BlockRun, OpenWrite)>, T::Error> {
     Ok(tables.run(first)?.and_then(|used| match used.write {
         WriteState::Open(open) => Some((used.run, open)),
@@ -319,8 +333,8 @@ fn open_write<T: ReadTables>(tables: &T, first: BlockId) -> Result<Option<(Block
     }))
 }
 
-/// Whether [`UpkeepOp::ReviewWrites`](crate::domain::command::UpkeepOp::ReviewWrites) would change something about an open write.
-/// `is_reported`: a DataServer has one of its blocks.
+/// Returns whether [`UpkeepOp::ReviewWrites`](crate::domain::command::UpkeepOp::ReviewWrites) would change an open
+/// write. `is_reported` tells whether a DataServer has reported one of the write's blocks.
 ///
 /// # Errors
 /// Those of the tables.
@@ -330,7 +344,8 @@ pub fn needs_review<T: ReadTables>(
     is_reported: bool,
 ) -> Result<bool, T::Error> {
     match &write.reservation {
-        // Its file may have left the directory, and lives on when it is deleted.
+        // An in-place write of a mount stays valid without its directory: the file may have been moved, and an open
+        // file survives its deletion.
         _ if write.for_write => Ok(false),
         Some(_) => Ok(!is_in_tree(tables, write.parent)?),
         None if write.staged || !is_reported || tables.counters()?.format < WITH_QUOTA_RESERVATIONS => {
@@ -340,12 +355,12 @@ pub fn needs_review<T: ReadTables>(
     }
 }
 
-/// Lets plain writes count for their quotas, because DataServers have reported blocks of them. Abandons writes that hold a quota
-/// although their directory is deleted.
+/// Reserves quota for plain writes whose blocks have appeared on DataServers. Abandons writes that do not fit, and
+/// writes that still reserve quota although their directory has been deleted.
 pub(crate) fn review<T: Tables>(tables: &mut T, now: i64, runs: &[BlockId]) -> Result<Applied, T::Error> {
     let mut writes = 0;
     for &first in runs {
-        // The leader names the others again.
+        // The leader includes the remaining writes in a later command.
         if tables.has_done_enough() {
             break;
         }
@@ -363,7 +378,8 @@ pub(crate) fn review<T: Tables>(tables: &mut T, now: i64, runs: &[BlockId]) -> R
         let entry = tables.entry(directory, &name)?;
         let quotas = Quotas::at(tables, directory)?;
         if quotas.check_open(tables, write.size)?.is_err() {
-            // All of the file: else its FinalizeWrite would end another allocation, which nobody may have written.
+            // Abandon all open writes of the file. Otherwise the client's `FinalizeWrite` would pick another
+            // allocation, whose blocks may never have been written.
             if let Some(EntryKind::File { open, .. }) = entry.map(|entry| entry.kind) {
                 writes += abandon_each(tables, now, &open)?;
             }
@@ -382,7 +398,8 @@ pub(crate) fn review<T: Tables>(tables: &mut T, now: i64, runs: &[BlockId]) -> R
     Ok(Ok(Outcome::WritesAbandoned { writes }))
 }
 
-/// A client gives up a staged write. A write that has ended, and one that the client may not end, get the same answer.
+/// Abandons a staged write at the client's request. If the write has already ended or the client lacks the right,
+/// nothing changes, but the answer is still a success.
 pub(crate) fn give_up<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -403,7 +420,8 @@ pub(crate) fn give_up<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// Frees the blocks of writes that a quota has refused. Clients of older releases do not give them up.
+/// Frees the blocks of writes that were refused because of a quota. The server must do this, because clients of older
+/// releases do not abandon such writes.
 pub(crate) fn abandon_refused<T: Tables>(tables: &mut T, now: i64, runs: &[BlockId]) -> Result<(), T::Error> {
     if tables.counters()?.format >= WITH_QUOTA_RESERVATIONS {
         abandon_each(tables, now, runs)?;

@@ -1,7 +1,7 @@
-//! Makes a file of content that exists already: blocks of files, at present or earlier, and writes that are not finalized.
+//! Builds a file from blocks that already exist: blocks of current or earlier files, and blocks of staged writes.
 //!
-//! Appending, truncating, replacing some blocks and joining files are uses of it. It changes only records, so it costs what
-//! changes, not the size of the file.
+//! Clients use this to append, to truncate, to replace some blocks and to join files. Only records change and no data
+//! is copied, so the cost does not depend on the number of bytes in the file.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -29,25 +29,25 @@ use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::Claim;
 use crate::domain::tree::walk::{LastLink, allowed, assign_inode};
 
-/// The most runs in a composed file before the format [`WITH_MANY_PIECES`] of the state. Each new version and each copy changes the
-/// records of all of them.
+/// The maximum number of runs in a composed file in formats before [`WITH_MANY_PIECES`]. There is a limit because each
+/// new version and each copy updates the records of all its runs.
 const FEW_RUNS: usize = 1024;
 
-/// What the client says about the new version, beside its content.
+/// The parameters of a `Compose` operation.
 pub(crate) struct Composition<'a> {
     pub(crate) parts: &'a [Part],
     pub(crate) checksums: &'a Checksums,
     pub(crate) attributes: &'a AttributeChange,
     pub(crate) condition: Condition,
-    /// The largest file, in bytes.
+    /// The maximum size of the composed file, in bytes.
     pub(crate) max_size: Option<u64>,
-    /// The caller checks the quotas, at the end of the command.
+    /// Whether the quota check is left to `apply`, which makes it at the end of the command.
     pub(crate) is_judged_later: bool,
 }
 
-/// What a composition takes from one run.
+/// The range of blocks that a composed file takes from one run.
 struct Slice {
-    /// As it is recorded.
+    /// The whole run, as it is stored in the tables.
     used: UsedRun,
     blocks: Range<u64>,
     bytes: u64,
@@ -64,7 +64,8 @@ impl Slice {
     }
 }
 
-/// Whether a block before the last one is shorter or longer than the first one could be.
+/// Returns whether the composed file is *uneven*: some block does not match the block size of the first run. A short
+/// last block is allowed.
 fn is_uneven(slices: &[Slice]) -> bool {
     let Some((last, before)) = slices.split_last() else {
         return false;
@@ -75,7 +76,7 @@ fn is_uneven(slices: &[Slice]) -> bool {
     !(before.iter().all(is_full) && last.has_blocks_of(size) && last.bytes <= room(last))
 }
 
-/// Blocks that follow each other are one piece.
+/// Converts slices to pieces, and merges slices whose block numbers are consecutive.
 fn pieces_of<'s>(slices: impl IntoIterator<Item = &'s Slice>) -> Vec<Piece> {
     let mut pieces: Vec<Piece> = Vec::new();
     for slice in slices {
@@ -148,7 +149,7 @@ pub(crate) fn compose<T: Tables>(
         attributes,
         condition,
     );
-    // A file that is too large already may be cut, and rewritten.
+    // A file that already exceeds the size limit may still be truncated or rewritten, as long as it does not grow.
     if let Some(most) =
         max_size.filter(|most| size > place.entry.as_ref().map_or(0, |old| old.size).max(*most))
     {
@@ -179,7 +180,7 @@ pub(crate) fn compose<T: Tables>(
         attributes,
         successor
     )?);
-    // An inode never changes its kind.
+    // An inode must never change its file type, so a file that replaces a device, FIFO or socket gets a new inode.
     entry.inode = match old.filter(|old| old.attributes.special.is_none()) {
         Some(old) => old.inode,
         None => allowed!(assign_inode(tables)?),
@@ -200,7 +201,7 @@ pub(crate) fn compose<T: Tables>(
     Ok(Ok(Outcome::Finalized { since: cause.stamp }))
 }
 
-/// Gives the new version its references on the runs.
+/// Adds the composed file's references to its runs. Finalizes staged runs, and splits runs that are used only in part.
 fn take_over<T: Tables>(tables: &mut T, now: i64, slices: &[Slice]) -> Result<(), T::Error> {
     for slice in slices {
         match slice.used.write {
@@ -226,7 +227,8 @@ fn file_at<T: ReadTables>(
     target: &Target,
     at: Stamp,
 ) -> Result<Result<Entry, Refusal>, T::Error> {
-    // In older formats every moment is a time, and these are in the future.
+    // Older formats interpret every stamp as a time. There, the stamps that encode an object version mean a time in the
+    // future.
     let at = match VERSION_MOMENTS.contains(&at.0) && !has_versions(tables)? {
         true => Stamp(VERSION_MOMENTS.end),
         false => at,
@@ -245,7 +247,8 @@ fn file_at<T: ReadTables>(
     })
 }
 
-/// The blocks `wanted` of a file, counted from 0. What is behind its end does not count.
+/// Returns the slices that cover the blocks `wanted` of `file`, which are indexed from 0. Indices beyond the end of the
+/// file are ignored.
 fn slices_of<T: ReadTables>(tables: &T, file: &Entry, wanted: &Range<u64>) -> Result<Vec<Slice>, T::Error> {
     let mut slices = Vec::new();
     let mut index = 0;

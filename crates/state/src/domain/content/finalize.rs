@@ -1,9 +1,11 @@
-//! The rules of a file's content. A client allocates blocks, writes them to DataServers and finalizes the write.
+//! Completes a write, after the client has allocated blocks and sent their data to DataServers. `apply` calls these
+//! rules.
 //!
-//! `apply` calls these rules. When a write is finalized, its blocks replace the old ones in one step. FinalizeWrite names
-//! the first block of a staged [allocation](super::allocations). It does not name a plain one: [`run_to_end`] finds that.
+//! When a write is finalized, its blocks atomically replace the old content, and the old version moves to the history.
+//! For a staged [allocation](super::allocations), the `FinalizeWrite` request specifies the first block. For a plain
+//! allocation it does not, so [`run_to_end`] finds the allocation by its size.
 //!
-//! Invariant: the content of a file is [`WriteState::Written`].
+//! Invariant: all runs in the content of a file are [`WriteState::Written`].
 
 use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::refusals;
@@ -39,7 +41,7 @@ pub(crate) struct Content<'a> {
     pub(crate) inode: InodeId,
     pub(crate) size: u64,
     pub(crate) checksums: &'a Checksums,
-    /// The first block of a staged allocation; `None`: a plain write.
+    /// The first block of the allocation if the write is staged, or `None` for a plain write.
     pub(crate) staged: Option<BlockId>,
     pub(crate) attributes: &'a AttributeChange,
     pub(crate) condition: Condition,
@@ -49,7 +51,8 @@ fn is_directory(target: &Target) -> Applied {
     Err(refusals::is_a_directory(target).into())
 }
 
-/// Ends a write: the file at `target` gets this content. Of a staged write, the new inode replaces the file.
+/// Completes a write, so that the file at `target` gets the new content. For a staged write, the staged inode replaces
+/// the existing file.
 pub(crate) fn finalize<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -129,19 +132,19 @@ pub(crate) fn finalize<T: Tables>(
     Ok(Ok(Outcome::Finalized { since: cause.stamp }))
 }
 
-/// What a write is to the file that was there.
+/// How a newly written version relates to the version that it replaces.
 #[derive(Clone, Copy)]
 pub(crate) enum Successor<'a> {
-    /// New content, with these attributes.
+    /// The file gets new content, together with these attribute changes.
     New(&'a AttributeChange, Operation),
-    /// The same content in other blocks: the file needed a rewrite.
+    /// The file was defragmented: it has the same content in different blocks.
     Rewritten,
-    /// The same blocks.
+    /// The file keeps its blocks, and only its metadata changes.
     Modified,
 }
 
 impl<'a> Successor<'a> {
-    /// That of a write with blocks of its own.
+    /// Classifies a write that supplies blocks as a rewrite (defragmentation), an edit or an overwrite of `old`.
     pub(crate) fn of(
         cause: Cause<'_>,
         old: Option<&Entry>,
@@ -158,7 +161,8 @@ impl<'a> Successor<'a> {
                 && (had.md5.is_empty() || had.md5 == checksums.md5)
                 && had.crc32c.is_none_or(|had| checksums.crc32c == Some(had));
             let keeps_the_rest = change.mtime_ms == Some(old.mtime_ms) && change.extended.is_empty();
-            // Nobody can check that the bytes are the same. So no user rewrites a version with a lock.
+            // The MetaServer cannot verify that a rewrite preserves the bytes. So under object lock, a user's write
+            // never counts as a rewrite.
             let is_trusted = old.origin.lock == ObjectLock::default() || !cause.access.is_of_user();
             old.needs_rewrite()
                 && condition == Condition::Version(old.since)
@@ -166,7 +170,8 @@ impl<'a> Successor<'a> {
                 && keeps_the_rest
                 && is_trusted
         });
-        // Who builds on a version, and does not know all of the new content, changes a part of it.
+        // A write that requires a specific old version and has no checksum of the whole new content is treated as a
+        // partial change.
         let is_edit =
             matches!(condition, Condition::Version(_)) && *checksums == Checksums::default() && size > 0;
         match (is_rewrite, is_edit) {
@@ -177,7 +182,7 @@ impl<'a> Successor<'a> {
     }
 }
 
-/// Checks that the directories of a file may grow as they do when the file gets `size` bytes.
+/// Checks that the quotas above a file allow a new version of `size` bytes.
 pub(crate) fn check_growth<T: ReadTables>(
     tables: &T,
     place: &Dentry,
@@ -193,7 +198,7 @@ pub(crate) fn check_growth<T: ReadTables>(
     check_claim(tables, place.directory, growth(old, size).plus(stays), &[], claim)
 }
 
-/// What the directory of a file has more when `size` bytes replace its version `old`.
+/// Returns how a directory's totals change when a file of `size` bytes replaces the version `old`.
 fn growth(old: Option<&Entry>, size: u64) -> Growth {
     Growth::new(
         size as i64 - old.map_or(0, |old| old.size) as i64,
@@ -201,7 +206,8 @@ fn growth(old: Option<&Entry>, size: u64) -> Growth {
     )
 }
 
-/// The entry of a new version at `place`. It has the content of the version before, and no inode yet.
+/// Builds the entry for a new version of the file at `place`. The entry still has the pieces of the previous version
+/// and no inode; the caller sets both.
 pub(crate) fn next_version<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -251,7 +257,7 @@ pub(crate) fn check_condition(target: &Target, place: &Dentry, condition: Condit
     }
 }
 
-/// Changes how many replicas the blocks of a file should have. FSCK then finds what is missing, or more than needed.
+/// Changes the replication factor of a file's blocks. FSCK later finds the missing or surplus replicas.
 pub(crate) fn set_replicas<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -282,15 +288,18 @@ pub(crate) fn set_replicas<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// The open allocation that a plain FinalizeWrite ends. `None`: the file keeps its content.
+/// Finds the open allocation that a plain `FinalizeWrite` completes. Returns `None` if the file keeps its current
+/// content.
 ///
-/// The first rule that matches decides:
-/// 1. The open allocation of exactly this size. So a client that writes as much as it asked for always finds its own
-///    allocation, also if other clients allocated other sizes. (A client that only reads also allocates, and nobody
-///    writes those blocks.)
-/// 2. None, if the file has blocks and already this size. The request is a repeat, or old DataServers took an overwrite.
-/// 3. The newest open allocation that is large enough: the client wrote less than it asked for.
-/// 4. The newest open allocation. [`check_room`] decides whether the content fits.
+/// The request does not identify its allocation, so the first rule that matches decides:
+///
+/// 1. Use the open allocation of exactly this size. So a client that writes as much as it asked for always finds its
+///    own allocation, even if other clients allocated other sizes. (An old client that only reads also allocates, and
+///    never writes those blocks.)
+/// 2. Use no allocation if the file has blocks and already has this size. Either the request is a retry, or old
+///    DataServers let the client overwrite the blocks in place.
+/// 3. Use the newest open allocation that is large enough: the client wrote less than it asked for.
+/// 4. Use the newest open allocation. [`check_room`] decides whether the content fits.
 fn plain_run<T: Tables>(
     tables: &T,
     target: &Target,
@@ -308,7 +317,8 @@ fn plain_run<T: Tables>(
     run_to_end(tables, file, content.size).map(Ok)
 }
 
-/// The open allocation of `file` that a plain FinalizeWrite of `size` bytes ends, by the rules of `plain_run`.
+/// Returns the open allocation of `file` that a plain `FinalizeWrite` of `size` bytes completes. The private function
+/// `plain_run` lists the rules.
 ///
 /// # Errors
 /// Those of the tables.
@@ -321,7 +331,8 @@ pub fn run_to_end<T: ReadTables>(tables: &T, file: &Entry, size: u64) -> Result<
     Ok(best.filter(|best| !stays || requested_size(best) == size))
 }
 
-/// The staged allocation whose first block is `first`, if it has this inode and is for this place.
+/// Looks up the staged allocation whose first block is `first`. Refuses unless it was made for `inode` and for the file
+/// at `place`.
 pub(crate) fn staged_run<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -370,15 +381,16 @@ pub(crate) fn check_room(target: &Target, size: u64, run: &BlockRun) -> Result<(
 fn check_unchanged(target: &Target, size: u64, file: Option<&Entry>) -> Result<(), Refusal> {
     let has = file.map_or(0, |file| file.size);
     match size == has {
-        // The client has written in place, and DataServers take no patched block.
+        // The client has tried to overwrite the existing blocks in place. That cannot have worked, because DataServers
+        // accept no data for a patched block.
         true if file.is_some_and(Entry::is_patched) => Err(refusals::patched_in_place(target).into()),
         true => Ok(()),
         false => Err(refusals::no_open_write(has, size, target).into()),
     }
 }
 
-/// Files `entry`, the new version at `place`. The old one, if there is one, moves to the past. `ended` is
-/// the first block of the write that ends with this.
+/// Stores `entry` as the new version at `place`, and moves the old version, if any, to the history. `ended` is the
+/// first block of the write that this version completes.
 pub(crate) fn put_version<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -420,7 +432,7 @@ pub(crate) fn put_version<T: Tables>(
         if old.inode == entry.inode
             && let EntryKind::File { open, .. } = &mut old.kind
         {
-            // Other clients may still write these.
+            // Keep the file's other open allocations, because other clients may still be writing them.
             still_open = std::mem::take(open);
             still_open.retain(|open| Some(*open) != ended);
         }
@@ -437,7 +449,7 @@ pub(crate) fn put_version<T: Tables>(
     add_totals(tables, directory, growth, Some(cause.time))
 }
 
-/// Moves the old version of a file to the past. Returns the origin of the new one.
+/// Moves the old version of a file to the history, and returns the `Origin` for the new version.
 fn give_way<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -477,8 +489,11 @@ fn give_way<T: Tables>(
     Ok(Origin::default())
 }
 
-/// Whether `old` is an empty file that needs no past entry now that it gets content. Old clients create a file before they write
-/// it. So does a request that must not replace anything, directly before: in a bucket with versioning only that is no version.
+/// Returns whether `old` is only an empty placeholder, which the history need not keep when the file gets its content.
+///
+/// Old clients create an empty file before they write it. A request that must not replace anything does the same, in
+/// the change directly before the write. In a bucket with versioning, only this second kind counts as a placeholder;
+/// any other empty file is a real version.
 fn is_placeholder<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -494,7 +509,8 @@ fn is_placeholder<T: ReadTables>(
             || was_only_created && versioning_at(tables, place.0, place.1)?.is_some()))
 }
 
-/// Frees the blocks of a run beyond `size` bytes and records that the others are written. Returns these.
+/// Marks the blocks that hold the first `size` bytes of an open run as written, and turns the remaining blocks into
+/// garbage. Returns the written blocks, or `None` if `size` is 0.
 pub(crate) fn close_run<T: Tables>(
     tables: &mut T,
     now: i64,

@@ -1,9 +1,15 @@
-//! Keeps the pieces and runs of a file few without moving data: neighbours become one patched run, whose extents name their blocks.
+//! Limits the number of pieces and runs in a file without moving data. To *fold* adjacent pieces means to replace them
+//! with a single patched run, whose extents point to the original blocks.
 //!
-//! Each Write stores all pieces of its file, so a file is folded from [`FEW_PIECES`] on if that is cheap. Its runs are counted only
-//! when they may have become many more.
+//! For example, the three pieces `[10] [P1] [12]` become the one piece `[P2 P3 P4]`. The patched blocks `P2` and `P4`
+//! each have one extent for the whole block 10 or 12, and `P3` has the extents of `P1`.
 //!
-//! Invariant: a file has at most [`MAX_PIECES`] runs when they are counted, and gets fewer than [`STEP`] more until the next time.
+//! Each `Write` stores the file's whole list of pieces again, so a long list makes every write slow. A file with at
+//! least [`FEW_PIECES`] pieces is therefore folded whenever that is cheap. Its runs are counted only when their number
+//! may have grown a lot, because counting reads them all.
+//!
+//! Invariant: a file has at most [`MAX_PIECES`] runs after each count, and gains fewer than [`STEP`] runs before the
+//! next count.
 
 use std::ops::Range;
 
@@ -16,34 +22,37 @@ use crate::domain::blocks::pieces::runs_in;
 use crate::domain::state::Extent;
 use crate::domain::tables::ReadTables;
 
-/// A file with more pieces is folded if that is cheap.
+/// A file with at least this many pieces is folded if that is cheap.
 const FEW_PIECES: usize = 2048;
 
-/// A file is looked at whenever its pieces pass a multiple of this.
+/// A file is considered for folding whenever its number of pieces reaches the next multiple of this value.
 const STEP: usize = 256;
 
-/// A fold is cheap with at most so many blocks for each piece that it saves.
+/// A fold counts as cheap if it converts at most this many blocks for each piece that it saves.
 const CHEAP: u64 = 16;
 
-/// A file with too many runs loses so many more than it must, so that the next Write need not fold again.
+/// When a file has too many runs, this many extra runs are folded, so that the next `Write` need not fold again.
 const FOLDED_AHEAD: usize = 16;
 
-/// The most blocks, not counting holes, that one Write folds.
+/// The maximum number of blocks that one `Write` folds, not counting holes.
 const MAX_FOLDED: u64 = 2048;
 
-/// What is known of a Write before its file is folded.
+/// The facts about a `Write` that decide whether its file is folded.
 pub(crate) struct Folding {
-    /// The format is [`WITH_STEADY_WRITES`](crate::domain::formats::WITH_STEADY_WRITES). Before it, each Write counts the runs.
+    /// Whether the format is at least [`WITH_STEADY_WRITES`](crate::domain::formats::WITH_STEADY_WRITES). In older
+    /// formats, every `Write` counts the runs.
     pub(crate) is_steady: bool,
-    /// How many pieces the file had.
+    /// The number of pieces that the file had before the write.
     pub(crate) pieces: usize,
-    /// It may have made one piece of several runs.
+    /// Whether the write may have joined several runs into one piece, so that the number of pieces understates the
+    /// number of runs.
     pub(crate) hides_runs: bool,
-    /// It compacts nothing else, so it folds whatever that costs.
+    /// Whether the client asked for a fold, by sending a compacting write without ranges. The file is then folded even
+    /// if that is not cheap.
     pub(crate) is_asked: bool,
 }
 
-/// Whether both neighbours get new blocks, which can be in one run.
+/// Returns whether two adjacent spans both need new patched blocks that can share one run.
 pub(super) fn is_one_new_run(before: &Span, span: &Span) -> bool {
     let is_new = |span: &Span| !matches!(span.content, Content::Blocks(_));
     is_new(before) && is_new(span) && before.is_full() && before.block_size == span.block_size
@@ -54,13 +63,14 @@ fn count(spans: &[Span]) -> usize {
 }
 
 impl Folding {
-    /// Folds the `spans` of a file if it should. Returns whether the file is within the limit.
+    /// Folds the `spans` of a file if that is due. Returns `false` if the file still has more than `MAX_PIECES` runs.
     pub(super) fn fold<T: ReadTables>(&self, tables: &T, spans: &mut Vec<Span>) -> Result<bool, T::Error> {
         let (mut room, pieces) = (MAX_FOLDED, count(spans));
         if self.is_steady {
             let is_due = self.is_asked || pieces / STEP > self.pieces / STEP;
             if is_due && pieces >= FEW_PIECES {
-                // It ends just above a multiple, so that a whole step of Writes follows without a fold.
+                // Fold down to just above a multiple of `STEP`, so that the file can gain almost `STEP` pieces before
+                // the next fold.
                 let most = (pieces - FEW_PIECES + STEP - 2).min(MAX_FOLDED as usize);
                 if let Some(window) = cheapest(tables, spans, most, u64::MAX)? {
                     self.fold_window(tables, spans, window, &mut room, !self.is_asked)?;
@@ -92,7 +102,8 @@ impl Folding {
         Ok(count(spans) <= MAX_PIECES)
     }
 
-    /// Makes one run of the spans in `window`, from its beginning on, as far as `room` has blocks for them.
+    /// Folds the spans in `window` into one run, starting with the first span. `room` is the number of blocks that may
+    /// still be folded; the fold stops when it is used up.
     fn fold_window<T: ReadTables>(
         &self,
         tables: &T,
@@ -118,7 +129,8 @@ impl Folding {
         Ok(())
     }
 
-    /// Spans of new blocks with the bytes of `span`, and how many of them are no holes. `None`: more than `most`.
+    /// Converts `span` to new patched blocks with the same bytes. Returns the new spans and the number of blocks that
+    /// are not holes, or `None` if that number exceeds `most`.
     fn as_new_blocks<T: ReadTables>(
         &self,
         tables: &T,
@@ -143,7 +155,8 @@ impl Folding {
         }
         while !blocks.is_empty() {
             let (next, one) = (BlockId(blocks.start), blocks.start..blocks.start + 1);
-            // Older formats read each block of a hole, and the reads have a price.
+            // Older formats look up each block of a hole separately. Those reads count as work, so they must stay
+            // exactly as they are.
             let sought = if self.is_steady {
                 blocks.clone()
             } else {
@@ -172,7 +185,8 @@ impl Folding {
     }
 }
 
-/// Whether the first new run will have the numbers behind the span before it. Then both are one piece.
+/// Returns whether the block numbers of the first new run will directly follow those of the preceding span. In that
+/// case both form one piece.
 fn continues_last_run<T: ReadTables>(tables: &T, spans: &[Span]) -> Result<bool, T::Error> {
     let next = draw(&mut tables.counters()?, 1);
     let ends = spans.iter().map_while(|span| match span.content {
@@ -184,7 +198,7 @@ fn continues_last_run<T: ReadTables>(tables: &T, spans: &[Span]) -> Result<bool,
         .is_some_and(|(first, span)| Some(BlockId(first.0 + span.count())) == next))
 }
 
-/// Adds one span to `runs` for each run that `span` has blocks of.
+/// Splits `span` at the boundaries of its runs, and appends the parts to `runs`.
 fn split_into_runs<T: ReadTables>(tables: &T, span: &Span, runs: &mut Vec<Span>) -> Result<(), T::Error> {
     let mut rest = span.clone();
     if let Content::Blocks(first) = span.content
@@ -202,7 +216,8 @@ fn split_into_runs<T: ReadTables>(tables: &T, span: &Span, runs: &mut Vec<Span>)
     Ok(())
 }
 
-/// The `len` neighbours among `runs` with the fewest blocks to fold. `None`: all have more than `most`.
+/// Finds the window of `len` adjacent spans that has the fewest blocks to fold. Returns `None` if every window has more
+/// than `most` blocks.
 fn cheapest<T: ReadTables>(
     tables: &T,
     runs: &[Span],
@@ -216,7 +231,8 @@ fn cheapest<T: ReadTables>(
                 count * u64::from(tables.next_extents(first.0..first.0 + count)?.is_some())
             }
             (Content::Blocks(_), count) => count,
-            // New blocks may be in one run already. Then they gain nothing.
+            // New blocks may already share one run, in which case folding them gains nothing. So they are given a cost,
+            // too.
             (Content::Hole | Content::Patch(_), _) => 2,
         };
         sums.push(sums[sums.len() - 1] + cost);

@@ -1,4 +1,4 @@
-//! Counts the bytes of a file that are stored nowhere, for `st_blocks`.
+//! Counts the bytes in the holes of a sparse file, so that `stat` can report `st_blocks`.
 
 use minfs_proto::ids::BlockId;
 
@@ -6,15 +6,17 @@ use super::layout::block_size_of;
 use crate::domain::state::{Entry, EntryKind};
 use crate::domain::tables::ReadTables;
 
-/// Each `stat` and each name of a listing counts them, so it reads so many records at most. The rest counts as data.
+/// The maximum number of records that are read for one file, because holes are counted for every `stat` and every entry
+/// of a listing. The unread rest of the file counts as data.
 const MAX_READS: usize = 512;
 
-/// The bytes in the holes of a file, or fewer.
+/// Returns the number of bytes in the holes of `file`. For a very fragmented file the result may be too low.
 ///
 /// # Errors
 /// Those of the tables.
 pub fn holes<T: ReadTables>(tables: &T, file: &Entry) -> Result<u64, T::Error> {
-    // An uneven file is rewritten soon, and only its records know where its pieces begin.
+    // Skip a file with uneven block sizes: finding the offsets of its pieces would require reading its runs, and it
+    // will be rewritten soon anyway.
     if !file.is_patched() || matches!(file.kind, EntryKind::File { uneven: true, .. }) {
         return Ok(0);
     }

@@ -1,12 +1,14 @@
-//! Inline content: a small file whose content comes with the command, in one step.
+//! Writes a small file in a single command that carries the content (*inline content*).
 //!
-//! The MetaServers keep the content, and the leader soon gives it to the DataServers that the plan names. From then on the
-//! block is like any other. The MetaServers go on to keep the newest contents, so that a reader gets them with the
-//! attributes.
+//! The MetaServers store the content in the state, and the leader soon delivers it to the DataServers in the placement
+//! plan. From then on it is an ordinary block. The MetaServers keep the most recent inline content even after delivery,
+//! so that a reader gets it together with the attributes.
 //!
 //! Invariants:
-//! - Only blocks that a file or an extent has have a content here. When they lose such a block, the content goes at once.
-//! - Content is removed earlier only if DataServers have the block.
+//!
+//! - Inline content exists only for blocks that a file or an extent refers to. It is removed together with the last
+//!   reference.
+//! - Inline content is removed before that only if DataServers have stored the block.
 
 use minfs_proto::ids::BlockId;
 use minfs_proto::refusals;
@@ -21,16 +23,19 @@ use crate::domain::tables::Tables;
 use crate::domain::tree::quotas::Claim;
 use crate::domain::tree::walk::{allowed, assign_inode};
 
-/// The MetaServers keep up to so many bytes of contents that DataServers have, too. The oldest go first.
+/// The maximum number of bytes of inline content that the MetaServers keep after delivery to DataServers. The oldest
+/// content is dropped first.
 pub const KEPT_BYTES: u64 = 64 << 20;
 
-/// With more bytes of contents, because DataServers do not take them, the leader accepts no more.
+/// The leader refuses new inline content when the MetaServers hold more than this many bytes of it. That happens when
+/// DataServers do not accept the deliveries.
 pub const MAX_BYTES: u64 = 2 * KEPT_BYTES;
 
-/// The same for files that mounts have closed already. Mounts close no further ones early beyond [`MAX_BYTES`].
+/// The higher limit, in bytes of inline content, that applies to files whose `close` has already returned in a mount.
+/// Above [`MAX_BYTES`], mounts stop queueing further files.
 pub const MAX_RETURNED_BYTES: u64 = 4 * MAX_BYTES;
 
-/// What a client puts into a file.
+/// The parameters of a `Put` operation.
 pub(crate) struct NewContent<'a> {
     pub(crate) content: &'a [u8],
     pub(crate) checksums: &'a Checksums,
@@ -39,7 +44,7 @@ pub(crate) struct NewContent<'a> {
     pub(crate) plan: Option<&'a AllocationPlan>,
 }
 
-/// Gives the file at `target` this content. A missing file is created, another one replaced.
+/// Writes the file at `target` with inline content. Creates the file if it is missing, and replaces it otherwise.
 pub(crate) fn put<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -86,7 +91,7 @@ pub(crate) fn put<T: Tables>(
     Ok(Ok(Outcome::Finalized { since: cause.stamp }))
 }
 
-/// Makes a block of the content, with one reference.
+/// Stores `content` as a new inline block with one reference.
 pub(crate) fn store<T: Tables>(
     tables: &mut T,
     plan: &AllocationPlan,

@@ -1,8 +1,11 @@
-//! The blocks of a file while a `Write` changes them. It only reads the tables: `store_layout` makes records of the result.
+//! Computes the new blocks of a file in memory while a `Write` is applied. This module only reads the tables;
+//! `store_layout` writes the result. `write_at` explains the algorithm.
 //!
 //! Invariants:
-//! - The spans follow each other without gaps, from byte 0 to the size.
-//! - Borders between blocks never move, and only the last block grows. So an even file stays even.
+//!
+//! - The spans cover the file without gaps, from byte 0 to its size.
+//! - Block boundaries never move, and only the last block can grow. So a file with equally sized blocks keeps that
+//!   property.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,7 +21,7 @@ use crate::domain::tables::ReadTables;
 /// Consecutive blocks of a file. All but the last one are full.
 #[derive(Clone, Debug)]
 pub(crate) struct Span {
-    /// More than 0.
+    /// The length of the span in bytes; more than 0.
     pub(crate) bytes: u64,
     pub(crate) block_size: u64,
     pub(crate) content: Content,
@@ -27,7 +30,7 @@ pub(crate) struct Span {
 /// What the blocks of a [`Span`] are.
 #[derive(Clone, Debug)]
 pub(crate) enum Content {
-    /// Blocks that exist, stored or patched, from this one on.
+    /// Existing stored or patched blocks, with consecutive numbers that start at this block.
     Blocks(BlockId),
     /// New patched blocks without extents.
     Hole,
@@ -36,17 +39,18 @@ pub(crate) enum Content {
 }
 
 impl Span {
-    /// The number of its blocks.
+    /// Returns the number of blocks in the span.
     pub(crate) fn count(&self) -> u64 {
         blocks_in(self.bytes, self.block_size)
     }
 
-    /// Whether its last block is full.
+    /// Returns whether the last block of the span has the full block size.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes.is_multiple_of(self.block_size)
     }
 
-    /// Cuts it after `kept` blocks (fewer than its count). Returns the others.
+    /// Shortens the span to its first `kept` blocks (fewer than its count), and returns the remaining blocks as a new
+    /// span.
     pub(crate) fn split_off(&mut self, kept: u64) -> Span {
         let content = match self.content {
             Content::Blocks(first) => Content::Blocks(BlockId(first.0 + kept)),
@@ -70,18 +74,18 @@ pub(crate) struct Stored {
     pub(crate) offset: u64,
 }
 
-/// See the [module](self).
+/// The content of a file as a sequence of spans, which a `Write` edits in memory.
 pub(crate) struct Layout {
-    /// By their first bytes.
+    /// The spans, keyed by the file offset of their first byte.
     spans: BTreeMap<u64, Span>,
     size: u64,
-    /// That of new blocks.
+    /// The size of the blocks that are added when the file grows, in bytes.
     block_size: u64,
-    /// The stored blocks that the extents of replaced blocks name.
+    /// The stored blocks that the extents of the replaced patched blocks refer to.
     pub(crate) inherited: BTreeSet<BlockId>,
 }
 
-/// The size of the blocks that a file gets when it grows. `None`: it has no blocks.
+/// Returns the block size that `file` uses when it grows, or `None` if the file has no blocks.
 pub(crate) fn block_size_of<T: ReadTables>(tables: &T, file: &Entry) -> Result<Option<u64>, T::Error> {
     let block = match (file.pieces(), is_uneven(file)) {
         ([first, ..], false) => first.first,
@@ -89,7 +93,8 @@ pub(crate) fn block_size_of<T: ReadTables>(tables: &T, file: &Entry) -> Result<O
         ([], _) => return Ok(None),
     };
     Ok(tables.run_of(block)?.map(|used| {
-        // A file may begin with the last block of one with larger blocks.
+        // The run's block size can mislead: a composed file may begin with the short last block of a file that has
+        // larger blocks.
         match is_uneven(file) || used.bytes_of(block) == file.size {
             true => used.run.block_size,
             false => used.bytes_of(block),
@@ -102,7 +107,8 @@ fn is_uneven(file: &Entry) -> bool {
 }
 
 impl Layout {
-    /// That of a file. `block_size` counts if it has no blocks. For an even file only one run is read.
+    /// Builds the layout of `file`. `block_size` is used only if the file has no blocks yet. If all blocks have the
+    /// same size, only one run needs to be read.
     pub(crate) fn of<T: ReadTables>(tables: &T, file: &Entry, block_size: u64) -> Result<Layout, T::Error> {
         let block_size = block_size_of(tables, file)?.unwrap_or(block_size);
         let (mut spans, mut size) = (Vec::with_capacity(file.pieces().len()), 0);
@@ -160,12 +166,13 @@ impl Layout {
         self.block_size
     }
 
-    /// The spans in order, each with its first byte.
+    /// Returns the spans in file order, each with its offset in the file.
     pub(crate) fn into_spans(self) -> Vec<(u64, Span)> {
         self.spans.into_iter().collect()
     }
 
-    /// The block that has this byte, unless it is a new one.
+    /// Returns the existing block that contains the byte at `offset`. Returns `None` beyond the end of the file, and
+    /// for a block that this write creates.
     pub(crate) fn block_at(&self, offset: u64) -> Option<BlockId> {
         let (start, span) = self.spans.range(..=offset).next_back()?;
         match span.content {
@@ -176,7 +183,8 @@ impl Layout {
         }
     }
 
-    /// Lets a span begin with the block that has this byte. Returns where that is; behind the end of the file, the size.
+    /// Splits a span so that the block containing `offset` is the first block of a span, and returns the offset of that
+    /// block. Returns the file size if `offset` is at or beyond the end.
     fn split_at(&mut self, offset: u64) -> u64 {
         let found = self.spans.range_mut(..=offset).next_back();
         let Some((&start, span)) = found.filter(|_| offset < self.size) else {
@@ -191,8 +199,8 @@ impl Layout {
         border
     }
 
-    /// Replaces the block that has this byte by a patch, and lets `edit` change its length and its extents. Returns its bytes in the
-    /// file as they were.
+    /// Replaces the block that contains `offset` with a new patched block, and lets `edit` change its length and
+    /// extents. Returns the byte range that the block covered before the edit.
     fn patch<T: ReadTables>(
         &mut self,
         tables: &T,
@@ -225,7 +233,7 @@ impl Layout {
         Ok(had)
     }
 
-    /// Gives the file this size. New bytes are zeros.
+    /// Truncates or extends the file to `size`. Added bytes are zeros.
     pub(crate) fn resize<T: ReadTables>(&mut self, tables: &T, size: u64) -> Result<(), T::Error> {
         if size >= self.size {
             return self.grow_to(tables, size);
@@ -241,7 +249,7 @@ impl Layout {
         Ok(())
     }
 
-    /// The same, but a larger file stays as it is.
+    /// Extends the file with zeros to `size`. Does nothing if the file is already that large.
     pub(crate) fn grow_to<T: ReadTables>(&mut self, tables: &T, size: u64) -> Result<(), T::Error> {
         if size <= self.size {
             return Ok(());
@@ -255,7 +263,7 @@ impl Layout {
         Ok(())
     }
 
-    /// Gives a range of the file the bytes of `source`. The file grows if it must.
+    /// Makes `range` of the file refer to the bytes of `source`, and extends the file if necessary.
     pub(crate) fn write<T: ReadTables>(
         &mut self,
         tables: &T,
@@ -278,7 +286,7 @@ impl Layout {
         Ok(())
     }
 
-    /// Fills a range with zeros, as far as it is in the file.
+    /// Punches a hole: fills `range` with zeros, but never beyond the end of the file.
     pub(crate) fn punch<T: ReadTables>(&mut self, tables: &T, range: Range<u64>) -> Result<(), T::Error> {
         let (mut from, to) = (range.start, range.end.min(self.size));
         if from >= to {
@@ -302,8 +310,9 @@ impl Layout {
         Ok(())
     }
 
-    /// Gives the file the blocks with the bytes `range` of `other`, from `offset` on. Returns whether they fit: they must be whole
-    /// blocks of the same size in both files. The last one may be short if this file ends with it.
+    /// Shares the blocks that hold the bytes `range` of `other` with this file, at `offset`. Returns `false` unless the
+    /// range consists of whole blocks of the same size in both files. The last block may be short if it becomes the end
+    /// of this file.
     pub(crate) fn share<T: ReadTables>(
         &mut self,
         tables: &T,
@@ -346,7 +355,7 @@ impl Layout {
 }
 
 impl Stored {
-    /// The extents that give the bytes `inside` a block those from `from` on.
+    /// Returns the extents that map the range `inside` of a patched block to the stored bytes that start at `from`.
     fn extents(self, mut from: u64, mut inside: Range<u64>) -> Vec<Extent> {
         let mut extents = Vec::new();
         while !inside.is_empty() {

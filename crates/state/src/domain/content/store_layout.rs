@@ -1,7 +1,8 @@
-//! Makes records of a [`Layout`]: the pieces of the file, and the runs and extents of its new patched blocks.
+//! Writes the records for a [`Layout`]: the pieces of the file, and the runs and extents of its new patched blocks.
 //!
-//! Invariants: a patched block has at most [`MAX_WIDE_EXTENTS`] extents. The stored blocks that
-//! they name have a bounded size together: else one byte of a quota could hold many blocks.
+//! Invariants: a patched block has at most [`MAX_WIDE_EXTENTS`] extents, and the total size of the stored blocks that
+//! they refer to is bounded. Without that bound, a few bytes that count against a quota could keep many whole blocks on
+//! disk.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -20,22 +21,24 @@ use crate::domain::state::{Extent, Piece, ServerStatus, UsedRun};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::walk::allowed;
 
-/// The stored blocks of a patched block may have so many times its bytes, and one inline content more.
+/// The stored blocks that a patched block refers to may total at most this multiple of the block size, plus
+/// `MAX_INLINE_BYTES`.
 const KEPT_FACTOR: u64 = 3;
 
-/// The new content of a file, whose records exist.
+/// The new content of a file, after its runs and extents have been written.
 pub(crate) struct Patched {
     pub(crate) pieces: Vec<Piece>,
     pub(crate) is_uneven: bool,
-    /// The new patched runs. Each has one reference that no entry accounts for.
+    /// The new patched runs. Each has one temporary reference, which `settle` releases.
     held: Vec<Piece>,
-    /// Those of the new extents on blocks that the replaced extents name, too. They are not written yet.
+    /// The references from new extents to stored blocks that the replaced extents also used. `settle` writes them.
     inherited: References,
     /// How many new blocks have extents.
     patches: usize,
 }
 
-/// Writes the records for `layout`. `file` names it in refusals; the caller must then roll back.
+/// Writes the runs and extents for `layout`. `file` is the name that refusals show. After a refusal, the caller must
+/// roll back.
 pub(crate) fn record<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -88,7 +91,8 @@ pub(crate) fn record<T: Tables>(
 }
 
 impl Patched {
-    /// Lets runs begin and end where the new pieces do. `old` are the pieces that the file had, in a state of this `format`.
+    /// Splits runs so that each new piece begins and ends at a run boundary. `old` contains the file's previous pieces,
+    /// and `format` is the format version of the state.
     pub(crate) fn split_runs<T: Tables>(
         &self,
         tables: &mut T,
@@ -105,12 +109,13 @@ impl Patched {
             .try_for_each(|border| split_before(tables, border))
     }
 
-    /// Ends the change, when the entry has its references.
+    /// Finishes the reference counting. Call this after the new entry has taken its own references.
     ///
-    /// If that has freed the replaced blocks, the new extents take over their references. So a small Write changes few records,
-    /// however many extents its block has.
+    /// If the write has freed the replaced patched blocks, the references of their extents cancel out against those of
+    /// the new extents. So a small `Write` changes few records, however many extents its block has.
     ///
-    /// `stored` are the new stored blocks. They, too, have one reference that no entry accounts for.
+    /// `stored` contains the new stored blocks. Like the new patched runs, each has one temporary reference that is
+    /// released here.
     pub(crate) fn settle<T: Tables>(
         mut self,
         tables: &mut T,
@@ -160,13 +165,15 @@ impl Patched {
     }
 }
 
-/// What decides whether a patch is too large.
+/// The inputs for deciding whether a patched block is too fragmented.
 struct Bounds<'b> {
-    /// Of the file, in bytes.
+    /// The size of the file in bytes.
     size: u64,
-    /// The stored blocks of the replaced extents. `None`: the format has no limit for them, and no wide blocks.
+    /// The stored blocks that the replaced extents refer to. `None` in older formats, which neither limit the number of
+    /// these blocks nor allow more than `MAX_EXTENTS` extents.
     inherited: Option<&'b BTreeSet<BlockId>>,
-    /// Whether a DataServer assembles wide blocks for old clients. `None`: it is not read yet.
+    /// Whether some DataServer can assemble blocks with more than `MAX_EXTENTS` extents for old clients. `None` until
+    /// it is first needed.
     is_wide: Option<bool>,
 }
 
@@ -183,13 +190,15 @@ impl Bounds<'_> {
     }
 }
 
-/// Turns a patch into a hole or a stored block, if it is no more than that. Returns whether it is within the bounds.
+/// Replaces a patched block with a hole if it has no extents, or with a stored block if its only extent covers that
+/// whole block. Returns `false` if the block is too fragmented for `bounds`.
 fn simplify<T: ReadTables>(tables: &T, span: &mut Span, bounds: &mut Bounds<'_>) -> Result<bool, T::Error> {
     let Content::Patch(extents) = &span.content else {
         return Ok(true);
     };
     let stored = BTreeSet::from_iter(extents.iter().map(|extent| extent.stored));
-    // Each costs a reader a request. The blocks of this Write do not count: no compaction could make room for them.
+    // A reader needs one request for each stored block, so their number is limited. The blocks of this `Write` are not
+    // counted, because compacting the file first could not reduce them.
     let layers = bounds.inherited.map_or(0, |old| stored.intersection(old).count());
     if layers > MAX_LAYERS || !bounds.allow_extents(tables, extents.len())? {
         return Ok(false);
@@ -211,14 +220,16 @@ fn simplify<T: ReadTables>(tables: &T, span: &mut Span, bounds: &mut Bounds<'_>)
     if extents.is_empty() {
         span.content = Content::Hole;
     }
-    // Not the block's own length: where a long range ends, a short last block may have to name a full one.
+    // The limit uses the full block size rather than this block's length: at the end of a long range, a short last
+    // block may have to refer to a full stored block.
     Ok(kept
         <= KEPT_FACTOR
             .saturating_mul(span.block_size.min(bounds.size))
             .saturating_add(MAX_INLINE_BYTES as u64))
 }
 
-/// Adds a span behind the others. It becomes a part of the last one if it can. Returns whether existing blocks were joined.
+/// Appends `span` to `spans`, merging it with the last span if possible. Returns whether two spans of existing blocks
+/// were merged.
 fn join(spans: &mut Vec<Span>, span: Span) -> bool {
     if let Some(last) = spans.last_mut()
         && last.is_full()

@@ -1,8 +1,37 @@
-//! The rules of `Stage` and `Write`, with which mounts change bytes of a file. `apply` calls them.
+//! Applies `Stage` and `Write`, the commands with which mounts change bytes inside a file. `apply` calls them.
 //!
-//! `layout` computes the new blocks, and `store_layout` writes their records. Stored blocks never change.
+//! Stored blocks never change, because older versions, snapshots and copies share them. But a database may overwrite 4
+//! KiB at a time, and copying a whole block of 4 MiB for each such write would be far too slow.
 //!
-//! Invariant: a Write names no blocks but those that were staged for its file, and those of files that the caller may read.
+//! So the mount stores only the new bytes: either in blocks that it has allocated with `Stage`, or inline in the
+//! command. `Write` then replaces each affected block of the file with a new *patched block*. A patched block is only
+//! metadata. It lists *extents*, which are byte ranges of stored blocks, and reads as zeros wherever it has no extent.
+//!
+//! For example, a file consists of the blocks 10, 11 and 12, of 4096 KiB each. A program overwrites 4 KiB at offset 100
+//! KiB of the second block, and the new bytes are stored as block 50:
+//!
+//! ```text
+//! pieces before:  [10 11 12]
+//! pieces after:   [10] [P1] [12]
+//!
+//! extents of P1:    0..100  KiB  ->  block 11, from   0 KiB
+//!                 100..104  KiB  ->  block 50, from   0 KiB
+//!                 104..4096 KiB  ->  block 11, from 104 KiB
+//! ```
+//!
+//! The old version still reads block 11 unchanged. The next write to this block creates `P2` from an edited copy of the
+//! extents of `P1`. Extents always point to stored blocks, so a reader never follows a chain of patches. A write that
+//! replaces exactly one whole block needs no patch: the file refers to the new stored block directly.
+//!
+//! The price is fragmentation. A reader needs a request for each stored block, and overwritten bytes occupy disk space
+//! as long as any extent uses their block. So a `Write` is refused if a block would become too fragmented. The client
+//! must then *compact* the block, that is, write its bytes again in one piece.
+//!
+//! `layout` computes the new blocks in memory, `store_layout` checks the limits and writes the records, and `fold`
+//! keeps the list of pieces short.
+//!
+//! Invariant: a `Write` can refer only to blocks that were staged for its file, and to blocks of files that the caller
+//! may read.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,10 +62,12 @@ use crate::domain::tree::buckets::versioning_at;
 use crate::domain::tree::quotas::Quotas;
 use crate::domain::tree::walk::{LastLink, allowed};
 
-/// The work of each staged block. The answer lists them all, so a command must not have many more than one allocation can.
+/// The work units charged for each staged block. The answer lists every block, so this cost keeps a command from
+/// staging many more blocks than one allocation may have.
 const BLOCK_WORK: u64 = 4;
 
-/// Allocates blocks for `size` bytes of a file. They have the size of the file's blocks, so that they can replace these.
+/// Allocates blocks for `size` bytes that a later `Write` adds to a file. The new blocks use the file's block size, so
+/// that they can replace whole blocks of the file.
 pub(crate) fn stage<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -70,7 +101,8 @@ pub(crate) fn stage<T: Tables>(
         return Ok(Err(Refusal::invalid_argument(why)));
     }
     tables.count_work(run.count * BLOCK_WORK)?;
-    // Only the Write knows whether the file grows. So an overwrite is possible in a full quota.
+    // No growth is reserved here, because only the later `Write` shows whether the file grows. So a file can be
+    // overwritten even when its quota is full.
     let quotas = found.map_or_else(
         || Quotas::at(tables, place.directory),
         |found| found.quotas(tables),
@@ -93,7 +125,8 @@ pub(crate) fn stage<T: Tables>(
     Ok(Ok(Outcome::Allocated { inode, blocks }))
 }
 
-/// Changes bytes of a file. It may grow up to `max_size` bytes. After a refusal its allocations are still open.
+/// Changes bytes of a file in place. The file may grow to at most `max_size` bytes. If the write is refused, its staged
+/// allocations stay open.
 pub(crate) fn write<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -139,7 +172,7 @@ fn write_or_refuse<T: Tables>(
     let mut change = Change {
         cause,
         write,
-        // A file that is too large already may be changed, and cut.
+        // A file that already exceeds the size limit may still be changed or truncated, as long as it does not grow.
         max_size: max_size.unwrap_or(u64::MAX).min(i64::MAX as u64).max(old.size),
         inline: allowed!(store_inline(tables, write, plan, layout.block_size())?),
         staged: &staged,
@@ -178,7 +211,7 @@ fn write_or_refuse<T: Tables>(
         if let EntryKind::File { checksums, .. } = &mut entry.kind {
             *checksums = Checksums::default();
         }
-        // Older formats drop only this.
+        // These attributes are removed in every format. In newer formats, `carry` removes more.
         remove(&mut entry.attributes, &["content", "version"], &[PART_SIZES]);
         carry(cause, &mut entry.attributes, Operation::Edit);
     }
@@ -200,7 +233,7 @@ fn write_or_refuse<T: Tables>(
     }))
 }
 
-/// What a handle stands for, if it can have content.
+/// Resolves a handle, and refuses anything that is not a regular file.
 fn regular_file<T: ReadTables>(
     tables: &T,
     demand: Demand<'_>,
@@ -217,8 +250,10 @@ fn regular_file<T: ReadTables>(
     })
 }
 
-/// Nobody can check that a Write which compacts has the same bytes. So it may not change a version of an object in secret, unless
-/// a mount has written that version, or it needs a rewrite.
+/// Decides whether a `Write` counts as new content or as an invisible rewrite.
+///
+/// The MetaServer cannot verify that a compacting write preserves the bytes. So in a bucket with versioning, such a
+/// write creates a new version, unless the file has patched blocks (a mount wrote it) or needs a rewrite.
 fn revision_of<T: ReadTables>(tables: &T, write: &Write, found: &Found) -> Result<Revision, T::Error> {
     let file = &found.entry;
     let is_rewrite = write.compacts
@@ -232,7 +267,8 @@ fn revision_of<T: ReadTables>(tables: &T, write: &Write, found: &Found) -> Resul
     })
 }
 
-/// The allocations that a Write ends, by their first blocks.
+/// Returns the staged allocations that `write` uses, keyed by their first block. Refuses unless the write uses each of
+/// their bytes exactly once.
 fn allocations_of<T: ReadTables>(
     tables: &T,
     write: &Write,
@@ -270,7 +306,7 @@ fn allocations_of<T: ReadTables>(
     Ok(Ok(allocations))
 }
 
-/// Makes one stored block of all content in the command.
+/// Stores the inline content of all ranges of `write` together in one new block.
 fn store_inline<T: Tables>(
     tables: &mut T,
     write: &Write,
@@ -308,7 +344,7 @@ struct Change<'w> {
     cause: Cause<'w>,
     write: &'w Write,
     max_size: u64,
-    /// Where the content of the next range is.
+    /// The position, in the inline block, of the content of the next inline range.
     inline: Option<Stored>,
     staged: &'w BTreeMap<BlockId, UsedRun>,
 }
@@ -366,7 +402,7 @@ impl Change<'_> {
         layout.grow_to(tables, size).map(Ok)
     }
 
-    /// These bytes, if the file may have them.
+    /// Returns the range `start..start + length`, or a refusal if it exceeds the maximum file size.
     fn range(&self, start: u64, length: u64) -> Result<Range<u64>, Refusal> {
         match start.saturating_add(length) {
             end if end <= self.max_size => Ok(start..end),

@@ -1,7 +1,10 @@
-//! Gives the past entries of older formats their [`Role`]: those that were versions of objects are kept from then on.
+//! Migrates history entries from older formats: assigns each entry its [`Role`], so that the entries which are versions
+//! of S3 objects do not expire.
 //!
-//! It begins when the format becomes [`WITH_VERSIONS`](crate::domain::formats::WITH_VERSIONS), and goes on in the small commands of
-//! `expiry`. Invariant: nothing expires until it is done.
+//! The migration starts when the format is raised to [`WITH_VERSIONS`](crate::domain::formats::WITH_VERSIONS), and
+//! proceeds in small steps inside the `Reclaim` commands of `expiry`.
+//!
+//! Invariant: nothing expires until the migration is complete.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::MARKED;
@@ -12,10 +15,10 @@ use crate::domain::tables::{ExpiryKey, ReadTables, Tables};
 use crate::domain::tree::buckets::{Bucket, Versioning, bucket_of, id_of_gateway};
 use crate::domain::tree::walk::entry_at;
 
-/// Older formats thin out what stood for less than this.
+/// Older formats may have thinned out any version that existed for less than this many milliseconds.
 const MINUTE_MS: i64 = 60_000;
 
-/// What is to be done in a state that gets the format now.
+/// Returns the range of history entries that must be migrated when the state switches to the format `WITH_VERSIONS`.
 pub(crate) fn begin<T: ReadTables>(tables: &T, counters: &Counters) -> Result<Adoption, T::Error> {
     Ok(match counters.keeps_versions {
         true => Adoption {
@@ -26,7 +29,7 @@ pub(crate) fn begin<T: ReadTables>(tables: &T, counters: &Counters) -> Result<Ad
     })
 }
 
-/// Looks at the past entries that ended at the next stamp.
+/// Migrates all history entries that ended at the next unprocessed stamp.
 pub(crate) fn step<T: Tables>(tables: &mut T) -> Result<(), T::Error> {
     let mut counters = tables.counters()?;
     let Adoption { done, last } = counters.adoption;
@@ -68,7 +71,7 @@ fn adopt<T: Tables>(
         return retain(tables, &past);
     }
     let lives_on = next.is_some_and(|next| match past.ended_by {
-        // It moved into the directory of its name.
+        // The object was moved into a directory with the same name, so it still exists under its key.
         Change::Renamed => next.is_directory(),
         Change::Replaced => is_rewritten(&past.entry, &next),
         Change::Deleted | Change::Modified => false,
@@ -81,8 +84,8 @@ fn adopt<T: Tables>(
     file_past(tables, key.directory, &key.name, Some(&past), &adopted)
 }
 
-/// Whether the bucket had versioning when the entry ended. `next` is what took its place. Older formats have thinned out the
-/// past of the bucket's own attributes, so the entries are asked first.
+/// Returns whether the bucket had versioning when `past` ended. `next` is the entry that replaced it. The two entries
+/// are examined first, because older formats may have thinned out the history of the bucket's own attributes.
 fn had_versioning<T: ReadTables>(
     tables: &T,
     bucket: &Bucket,
@@ -101,8 +104,9 @@ fn had_versioning<T: ReadTables>(
     if let Some(then) = then.filter(|then| then.inode == bucket.inode) {
         return Ok(Versioning::of(&then) == Some(Versioning::Enabled));
     }
-    // A bucket that is known only from a moment later was young, and had no versioning yet. Otherwise it was renamed, and nothing
-    // tells. Then the entry stays: that loses nothing.
+    // The history does not show the bucket at that moment. If it shows the bucket a minute later, the bucket was new
+    // and had no versioning yet. Otherwise it was renamed and the answer is unknown, so keep the entry, which loses no
+    // data.
     let soon = entry_at(
         tables,
         record.parent,

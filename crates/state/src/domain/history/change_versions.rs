@@ -1,9 +1,11 @@
-//! What versioning adds to the rules of names and writes: ids for new objects, the version `null`, and the deletion of single
-//! versions and delete markers.
+//! Adds S3 versioning to the rules for names and writes: assigns version ids, maintains the version `null`, and deletes
+//! single versions and delete markers.
 //!
 //! Invariants:
-//! - Whatever a name gets as new content is a new version, whoever writes it. Other attributes and a rewrite make none.
-//! - While versioning is suspended, a new object or delete marker takes the place of the version `null`.
+//!
+//! - New content at a name is always a new version, whichever client writes it. A change of attributes or a rewrite
+//!   (defragmentation) creates no version.
+//! - While versioning is suspended, a new object or delete marker replaces the version `null`.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{ATTRIBUTES, FOLDER, IMPLICIT, ITSELF, MARKED, NULL};
@@ -24,10 +26,12 @@ use crate::domain::tree::object_lock::{default_lock, note_lock, now};
 use crate::domain::tree::totals::{Growth, add_totals, weight};
 use crate::domain::tree::walk::is_in_tree;
 
-/// The most entries that one change reads to find the version `null`. An older one stays, and has its stamp as its id.
+/// The maximum number of entries that one change reads to find the previous version `null`. If that version is not
+/// found in time, it is kept, and its stamp becomes its version id.
 const MAX_SEARCHED: usize = 20_000;
 
-/// Files `entry` as the new object at a name. What was there has ended. `change`: what the client says about the object.
+/// Stores `entry` as the new object at a name, and gives it its version id and default object lock. The caller must
+/// already have retired the previous entry. `change` contains the attributes that the client sent with the object.
 pub(crate) fn store<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -40,7 +44,8 @@ pub(crate) fn store<T: Tables>(
     entry.origin.stored = None;
     entry.origin.ctime = cause.ctime();
     entry.origin.has_id = bucket.as_ref().is_some_and(|bucket| match id_of_gateway(entry) {
-        // An id that comes with the old attributes of the file belongs to another version.
+        // A version id that was only inherited with the file's old attributes belongs to another version, so this
+        // version needs its own id.
         Some(_) => !change.extended.contains_key(ATTRIBUTES),
         None => bucket.versioning == Versioning::Enabled,
     });
@@ -48,7 +53,8 @@ pub(crate) fn store<T: Tables>(
     if let Some(settings) = bucket.as_ref().and_then(|bucket| bucket.object_lock)
         && entry.is_file()
     {
-        // No attribute that a writer has left at this name may take the version's id or its role.
+        // Under object lock, attributes that a writer has set must not be able to choose the version's id or make it
+        // look like a delete marker.
         entry.origin.has_id = true;
         entry.attributes.extended.remove(MARKED);
         entry.origin.lock = default_lock(settings, now(tables, cause.now_ms)?);
@@ -66,7 +72,8 @@ pub(crate) fn store<T: Tables>(
     }
 }
 
-/// Changes look for their bucket only if the counters say that some directory keeps versions.
+/// Sets `Counters::keeps_versions` if `entry` is a bucket with versioning. Without that flag, changes skip the search
+/// for their bucket.
 pub(crate) fn note_versioning<T: Tables>(tables: &mut T, entry: &Entry) -> Result<(), T::Error> {
     let mut counters = tables.counters()?;
     if counters.format < WITH_VERSIONS || counters.keeps_versions || Versioning::of(entry).is_none() {
@@ -76,7 +83,8 @@ pub(crate) fn note_versioning<T: Tables>(tables: &mut T, entry: &Entry) -> Resul
     tables.put_counters(counters)
 }
 
-/// A name stands for nothing any more, so its key has a new delete marker.
+/// Must be called after a name was deleted. While versioning is suspended, the new delete marker replaces the previous
+/// version `null`.
 pub(crate) fn deleted<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -89,7 +97,7 @@ pub(crate) fn deleted<T: Tables>(
     }
 }
 
-/// What stays as a version when `old` ends.
+/// Returns the quota usage that remains as a noncurrent version when `old` is replaced or deleted.
 pub(crate) fn what_stays<T: ReadTables>(
     tables: &T,
     directory: InodeId,
@@ -106,7 +114,8 @@ pub(crate) fn what_stays<T: ReadTables>(
     })
 }
 
-/// If the newest version of a key is a new `null`, deletes the one before. The past keeps it for its usual time.
+/// If this change has created a new version `null` of a key, deletes the previous version `null`. That version stays in
+/// the ordinary history until it expires.
 fn drop_older_null<T: Tables>(tables: &mut T, cause: Cause<'_>, bucket: Bucket) -> Result<(), T::Error> {
     let Bucket {
         inode,
@@ -141,7 +150,8 @@ fn drop_older_null<T: Tables>(tables: &mut T, cause: Cause<'_>, bucket: Bucket) 
     Ok(())
 }
 
-/// Takes a version or a delete marker out of the versions of its key. It is ordinary past from then on.
+/// Removes a version or a delete marker from the version list of its key. It becomes an ordinary history entry, which
+/// expires.
 pub(crate) fn unlist<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -164,8 +174,8 @@ pub(crate) fn unlist<T: Tables>(
     }
 }
 
-/// Removes the content of a deleted version from the past, also under snapshots. It has several entries if its attributes
-/// were changed.
+/// Removes the content of a deleted version from the history, including from snapshots. One version has several history
+/// entries if its attributes were changed.
 pub(crate) fn erase<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -195,8 +205,8 @@ pub(crate) fn erase<T: Tables>(
     Ok(())
 }
 
-/// The past entry of a record. A present object ends now. One below a deleted directory gets the entry that it would have if it
-/// had been deleted by itself.
+/// Returns the history entry for `record`, and creates it if necessary. A current object is deleted by this change. An
+/// object below a deleted directory gets the history entry that it would have if it had been deleted individually.
 fn as_past<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -237,7 +247,8 @@ fn as_past<T: Tables>(
     Ok(past)
 }
 
-/// The empty file that is the same object as this directory, from `since` on. It has no inode yet.
+/// Builds an empty file that represents the same S3 object as the directory `folder`, starting at `since`. The file has
+/// no inode yet.
 pub(crate) fn file_of_folder(folder: &Entry, since: Stamp) -> Entry {
     let mut file = Entry {
         inode: InodeId::NONE,
@@ -252,7 +263,7 @@ pub(crate) fn file_of_folder(folder: &Entry, since: Stamp) -> Entry {
     file
 }
 
-/// The entry of a directory, which is a past one if the directory was deleted itself.
+/// Returns the entry of a directory. If the directory itself was deleted, the entry comes from the history.
 fn entry_of<T: ReadTables>(tables: &T, record: &Directory) -> Result<Option<Entry>, T::Error> {
     Ok(match record.deleted {
         Some(deleted) => tables
@@ -262,7 +273,7 @@ fn entry_of<T: ReadTables>(tables: &T, record: &Directory) -> Result<Option<Entr
     })
 }
 
-/// A directory is no object any more.
+/// Marks a directory as implicit: it stops being an S3 object, and only serves as the parent of other keys.
 pub(crate) fn make_implicit<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -284,7 +295,8 @@ pub(crate) fn make_implicit<T: Tables>(
             tables.put_past(*parent, name, &PastEntry { entry, ..past })
         });
     }
-    // Below a deleted directory nothing has a later time than that deletion.
+    // Below a deleted directory, no entry may have a later stamp than that deletion. So the entry gets a new stamp only
+    // if it is still in the tree.
     if is_in_tree(tables, directory)? {
         keep_as_it_was(
             tables,
@@ -298,8 +310,8 @@ pub(crate) fn make_implicit<T: Tables>(
     tables.put_entry(*parent, name, &entry)
 }
 
-/// Lets `directory` and those above it expire, as far as they are deleted and have no versions left. The nearest deletion was
-/// at `deleted`.
+/// Lets `directory` and its ancestors expire, as far as they are deleted and contain no more object versions. `deleted`
+/// is the stamp of the nearest deletion at or above `directory`.
 fn release_empty<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -317,7 +329,7 @@ fn release_empty<T: Tables>(
             release(tables, directory)?;
             deleted = deletion_above(tables, parent)?;
         } else if name == FOLDER && is_object(tables, parent)? {
-            // The past entry of that object will need this name.
+            // The parent directory is an S3 object, and its history entry will need this name.
             break;
         } else {
             tables.remove_entry(parent, &name)?;
@@ -347,7 +359,7 @@ fn is_object<T: ReadTables>(tables: &T, directory: InodeId) -> Result<bool, T::E
     })
 }
 
-/// When a directory, or the nearest one above it, was deleted.
+/// Returns when `directory`, or its nearest deleted ancestor, was deleted. Returns `None` if neither is deleted.
 fn deletion_above<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<Option<Stamp>, T::Error> {
     while let Some(record) = tables.directory(directory)? {
         if record.deleted.is_some() {

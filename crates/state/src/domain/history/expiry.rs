@@ -1,11 +1,15 @@
-//! How the past ends: past entries expire, and what was below deleted directories goes with them. Snapshots keep their
-//! moment. The versions of objects in a bucket with versioning do not expire, unless the bucket does.
+//! Expires old history, and creates and deletes snapshots.
 //!
-//! Expiring happens in small commands, in the order in which entries ended. [`Counters::horizon`] says how far the past
-//! is no longer promised; the work follows it.
+//! A history entry is removed when it is older than the retention time. When the entry of a deleted directory expires,
+//! everything below it is removed, too. There are two exceptions. An entry stays while a snapshot shows it. Object
+//! versions in a bucket with versioning stay until the bucket itself is deleted and expires.
 //!
-//! Age is not wall-clock time. Leaders record how long they have served, and a mark says which stamp was the last one
-//! after so much service. So neither a clock that jumps nor an outage makes anything expire early.
+//! Expiry first advances [`Counters::horizon`], before which point-in-time reads are refused. The records are then
+//! removed by many small commands, in the order in which the entries ended.
+//!
+//! Age is not measured by the wall clock. Leaders add up how long they have served, and regularly store a *mark*: the
+//! served time together with the latest stamp. For example, after 100 hours of service with a retention of 24 hours,
+//! the horizon is the stamp in the mark at 76 hours. So neither a clock jump nor an outage makes anything expire early.
 //!
 //! [`Counters::horizon`]: crate::domain::state::Counters::horizon
 
@@ -23,11 +27,11 @@ use crate::domain::tables::{ExpiryKey, ReadTables, Tables};
 use crate::domain::tree::quotas::count_older;
 use crate::domain::tree::walk::allowed;
 
-/// The most snapshots.
+/// The maximum number of snapshots in a cluster.
 const MAX_SNAPSHOTS: usize = 10_000;
 
-/// Everything that ended at this stamp or before is older than `keep_ms` of service, if leaders have served for
-/// `served_ms`.
+/// Returns the stamp up to which the history may expire, given the retention time `keep_ms` and the total time
+/// `served_ms` for which leaders have served.
 ///
 /// # Errors
 /// Those of the tables.
@@ -41,8 +45,8 @@ pub fn horizon_for<T: ReadTables>(tables: &T, served_ms: u64, keep_ms: u64) -> R
     Ok(tables.mark_before(before)?.unwrap_or_default())
 }
 
-/// Which share of the past must expire early, so that the share `min_free` of the DataServers' `capacity` is free. 0: there
-/// is enough. 1: nothing is free, so everything must go.
+/// Returns the fraction of the history that should expire early, with the goal of keeping the fraction `min_free` of
+/// the DataServers' `capacity` free. The result ranges from 0, when enough space is free, to 1, when no space is free.
 pub fn share_for_space(free: u64, capacity: u64, min_free: f64) -> f64 {
     let wanted = capacity as f64 * min_free;
     match wanted > 0.0 {
@@ -51,8 +55,8 @@ pub fn share_for_space(free: u64, capacity: u64, min_free: f64) -> f64 {
     }
 }
 
-/// The oldest `share` of the past, in time, ended at this stamp or before. With a share of more than 0, that is at least one
-/// entry, if there is any that no snapshot keeps.
+/// Returns the horizon that expires the oldest fraction `share` of the history's time span. If `share` is more than 0,
+/// the horizon covers at least one entry, unless snapshots keep all of them.
 ///
 /// # Errors
 /// Those of the tables.
@@ -84,7 +88,8 @@ pub fn is_due<T: ReadTables>(tables: &T, horizon: Stamp) -> Result<bool, T::Erro
     Ok(next.is_some_and(|next| next.until <= horizon) || tables.first_expired_directory()?.is_some())
 }
 
-/// Records that leaders have served for `ms` more.
+/// Adds `ms` to the total time for which leaders have served, and stores a mark that links this total to the latest
+/// stamp.
 pub(crate) fn add_served_time<T: Tables>(tables: &mut T, ms: u64) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
     counters.served_ms = counters.served_ms.saturating_add(ms);
@@ -111,7 +116,7 @@ pub(crate) fn reclaim<T: Tables>(
     Ok(Ok(Outcome::Reclaimed { records, more }))
 }
 
-/// Does the next step of `reclaim`. Returns whether there was one.
+/// Performs the next step of `reclaim`. Returns `false` if nothing was left to do.
 fn reclaim_next<T: Tables>(tables: &mut T, now: i64) -> Result<bool, T::Error> {
     let counters = tables.counters()?;
     if counters.adoption.is_pending() {
@@ -126,7 +131,7 @@ fn reclaim_next<T: Tables>(tables: &mut T, now: i64) -> Result<bool, T::Error> {
     Ok(true)
 }
 
-/// The past entry with this key, unless a snapshot or versioning keeps it.
+/// Returns the history entry with this key, unless a snapshot or a bucket's versioning protects it from expiry.
 pub(crate) fn can_expire_early<T: ReadTables>(
     tables: &T,
     key: &ExpiryKey,
@@ -143,7 +148,8 @@ pub(crate) fn can_expire_early<T: ReadTables>(
     Ok((!is_kept).then_some(past))
 }
 
-/// Lets these past entries expire, or as many as the work allows. The directory of each says from when on its past is whole.
+/// Expires the given history entries, or as many of them as the work budget allows. Each affected directory records, in
+/// its own horizon, from which stamp on its history is still complete.
 pub(crate) fn expire_early<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -171,20 +177,22 @@ pub(crate) fn expire_early<T: Tables>(
     Ok(Ok(Outcome::Reclaimed { records, more }))
 }
 
-/// The mark of a directory that was deleted forever: all that the past has of its content goes, too.
+/// A special deletion stamp for a directory that was deleted forever. The whole history of its contents is removed,
+/// too.
 const FOREVER: Stamp = Stamp(0);
 
-/// How much of the past of a name was removed.
+/// How much of a name's history `forget_name` has removed.
 pub(crate) enum Forgotten {
-    /// There was none.
+    /// The name had no history.
     Nothing,
-    /// There is more than one command can remove.
+    /// A part was removed, and the rest needs another command.
     Part,
-    /// All of it.
+    /// The whole history of the name was removed.
     All,
 }
 
-/// Removes everything that the past has of a name, also under snapshots. What was below directories is removed by `reclaim`.
+/// Removes all history entries of a name, even those that snapshots show. The contents of deleted directories are
+/// removed later, by `reclaim`.
 pub(crate) fn forget_name<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -202,7 +210,8 @@ pub(crate) fn forget_name<T: Tables>(
     Ok(forgotten)
 }
 
-/// Removes a past entry. If it is a directory that was deleted there, everything that it ever had goes, too.
+/// Removes a history entry. If the entry records the deletion of a directory, the directory's contents and their
+/// history are scheduled for removal, too.
 fn forget<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -212,7 +221,8 @@ fn forget<T: Tables>(
 ) -> Result<(), T::Error> {
     remove_past(tables, now, directory, name, past)?;
     if !past.entry.is_directory() {
-        // Under a later name it may be another user's file.
+        // A file that was only renamed or modified here is left alone: under its later name it may belong to another
+        // user.
         return match past.ended_by {
             Change::Deleted | Change::Replaced => forget_deleted(tables, now, &past.entry),
             Change::Renamed | Change::Modified => Ok(()),
@@ -260,7 +270,8 @@ fn remove_child<T: Tables>(
     tables.put_past(directory, &name, &past)
 }
 
-/// Removes the next past entry, if it has expired and no snapshot keeps it. Returns whether there was one.
+/// Processes the next history entry that ended at or before `horizon`: removes it, or skips it if it must be kept.
+/// Returns `false` if there is no such entry.
 fn expire_next<T: Tables>(tables: &mut T, now: i64, horizon: Stamp) -> Result<bool, T::Error> {
     let next = tables.next_to_expire(&tables.expiry_position()?)?;
     let Some(key) = next.filter(|next| next.until <= horizon) else {
@@ -275,7 +286,8 @@ fn expire_next<T: Tables>(tables: &mut T, now: i64, horizon: Stamp) -> Result<bo
     Ok(true)
 }
 
-/// Expiring does not come back to an entry that it has passed. So whoever stops keeping one calls this.
+/// Expires `past` immediately if the expiry position has already passed it. Expiry does not revisit entries that it has
+/// skipped, so code that stops protecting an entry must call this function.
 pub(crate) fn expire_if_passed<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -294,7 +306,8 @@ pub(crate) fn expire_if_passed<T: Tables>(
     }
 }
 
-/// Removes what nobody keeps of a past entry that has expired. `is_next`: expiring goes on behind it.
+/// Removes an expired history entry, except for the parts that a snapshot or versioning still needs. If `is_next` is
+/// set and the entry stays, the expiry position moves past it.
 fn expire<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -302,7 +315,7 @@ fn expire<T: Tables>(
     past: &PastEntry,
     is_next: bool,
 ) -> Result<(), T::Error> {
-    // It may have been restored, and deleted again later.
+    // Compare the deletion stamps, because the directory may have been restored and deleted again later.
     let deleted = match past.entry.is_directory() {
         true => tables
             .directory(past.entry.inode)?
@@ -322,7 +335,8 @@ fn expire<T: Tables>(
     }
     if let Some(record) = deleted.filter(|_| !is_kept) {
         expire_directory(tables, past.entry.inode, key.until)?;
-        // Its versions have been passed, and nothing keeps them any more.
+        // Expiry has already skipped the object versions in this directory, which have just lost their protection.
+        // Restart it from the beginning.
         if record.versions.files > 0 {
             tables.set_expiry_position(&ExpiryKey::default())?;
         }
@@ -330,7 +344,7 @@ fn expire<T: Tables>(
     Ok(())
 }
 
-/// Leaves only the delete marker of a past entry.
+/// Drops the content and attributes of a history entry, and keeps only its S3 delete marker.
 pub(crate) fn strip<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -351,14 +365,14 @@ fn expire_directory<T: Tables>(tables: &mut T, directory: InodeId, deleted: Stam
     tables.put_expired_directory(directory, deleted)
 }
 
-/// Names a moment.
+/// Creates a snapshot called `name` of the moment `at`.
 pub(crate) fn create_snapshot<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
     name: &str,
     at: Stamp,
 ) -> Result<Applied, T::Error> {
-    // A snapshot keeps the past of the whole tree.
+    // A snapshot keeps the history of the whole tree, so it requires the right to administer the root.
     allowed!(cause.access.check_path(Right::Administer, "/"));
     let at = at.min(cause.stamp);
     allowed!(check_readable(tables, at)?);
@@ -382,7 +396,7 @@ pub(crate) fn create_snapshot<T: Tables>(
     Ok(Ok(Outcome::SnapshotCreated { at }))
 }
 
-/// Deletes a snapshot. What it kept is looked at again.
+/// Deletes a snapshot, and rewinds the expiry position so that the entries it protected can expire.
 pub(crate) fn delete_snapshot<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -394,7 +408,7 @@ pub(crate) fn delete_snapshot<T: Tables>(
         return Ok(Err(Refusal::not_found(format!("snapshot not found: {name}"))));
     };
     tables.remove_snapshot(&snapshot)?;
-    // What it kept ended later.
+    // All entries that the snapshot protected ended after its moment, so it is enough to rewind to that moment.
     let first = ExpiryKey {
         until: snapshot.at,
         ..ExpiryKey::default()

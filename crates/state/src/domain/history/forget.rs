@@ -1,7 +1,8 @@
-//! Forgets single changes of a file, as if they had never happened: what stood before stands on until the next change.
+//! Erases a single change of a file from the history, as if it had never happened. The state before that change then
+//! lasts until the next change.
 //!
-//! So one version goes for good while the others stay, and a deletion is taken back without a gap in the past. Snapshots do
-//! not keep what is forgotten.
+//! This permanently removes one version while the others stay, or undoes a deletion without leaving a gap in the
+//! history. An erased version disappears from snapshots, too.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
@@ -35,19 +36,20 @@ pub(crate) fn forget_change<T: Tables>(
         name,
         entry: present,
     } = allowed!(place.map_err(|missing| missing.or_not_found(target)));
-    // What stood after it, and has ended.
+    // `newer` is the first history entry of this name that ended after the change.
     let newer = tables.next_past(directory, &name, change)?;
     let newer = newer.filter(|(found, _)| *found == name).map(|(_, newer)| newer);
     let next = newer.as_ref().map(|newer| &newer.entry).or(present.as_ref());
-    // A version goes together with the time in which it stands in for others.
+    // If the version stands in for earlier, thinned-out versions, their time span is erased together with it.
     let change = next
         .filter(|next| next.since == change)
         .map_or(change, Entry::first);
-    // What ended with the change.
+    // `older` is the history entry that the change ended.
     let older = tables.past_before(directory, &name, change)?;
     let older = older.filter(|older| older.until == change);
     let begun = next.filter(|next| next.first() == change);
-    // What stood at no moment is only a version or a delete marker: `keys` deletes those.
+    // An entry with an empty lifetime exists only as an S3 version or delete marker. The module `keys` deletes such
+    // entries.
     let is_timeless = older
         .iter()
         .chain(&newer)
@@ -77,7 +79,7 @@ pub(crate) fn forget_change<T: Tables>(
                 file_past(tables, directory, &name, Some(&older), &longer)?;
             }
         }
-        // There was nothing for a time.
+        // The name did not exist for some time after the change. Extend the older entry over that gap.
         (Some(PastEntry { entry: next, .. }), _) | (None, Some(next)) if next.first() > change => {
             if let Some(older) = older {
                 let mut longer = PastEntry {
@@ -94,7 +96,8 @@ pub(crate) fn forget_change<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// The change was the last one: what stood before it stands now, or nothing does.
+/// Erases the most recent change of a name: `older` becomes the current entry again. If there is no `older` entry, the
+/// name is removed.
 fn bring_forward<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -107,7 +110,7 @@ fn bring_forward<T: Tables>(
         size(older.as_ref().map(|older| &older.entry)) - size(present.as_ref()),
         i64::from(older.is_some()) - i64::from(present.is_some()),
     );
-    // A version that is kept has counted already.
+    // A noncurrent object version already counts against the quotas, so it needs no check.
     if !older.as_ref().is_some_and(|older| older.role.kept) {
         allowed!(check_quotas(tables, directory, growth, &[])?);
     }
@@ -116,7 +119,8 @@ fn bring_forward<T: Tables>(
             Some(present) if present.inode == entry.inode && !is_linked(tables, present)? => {
                 take_open_writes(present, entry)
             }
-            // It may live on under another name. The other names of a hard link keep their version.
+            // Use a new inode, because the old one may still exist under another name. The other names of a hard-linked
+            // file keep their current version.
             _ => entry.inode = allowed!(assign_inode(tables)?),
         }
     }
@@ -140,7 +144,8 @@ fn bring_forward<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// The writes that are open belong to the inode, whatever its attributes are.
+/// Moves the open writes from one entry to another entry of the same inode. Open writes belong to the inode, not to one
+/// version.
 fn take_open_writes(from: &mut Entry, to: &mut Entry) {
     if let (EntryKind::File { open: from, .. }, EntryKind::File { open: to, .. }) =
         (&mut from.kind, &mut to.kind)

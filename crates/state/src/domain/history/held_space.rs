@@ -1,14 +1,17 @@
-//! Finds the snapshots that hold space: they have files that were deleted or replaced since.
+//! Finds the snapshots that keep disk space in use, because they contain files that have since been deleted or
+//! replaced.
 //!
-//! The leader names them when DataServers are full, and `minfs df` shows them. Apply does not use this module.
+//! The leader lists these snapshots when DataServers are full, and `minfs df` shows them. `apply` does not use this
+//! module.
 //!
-//! Invariant: a snapshot that holds space is never left out. One that has only the earlier name or attributes of a file may be
-//! named, too.
+//! Invariant: the result never omits a snapshot that holds space. It may also include a snapshot that differs only in
+//! the name or the attributes of a file.
 
 use crate::domain::state::{Change, Stamp};
 use crate::domain::tables::{ExpiryKey, ReadTables};
 
-/// The most records that one search reads. Snapshots that it cannot judge by then count as holding space.
+/// The maximum number of records that one search reads. Snapshots that are still undecided by then are assumed to hold
+/// space.
 const MAX_RECORDS: usize = 2000;
 
 /// The names of the snapshots that hold space, the oldest first.

@@ -1,13 +1,18 @@
-//! The names of a file: hard links, and the forwards that let a session follow an open file.
+//! Tracks the names of a file: its hard links, and the *forwards* with which a mount finds an open file after a rename
+//! or deletion.
 //!
-//! Whoever renames, deletes or replaces an entry says so here. `open` tells the servers nothing, so while sessions exist each such
-//! change leaves a forward, and a file without names goes to [`HIDDEN`]. Both end when every session has acknowledged the change
-//! and none has pinned the file.
+//! Every rule that renames, deletes or replaces an entry must call this module. A mount does not tell the servers when
+//! it opens a file, so any file might be open. While sessions exist, each such change therefore leaves a forward: a
+//! `Names` record that maps the inode to its new location. A file that loses its last name moves to the directory
+//! [`HIDDEN`]. The forward and the hidden file are removed when every session has acknowledged the change and no
+//! session has pinned the file.
 //!
 //! Invariants:
-//! - Entries with the same inode are exactly the [`Names::places`] of that inode. Without a record there is one at most.
-//! - A record with fewer than two places is queued, or pinned.
-//! - An entry in [`HIDDEN`] has a reference on its content, like any other.
+//!
+//! - [`Names::places`] lists exactly the entries that have this inode. An inode without a `Names` record has at most
+//!   one entry.
+//! - A record with fewer than two places is either queued for removal, or its file is pinned.
+//! - An entry in [`HIDDEN`] holds references to its blocks, like any other entry.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::MAX_PATH_BYTES;
@@ -25,10 +30,12 @@ use crate::domain::tree::walk::{allowed, assign_inode, is_in_tree};
 /// A name in a directory.
 pub(crate) type Name<'n> = (InodeId, &'n str);
 
-/// A delete looks at so many other names at most, to see whether their directories are deleted. So it is always cheap.
+/// A deletion checks whether the file's other hard links are in deleted directories only if the file has at most this
+/// many names. That keeps deletions cheap.
 const CHECKED_BY_DELETE: usize = 16;
 
-/// The record of a file. Older formats have none, and must not pay for the question.
+/// Returns the `Names` record of a file, if it has one. Older formats have no such records, and skip the lookup so that
+/// their counted work does not change.
 fn recorded<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Option<Names>, T::Error> {
     match tables.counters()?.format >= WITH_MOUNTS && !entry.is_directory() {
         true => tables.names(entry.inode),
@@ -41,7 +48,7 @@ pub(crate) fn is_linked<T: ReadTables>(tables: &T, entry: &Entry) -> Result<bool
     Ok(recorded(tables, entry)?.is_some_and(|names| names.places.len() > 1))
 }
 
-/// The names that the file at `place` has besides.
+/// Returns the hard links of the file at `place`, excluding `place` itself.
 pub(crate) fn other_names<T: ReadTables>(
     tables: &T,
     place: Name<'_>,
@@ -52,7 +59,8 @@ pub(crate) fn other_names<T: ReadTables>(
     Ok(places)
 }
 
-/// The same, before the file changes. A name below a deleted directory must stay as it was, so it becomes a copy.
+/// Returns the file's other hard links that are still in the tree. Call this before the file changes. A link below a
+/// deleted directory must keep its old content, so this function detaches it as a copy with a new inode.
 pub(crate) fn present_other_names<T: Tables>(
     tables: &mut T,
     stamp: Stamp,
@@ -96,7 +104,7 @@ pub(crate) fn linked<T: Tables>(
     save(tables, cause.stamp, entry.inode, names)
 }
 
-/// Records that what was at `from` is at `to`.
+/// Records that a file was renamed from `from` to `to`.
 pub(crate) fn moved<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -141,7 +149,7 @@ pub(crate) fn unlinked<T: Tables>(
     if let [(directory, name)] = &names.places[..]
         && let Some(mut last) = tables.entry(*directory, name)?
     {
-        // The record will go, and the ctime must stay.
+        // With one name left, the `Names` record will be removed. Copy its ctime to the remaining entry.
         last.origin.ctime = Some(cause.time);
         tables.put_entry(*directory, name, &last)?;
     }
@@ -169,7 +177,8 @@ pub(crate) fn keep_unnamed<T: Tables>(
     save(tables, cause.stamp, entry.inode, names)
 }
 
-/// Whether a file in [`HIDDEN`] has never had a name. Older formats have none, and must not pay for the question.
+/// Returns whether a file in [`HIDDEN`] was created without a name (`O_TMPFILE`), and so may be linked. Older formats
+/// have no such files, and skip the lookup so that their counted work does not change.
 pub(crate) fn is_linkable<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -182,13 +191,13 @@ pub(crate) fn is_linkable<T: ReadTables>(
             .is_some_and(|it| it.is_linkable))
 }
 
-/// Keeps a file that has lost its last name.
+/// Stores a file that has lost its last name in `HIDDEN`, for sessions that may still have it open.
 fn hide<T: Tables>(tables: &mut T, (directory, name): Name<'_>, entry: &Entry) -> Result<Unlinked, T::Error> {
     add_references(tables, entry)?;
     let hidden = entry.clone().without_open_writes();
     tables.put_entry(HIDDEN, &entry.inode.to_string(), &hidden)?;
     let mut path = real_path(tables, directory, name)?.unwrap_or_default();
-    // No grant has a longer path.
+    // The path is only compared with grants, and no grant has a longer path. So the rest can be dropped.
     path.truncate(path.ceil_char_boundary(MAX_PATH_BYTES + 1));
     let quotas = quotas_above(tables, directory)?.into_iter();
     let mut deleted = Unlinked {
@@ -202,7 +211,8 @@ fn hide<T: Tables>(tables: &mut T, (directory, name): Name<'_>, entry: &Entry) -
     Ok(deleted)
 }
 
-/// Records that a file loses the name `place` for good: it is not kept for those who have it open.
+/// Records that a file loses the name `place` permanently. Unlike `unlinked`, this does not keep the file for sessions
+/// that have it open.
 pub(crate) fn forgotten<T: Tables>(tables: &mut T, place: Name<'_>, entry: &Entry) -> Result<(), T::Error> {
     let Some(mut names) = recorded(tables, entry)? else {
         return Ok(());
@@ -214,7 +224,7 @@ pub(crate) fn forgotten<T: Tables>(tables: &mut T, place: Name<'_>, entry: &Entr
     save(tables, stamp, entry.inode, names)
 }
 
-/// Removes a deleted file from [`HIDDEN`] at once, also if it is pinned.
+/// Removes a deleted file from [`HIDDEN`] immediately, even if it is pinned.
 pub(crate) fn forget_deleted<T: Tables>(tables: &mut T, now: i64, entry: &Entry) -> Result<(), T::Error> {
     match recorded(tables, entry)?.filter(|names| names.deleted.is_some()) {
         Some(names) => remove(tables, now, entry.inode, names),
@@ -222,7 +232,8 @@ pub(crate) fn forget_deleted<T: Tables>(tables: &mut T, now: i64, entry: &Entry)
     }
 }
 
-/// Writes the record of a file, or removes it if nobody needs it.
+/// Writes the `Names` record of a file, or removes it if it is not needed. A record with fewer than two names is queued
+/// for later removal.
 fn save<T: Tables>(tables: &mut T, stamp: Stamp, inode: InodeId, mut names: Names) -> Result<(), T::Error> {
     if let Some(queued) = names.queued.take() {
         tables.remove_forward(queued, inode)?;
@@ -254,8 +265,8 @@ fn remove<T: Tables>(tables: &mut T, now: i64, inode: InodeId, names: Names) -> 
     tables.remove_names(inode)
 }
 
-/// Ends the oldest forward if it was made at `through` or before. A pinned one only leaves the queue. Returns whether there was
-/// one.
+/// Removes the oldest queued forward if it was created at or before `through`. If its file is pinned, the forward only
+/// leaves the queue. Returns `false` if no forward was due.
 pub(crate) fn end_forward<T: Tables>(tables: &mut T, now: i64, through: Stamp) -> Result<bool, T::Error> {
     let Some((stamp, inode)) = tables.first_forward()?.filter(|(stamp, _)| *stamp <= through) else {
         return Ok(false);
@@ -283,13 +294,13 @@ pub(crate) fn unpinned<T: Tables>(tables: &mut T, inode: InodeId) -> Result<(), 
     save(tables, stamp, inode, names)
 }
 
-/// The quotas that a deleted file counts for.
+/// Returns the quotas that a deleted but still open file counts against.
 pub(crate) fn quotas_of_deleted<T: ReadTables>(tables: &T, inode: InodeId) -> Result<Quotas, T::Error> {
     let deleted = tables.names(inode)?.and_then(|names| names.deleted);
     Quotas::of(tables, &deleted.unwrap_or_default().quotas)
 }
 
-/// Lets a deleted file count for its quotas with `size` bytes. It is refused only if the file grows.
+/// Charges `size` bytes for a deleted but still open file to its quotas. A refusal is possible only if the file grows.
 pub(crate) fn count_deleted<T: Tables>(
     tables: &mut T,
     file: &Entry,
@@ -313,7 +324,8 @@ pub(crate) fn count_deleted<T: Tables>(
     tables.put_names(file.inode, &names).map(Ok)
 }
 
-/// `st_nlink` of a present file, and when that last changed. `None`: it has one name, and its entry says when.
+/// Returns the link count (`st_nlink`) of a file and the time of its last change. Returns `None` if the file has
+/// exactly one name; the file's entry then contains the ctime.
 ///
 /// # Errors
 /// Those of the tables.

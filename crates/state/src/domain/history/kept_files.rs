@@ -1,8 +1,8 @@
-//! The files that are not in the present tree, and that somebody asked to keep: those of snapshots, and noncurrent versions of
-//! objects.
+//! Iterates over the files that are not in the current tree but are kept on purpose: files in snapshots, and noncurrent
+//! versions of S3 objects.
 //!
-//! They are past entries, or entries of a deleted directory. The walk goes by the inodes of directories, not by paths. So it
-//! meets each record once, however many snapshots have it.
+//! Such a file is either a history entry or a child of a deleted directory. The walk visits directories in inode order,
+//! not by path. So it sees each record only once, however many snapshots contain it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,27 +14,27 @@ use minfs_proto::path::MAX_NAME_BYTES;
 use crate::domain::state::{Entry, Snapshot, Stamp};
 use crate::domain::tables::ReadTables;
 
-/// The last record that a walk has met. In each directory the past entries come first.
+/// The position of a walk: the last record that it has visited. Within each directory, the history entries come first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
     directory: InodeId,
     name: String,
-    /// The end of the past entry. `None`: it is an entry of a deleted directory.
+    /// The stamp at which the history entry ended, or `None` if the record is a child of a deleted directory.
     until: Option<Stamp>,
 }
 
 impl Position {
-    /// Before the first record of a directory.
+    /// Returns the position before the first record of `directory`.
     pub fn before(directory: InodeId) -> Self {
         Position::before_name(directory, "")
     }
 
-    /// The directory and the name.
+    /// Returns the directory and the name at this position.
     pub fn key(&self) -> (InodeId, &str) {
         (self.directory, &self.name)
     }
 
-    /// Before the past entries of a name.
+    /// Returns the position before the first history entry of `name` in `directory`.
     pub fn before_name(directory: InodeId, name: &str) -> Self {
         Position {
             directory,
@@ -76,22 +76,22 @@ impl FromStr for Position {
     }
 }
 
-/// A file that is kept.
+/// A file that is kept for a snapshot or as a noncurrent version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptFile {
-    /// Its directory.
+    /// The inode of the directory that contained the file.
     pub directory: InodeId,
-    /// Its name there.
+    /// The file's name in that directory.
     pub name: String,
     /// The file.
     pub entry: Entry,
-    /// The oldest snapshot that has it. `None`: it is kept as a version.
+    /// The name of the oldest snapshot that contains the file, or `None` if the file is kept only as a version.
     pub snapshot: Option<String>,
-    /// The moment at which it can be read.
+    /// The stamp to pass to a point-in-time read in order to get this file.
     pub at: Stamp,
 }
 
-/// Whether the state may have kept files.
+/// Returns whether any snapshot or noncurrent version exists. If not, a walk would find no kept files.
 ///
 /// # Errors
 /// Those of the tables.
@@ -107,9 +107,9 @@ pub struct Walk<'t, T> {
     tables: &'t T,
     snapshots: Vec<Snapshot>,
     has_history: bool,
-    /// `None`: the walk has ended.
+    /// The last visited record, or `None` when the walk has ended.
     position: Option<Position>,
-    /// The last directory that was asked for, and its end.
+    /// A cache for `deletion_of`: the directory that was looked up last, and its deletion.
     ended: Option<(InodeId, Option<Deletion>)>,
 }
 
@@ -117,12 +117,12 @@ pub struct Walk<'t, T> {
 #[derive(Clone, Copy)]
 struct Deletion {
     at: Stamp,
-    /// Its files are versions.
+    /// Whether the directory's files are kept as noncurrent object versions.
     retained: bool,
 }
 
 impl<'t, T: ReadTables> Walk<'t, T> {
-    /// A walk that begins behind `position`.
+    /// Creates a walk that starts after `position`.
     ///
     /// # Errors
     /// Those of the tables.
@@ -136,7 +136,7 @@ impl<'t, T: ReadTables> Walk<'t, T> {
         })
     }
 
-    /// Also returns the files that only the history has, as if they were versions.
+    /// Makes the walk also return files that exist only in the ordinary history, as if they were noncurrent versions.
     pub fn with_history(self) -> Self {
         Walk {
             has_history: true,
@@ -144,12 +144,12 @@ impl<'t, T: ReadTables> Walk<'t, T> {
         }
     }
 
-    /// Where it stands. `None`: it has ended.
+    /// Returns the current position of the walk, or `None` if the walk has ended.
     pub fn position(&self) -> Option<&Position> {
         self.position.as_ref()
     }
 
-    /// Goes on by one record. Returns it if it is a kept file.
+    /// Advances the walk by one record, and returns that record if it is a kept file.
     ///
     /// # Errors
     /// Those of the tables.
@@ -197,7 +197,7 @@ impl<'t, T: ReadTables> Walk<'t, T> {
         self.leave_directory(directory).map(|()| None)
     }
 
-    /// Goes on with the next directory.
+    /// Skips the rest of `directory`, and continues with the next directory.
     ///
     /// # Errors
     /// Those of the tables.
@@ -207,7 +207,8 @@ impl<'t, T: ReadTables> Walk<'t, T> {
         Ok(())
     }
 
-    /// `end`: until when the entry stood in the tree, if it ever did.
+    /// Returns `entry` as a `KeptFile` if a snapshot contains it or it counts as a version. `end` is the stamp at which
+    /// the entry left the tree, or `None` if it was never visible there.
     fn kept(
         &self,
         directory: InodeId,
@@ -235,14 +236,15 @@ impl<'t, T: ReadTables> Walk<'t, T> {
         })
     }
 
-    /// The first deletion of the directory, or of one above it. `None`: it is in the tree.
+    /// Returns the deletion of `directory` or of its nearest deleted ancestor. Returns `None` if the directory is still
+    /// in the tree.
     fn deletion_of(&mut self, directory: InodeId) -> Result<Option<Deletion>, T::Error> {
         if let Some((_, deletion)) = self.ended.filter(|(asked, _)| *asked == directory) {
             return Ok(deletion);
         }
         let (mut above, mut deletion) = (directory, None);
         while above != InodeId::ROOT && deletion.is_none() {
-            // Without a record it has expired, and its children are being removed.
+            // A directory without a record has expired, and its children are being removed.
             let record = self.tables.directory(above)?;
             let (at, retained) = record.as_ref().map_or((Some(Stamp::default()), false), |record| {
                 (record.deleted, record.retained)

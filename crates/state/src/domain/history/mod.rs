@@ -1,16 +1,20 @@
-//! What was deleted, replaced or renamed: how it is kept, found and expired.
+//! The history of the namespace: keeps, finds and expires entries that were deleted, replaced or renamed. Identifiers
+//! in the code call the history "the past".
 //!
-//! - `thinning`: which short-lived versions go early.
-//! - [`past`]: keeps an entry that ends.
-//! - [`inode_names`]: follows a file from name to name: hard links and forwards.
-//! - `adoption`: finds the versions of objects in the past of older formats.
-//! - [`expiry`]: removes the past in the end.
-//! - `forget`: takes single changes out of the past.
-//! - [`read_versions`]: lists the versions of an object.
-//! - `change_versions`: makes and deletes them.
-//! - [`kept_files`]: walks over the files of snapshots, and over noncurrent versions.
-//! - [`held_space`]: the snapshots that hold space.
-//! - [`past_shares`]: whose past goes first.
+//! The rules in `names` and `content` add to the history, point-in-time reads and restores use it, and the leader's
+//! upkeep expires it. Begin with [`past`], which explains the data model, and continue with `thinning` and [`expiry`].
+//!
+//! - `thinning`: decides which short-lived versions are dropped early.
+//! - [`past`]: moves an entry to the history, and lists a directory at an earlier moment.
+//! - [`inode_names`]: tracks hard links, and follows open files across renames and deletions.
+//! - `adoption`: marks the object versions in history that older formats wrote.
+//! - [`expiry`]: removes old history, and manages snapshots.
+//! - `forget`: erases a single change from the history.
+//! - [`read_versions`]: lists the versions of an S3 object.
+//! - `change_versions`: creates and deletes the versions of an S3 object.
+//! - [`kept_files`]: iterates over the files in snapshots and over noncurrent versions.
+//! - [`held_space`]: finds the snapshots that keep disk space in use.
+//! - [`past_shares`]: decides which directories lose their history first when space is short.
 
 pub(super) mod adoption;
 pub(super) mod change_versions;

@@ -1,8 +1,10 @@
-//! Whose past goes first when space is short. The leader's upkeep reads the past in slices, and asks here.
+//! Decides which directories lose their history first when space is short. The leader's upkeep scans the history in
+//! small batches with this module.
 //!
-//! A quota does not count the past, so a directory that is overwritten all the time would push out the past of all others. A
-//! past entry belongs to the nearest directory with a quota above it. Such a directory is *heavy* if its past is larger than its
-//! quota, or than all other past together. The oldest past of heavy directories goes before any other.
+//! Quotas do not count the history, so a directory whose files are overwritten all the time could push out the history
+//! of all other directories. To prevent that, each history entry is attributed to its *owner*: the nearest ancestor
+//! directory that has a quota. An owner is *heavy* if its history is larger than its quota, or larger than all other
+//! history together. The oldest history of heavy directories expires before any other history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,33 +15,34 @@ use crate::domain::state::{Change, PastEntry, Quota};
 use crate::domain::tables::{ExpiryKey, ReadTables};
 use crate::domain::tree::quotas::quotas_above;
 
-/// Heavy directories must have one part in so many of the past. Less would not make room soon enough.
+/// Heavy directories are singled out only if together they hold more than `1 / PARTS_OF_PAST` of the history. A smaller
+/// share would not free space quickly enough.
 const PARTS_OF_PAST: u64 = 10;
 
-/// The most directories whose owners are remembered.
+/// The maximum number of directories in the cache `Shares::owners`.
 const MAX_REMEMBERED: usize = 100_000;
 
-/// What is short.
+/// The resource that is running out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
     /// Space on the DataServers.
     Blocks,
-    /// Room for the state of the MetaServers.
+    /// Space in the MetaServers' database.
     Records,
 }
 
 /// A past entry that can expire early.
 #[derive(Debug)]
 pub struct Share {
-    /// The entry.
+    /// The key of the history entry.
     pub key: ExpiryKey,
-    /// The nearest directory with a quota above it, and the limit of that quota for what is short.
+    /// The nearest ancestor directory with a quota, and that quota's limit for the scarce resource (bytes or files).
     pub owner: Option<(InodeId, Option<u64>)>,
-    /// What it takes of what is short: bytes, or records.
+    /// How much of the scarce resource the entry uses, in bytes or in records.
     pub weight: u64,
 }
 
-/// Reads the past in the order of expiry.
+/// A scan over the history entries, in the order in which they expire.
 #[derive(Debug)]
 pub struct Shares {
     shortage: Shortage,
@@ -49,7 +52,7 @@ pub struct Shares {
 }
 
 impl Shares {
-    /// Begins with the oldest entry.
+    /// Creates a scan that starts at the oldest history entry.
     pub fn new(shortage: Shortage) -> Self {
         Shares {
             shortage,
@@ -121,13 +124,13 @@ impl Shares {
             (Shortage::Blocks, Change::Deleted | Change::Replaced) => {
                 below.bytes.saturating_add(past.entry.size)
             }
-            // Its content lives on.
+            // A later entry still uses the same blocks, so expiring this entry frees no space.
             (Shortage::Blocks, Change::Renamed | Change::Modified) => 0,
         })
     }
 }
 
-/// The past of each directory with a quota, and all past together.
+/// The size of the history of each directory with a quota, and the size of the whole history.
 #[derive(Debug, Default)]
 pub struct Sums {
     all: u64,
@@ -135,7 +138,7 @@ pub struct Sums {
 }
 
 impl Sums {
-    /// Counts an entry.
+    /// Adds a history entry to the sums.
     pub fn add(&mut self, share: &Share) {
         self.all = self.all.saturating_add(share.weight);
         if let Some(owner) = share.owner {
@@ -144,7 +147,8 @@ impl Sums {
         }
     }
 
-    /// The directories whose past goes first, and its weight. `None`: the oldest past goes, whose ever it is.
+    /// Returns the heavy directories, whose history expires first, and the total size of their history. Returns `None`
+    /// if the oldest history should expire regardless of its directory.
     pub fn heavy(&self) -> Option<(BTreeSet<InodeId>, u64)> {
         let (mut heavy, mut weight) = (BTreeSet::new(), 0_u64);
         for (&(directory, limit), &sum) in &self.owners {

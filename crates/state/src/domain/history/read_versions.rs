@@ -1,10 +1,11 @@
-//! The versions and delete markers of one key, the newest first.
+//! Lists the versions and delete markers of one S3 key, newest first.
 //!
-//! They are the present entry and the past entries at the key's path, also in directories that were deleted there. A directory
-//! that is renamed takes its versions along. In a bucket with versioning only the kept entries count, which do not expire.
-//! Any other bucket shows all that its past has.
+//! The versions are the current entry and the history entries at the key's path, including those inside deleted
+//! directories on that path. A renamed directory takes its versions along. In a bucket with versioning, only the
+//! entries marked as *kept* are listed; they do not expire. Any other bucket lists everything that its history
+//! contains.
 //!
-//! Invariant: what is found has the path of its key, so the rights at that path apply.
+//! Invariant: every version that is found lies at the path of its key, so the rights at that path apply.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{FOLDER, ITSELF, NULL, VERSION_MOMENTS, names_of, stamp_of, version_id};
@@ -18,26 +19,27 @@ use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::{Versioning, id_of_gateway, is_folder};
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
 
-/// A search by the stamp reads at most so many records at the place that it expects, before it reads all.
+/// When a version is looked up by its stamp, at most this many records are read at the expected position. After that,
+/// the search falls back to reading all versions.
 const NEAR: usize = 64;
 
 /// Which records of a bucket are versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct View {
-    /// The bucket has versioning. Otherwise `null` always means the present object.
+    /// Whether the bucket has versioning. Without versioning, the id `null` always means the current object.
     has_ids: bool,
-    /// Only kept entries count.
+    /// Whether only history entries with `Role::kept` count as versions.
     pub(crate) only_kept: bool,
 }
 
 impl View {
-    /// That of a bucket with versioning.
+    /// The view of a bucket with versioning.
     pub(crate) const KEPT: View = View {
         has_ids: true,
         only_kept: true,
     };
 
-    /// The view of a bucket.
+    /// Returns the view that matches the versioning setting of `bucket`.
     ///
     /// # Errors
     /// Those of the tables.
@@ -47,15 +49,15 @@ impl View {
         Ok(View { has_ids, only_kept })
     }
 
-    /// Whether versions are looked for in the directory that this past entry of a directory shows.
+    /// Returns whether the search for versions descends into the deleted directory that `past` describes.
     fn enters<T: ReadTables>(self, tables: &T, past: &PastEntry) -> Result<bool, T::Error> {
         let record = tables.directory(past.entry.inode)?;
         Ok(record
             .is_some_and(|record| record.deleted == Some(past.until) && (record.retained || !self.only_kept)))
     }
 
-    /// What leads to versions at a name: each directory in which some may be, and one of the files. Unless it `needs_all`, it
-    /// ends at that file.
+    /// Returns the entries at a name that lead to versions: every current or deleted directory that may contain some,
+    /// and the newest file. Unless `needs_all` is set, the search stops at that file.
     pub(crate) fn leads<T: ReadTables>(
         self,
         tables: &T,
@@ -78,18 +80,19 @@ impl View {
     }
 }
 
-/// Whether all past entries say what they are among the versions of an object.
+/// Returns whether all history entries have a valid `Role`, which is the case once the migration in `adoption` is
+/// complete.
 pub(crate) fn has_roles<T: ReadTables>(tables: &T) -> Result<bool, T::Error> {
     let counters = tables.counters()?;
     Ok(counters.format >= WITH_VERSIONS && !counters.adoption.is_pending())
 }
 
-/// The names in the path of a key.
+/// Splits an S3 key into the names of its path.
 pub(crate) fn names_of_key(key: &str) -> Vec<String> {
     key.split('/').flat_map(names_of).map(String::from).collect()
 }
 
-/// What the tables have at the path of a key.
+/// A current entry or a history entry at the path of a key, with its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) directory: InodeId,
@@ -103,7 +106,8 @@ pub(crate) struct Record {
 pub(crate) enum RecordKind {
     /// The entry of a file.
     File(Entry),
-    /// The entry of the directory that is the object. The record has the place that its file would have.
+    /// The entry of a directory that is itself the object. The record's directory and name are those that a file for
+    /// this object would have.
     Folder(Entry),
     /// The past entry of a file.
     Past(PastEntry),
@@ -117,22 +121,23 @@ impl Record {
         }
     }
 
-    /// Whether it is the present object.
+    /// Returns whether the record is the current object of its key.
     pub(crate) fn is_present(&self) -> bool {
         self.deleted.is_none() && !matches!(self.kind, RecordKind::Past(_))
     }
 }
 
-/// A name on the way, whose entries are being read.
+/// The state of the search at one component of the key's path.
 #[derive(Clone)]
 struct Step {
     directory: InodeId,
-    /// The index of the name. One behind the last name is [`ITSELF`].
+    /// The index of the component in `Records::names`. The index after the last component stands for the name
+    /// [`ITSELF`].
     depth: usize,
     deleted: Option<Stamp>,
-    /// The entry of the directory that is the object, unless a file is.
+    /// The entry of the directory that represents the object, in case no file represents it.
     folder: Option<Entry>,
-    /// The next past entry ended here or before. `None`: the present entry is next.
+    /// The latest end stamp that the next history entry may have, or `None` if the current entry is read next.
     until: Option<Stamp>,
 }
 
@@ -141,11 +146,12 @@ struct Step {
 pub(crate) struct Records {
     names: Vec<String>,
     view: View,
-    /// Not recursive: a key can have 1,024 names.
+    /// The stack of the search. Recursion is avoided because a key can have 1,024 components.
     way: Vec<Step>,
     /// How many entries were read.
     read: usize,
-    /// It ends at the first past entry that it would read. The present object comes before that.
+    /// Whether the search stops before the first history entry. The current object, if any, is always found before
+    /// that.
     only_present: bool,
 }
 
@@ -200,7 +206,8 @@ impl Records {
                     directory: entry.inode,
                     depth: depth + 1,
                     deleted,
-                    // Its file would be in this directory, if that has the name of the file.
+                    // A file for the folder object would be inside this directory if the directory has taken that
+                    // file's name. So pass the folder down.
                     folder: folder.or(is_object.then_some(entry)),
                     until: None,
                 });
@@ -222,29 +229,30 @@ impl Records {
 /// A version of an object, or a delete marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// Its id for S3.
+    /// The version id that S3 clients see.
     pub id: String,
-    /// When it was stored. As a [`version_id`] this names it, too, whatever other versions come and go.
+    /// The stamp at which the version was stored. Converted with [`version_id`], it is a stable id for this version,
+    /// regardless of which other versions are added or removed.
     pub stored: Stamp,
-    /// It has no content: from here on the key stood for nothing.
+    /// Whether this is a delete marker, which has no content and records that the key was deleted.
     pub is_marker: bool,
-    /// There is no newer one.
+    /// Whether this is the newest version of its key.
     pub is_latest: bool,
     pub(crate) record: Record,
 }
 
 impl Version {
-    /// The file or directory. `None`: a delete marker.
+    /// Returns the file or directory of this version, or `None` for a delete marker.
     pub fn entry(&self) -> Option<&Entry> {
         (!self.is_marker).then(|| self.record.entry())
     }
 
-    /// The directory that has it.
+    /// Returns the inode of the directory that contains this version.
     pub fn directory(&self) -> InodeId {
         self.record.directory
     }
 
-    /// Its directory, if it is the present file of its key.
+    /// Returns the containing directory if this version is the current file of its key, and `None` otherwise.
     pub fn present_in(&self) -> Option<InodeId> {
         (self.record.is_present() && self.record.entry().is_file()).then_some(self.record.directory)
     }
@@ -254,14 +262,14 @@ impl Version {
 #[derive(Clone)]
 pub struct Versions {
     records: Records,
-    /// The record whose delete marker came last. Its version is next.
+    /// A record whose delete marker has just been returned, and whose version is returned next.
     waiting: Option<Record>,
     has_latest: bool,
     has_null: bool,
 }
 
 impl Versions {
-    /// Those of a key in a bucket.
+    /// Creates a reader for the versions of `key` in `bucket`.
     pub fn of_key(bucket: InodeId, key: &str, view: View) -> Self {
         Versions::new(bucket, names_of_key(key), view)
     }
@@ -280,7 +288,7 @@ impl Versions {
         self.records.read
     }
 
-    /// The next one.
+    /// Returns the next older version or delete marker, or `None` after the oldest.
     ///
     /// # Errors
     /// Those of the tables.
@@ -316,8 +324,9 @@ impl Versions {
         Ok(newest.filter(Record::is_present))
     }
 
-    /// The one that was stored at a stamp, and those behind it, if it is where the stamp says: at the name of the newest one.
-    /// Versions that a directory has brought along are not.
+    /// Jumps directly to the version that was stored at `stored`, and returns it with a reader for the older versions.
+    /// Searches only under the directory and name of the newest version. So it returns `None` for versions that arrived
+    /// with a moved directory, and the caller must then read all versions.
     fn seek<T: ReadTables>(
         &self,
         tables: &T,
@@ -345,7 +354,7 @@ impl Versions {
             return Ok(None);
         }
         (step.until, rest.waiting) = (Some(until), None);
-        // A delete marker comes before its version.
+        // One record can yield a delete marker first and its version second, so try twice.
         for _ in 0..2 {
             if let Some(version) = rest.next(tables)?.filter(|version| version.stored == stored) {
                 return Ok(Some((version, rest)));
@@ -354,7 +363,8 @@ impl Versions {
         Ok(None)
     }
 
-    /// Up to `most` of them, behind the one that was stored at `seen`. If that was deleted meanwhile, those before its time.
+    /// Returns up to `most` versions that follow the version stored at `seen`. If that version has been deleted
+    /// meanwhile, returns the versions that were stored before `seen`.
     pub(crate) fn page<T: ReadTables>(
         mut self,
         tables: &T,
@@ -365,7 +375,8 @@ impl Versions {
             && let Some((_, rest)) = self.seek(tables, stored)?
         {
             let page = rest.page(tables, None, most)?;
-            // Only those that were skipped know whether there is a newer `null`.
+            // Only the newest version without an id is called `null`, and the seek may have skipped that version. So a
+            // page with `null` needs the full scan.
             if page.iter().all(|version| version.id != NULL) {
                 return Ok(page);
             }
@@ -374,7 +385,8 @@ impl Versions {
         while (page.len() < most || seen.is_some())
             && let Some(version) = self.next(tables)?
         {
-            // A directory that was moved here brings versions of any age, so only the very one is a sure position.
+            // A moved directory can bring versions of any age, so the stamps may be out of order. Only an exact match
+            // with `seen` is a reliable position.
             if seen.take_if(|seen| *seen == version.stored).is_some() {
                 page.clear();
             } else if page.len() < most && seen.is_none_or(|seen| version.stored < seen) {
@@ -384,7 +396,7 @@ impl Versions {
         Ok(page)
     }
 
-    /// The one with this id. It must be the first call.
+    /// Finds the version with this id. Call it only on a reader that has not returned any version yet.
     ///
     /// # Errors
     /// Those of the tables.
@@ -399,7 +411,8 @@ impl Versions {
             return Ok(Some(version));
         }
         while let Some(version) = self.next(tables)? {
-            // A writer can store any id as that of the release 0.3.0. It must not hide another version.
+            // An id that encodes a stamp is compared by stamp only. Any writer can put an arbitrary id into the
+            // attribute that release 0.3.0 used, and that id must not hide another version.
             if stamp.map_or(version.id == id, |stamp| version.stored == stamp) {
                 return Ok(Some(version));
             }
@@ -418,7 +431,8 @@ impl Versions {
         self.named(record, stored, id, false)
     }
 
-    /// Only the newest one without an id is called `null`.
+    /// Builds a `Version`. Of the versions without an id, only the newest is called `null`; older ones get an id
+    /// derived from their stamp.
     fn named(&mut self, record: Record, stored: Stamp, id: Option<String>, is_marker: bool) -> Version {
         let id = id.unwrap_or_else(|| match std::mem::replace(&mut self.has_null, true) {
             false => NULL.to_owned(),
@@ -434,10 +448,12 @@ impl Versions {
     }
 }
 
-/// What is at `target` at a moment, which may name a version of an object ([`VERSION_MOMENTS`]).
+/// Resolves `target` at the moment `at`. A stamp in [`VERSION_MOMENTS`] selects a specific object version instead of a
+/// time.
 ///
 /// # Errors
-/// Those of the tables. Inside: the moment has expired, the path leads nowhere, or the demand is not met.
+/// The outer error means that the tables cannot be read. The inner refusal means that the moment has expired, the path
+/// does not exist, or the caller lacks the permission.
 pub fn place_at<T: ReadTables>(
     tables: &T,
     demand: Demand<'_>,
@@ -449,7 +465,8 @@ pub fn place_at<T: ReadTables>(
         let stored = Stamp(at.0 - VERSION_MOMENTS.start);
         let (last, mut earlier) = behind_links(tables, demand, target)?;
         let mut found = place_of_version(tables, demand, (target, last), stored)?;
-        // A link may have taken the place of the version's deleted folder.
+        // A symbolic link may have replaced the deleted folder that contains the version. Retry without following that
+        // link.
         while found.is_err()
             && tables.counters()?.format >= WITH_SAFE_UNDO
             && let Some(start) = earlier.pop()
@@ -465,7 +482,7 @@ pub fn place_at<T: ReadTables>(
     Ok(place.map_err(|missing| missing.or_not_found(target)))
 }
 
-/// A directory on the way to a target, and how many of its names lead there.
+/// A directory on the path to a target, and the number of path components that lead to that directory.
 type Start = (InodeId, usize);
 
 fn place_of_version<T: ReadTables>(
@@ -493,7 +510,8 @@ fn place_of_version<T: ReadTables>(
     let mut found = found
         .filter(|version| !version.is_marker)
         .map(|version| version.record);
-    // The history also lists what is no version of an object. The last stamp at which it stood names it.
+    // The history also lists entries that are not object versions. Such an entry is identified by the last stamp at
+    // which it was valid.
     let mut records = Records::new(start, names, View::default());
     while found.is_none()
         && tables.counters()?.format >= WITH_SAFE_UNDO
@@ -513,8 +531,8 @@ fn place_of_version<T: ReadTables>(
     })
 }
 
-/// The directory to which the last link on the way to `target` leads at present, and those before it. A bucket may be a link, or
-/// be below one.
+/// Follows the current symbolic links among the ancestors of `target`. Returns the directory that the last link leads
+/// to, and the earlier starting points. This is needed because a bucket may be a link, or lie below a link.
 fn behind_links<T: ReadTables>(
     tables: &T,
     demand: Demand<'_>,

@@ -1,10 +1,35 @@
-//! Which versions of a file the past forgets early, so that a file that is written all the time does not fill the cluster.
+//! Decides which short-lived versions of a file are dropped from the history before they expire.
 //!
-//! A version is *unseen* if no whole minute and no snapshot lies in its time. It goes when the version after it ends, too,
-//! and that one stands in for it. So the last version before a mistake is always there.
+//! A file that is overwritten every second would leave 86,400 versions a day, and could fill the cluster. But a user
+//! who looks back needs only two things: the tree at about a given time, and the last version before a mistake.
 //!
-//! Invariants: a name never vanishes from a moment at which it stood. Directories, links, and whatever was deleted or renamed
-//! are never thinned out. Neither is what a restore has replaced, nor anything below a directory that keeps all versions.
+//! So the history guarantees only the versions that were valid at a full minute, at the moment of a snapshot, or at the
+//! expiry horizon. The code calls these versions *promised*, and the others *unseen*. An unseen version is not dropped
+//! when it is replaced, but only when its successor is replaced, too. So the version directly before the current one is
+//! available to undo a mistake. The successor then *stands in* for the dropped version: its `stands_in_from` stamp
+//! extends it backward over the gap.
+//!
+//! For example, one file is written five times:
+//!
+//! ```text
+//! version  written   result
+//! v1       12:00:50  kept, because it was valid at 12:01:00
+//! v2       12:01:10  dropped when v4 replaces v3
+//! v3       12:01:20  dropped when v5 replaces v4
+//! v4       12:01:30  kept as the previous version; stands in from 12:01:10
+//! v5       12:01:40  current
+//! ```
+//!
+//! A read at 12:01:00 returns v1, which is exact. A read at 12:01:15 returns the stand-in v4. That is the trade-off: a
+//! busy file leaves only about one version per minute, but a read between full minutes may return content that was
+//! written later in the same minute.
+//!
+//! Invariants:
+//!
+//! - A name is found at every moment at which it existed. Directories, symbolic links, and entries that were deleted or
+//!   renamed are never thinned out.
+//! - A version that a restore has replaced is never thinned out, so the restore can be undone.
+//! - Nothing is thinned out in a bucket with versioning, or below a directory that keeps all versions.
 
 use minfs_proto::ids::InodeId;
 
@@ -13,7 +38,7 @@ use crate::domain::state::{CLOCK_TOLERANCE_MS, Change, Entry, PastEntry, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::versioning_at;
 
-/// The past entry directly before `past`, if it can go now that `past` has ended, too.
+/// Returns the history entry directly before `past`, if it may be dropped because its successor `past` has ended, too.
 pub(crate) fn unseen_before<T: ReadTables>(
     tables: &T,
     now_ms: i64,
@@ -25,7 +50,8 @@ pub(crate) fn unseen_before<T: ReadTables>(
     let before = tables.past_before(directory, name, entry.first())?;
     let before = before.filter(|before| {
         let is_superseded = match (before.ended_by, ended_by) {
-            // New attributes are no reason to lose the content before the present one.
+            // A mere change of attributes must not drop the previous content, so the pair `(Replaced, Modified)` is not
+            // listed here.
             (Change::Replaced, Change::Replaced)
             | (Change::Modified, Change::Replaced | Change::Modified) => true,
             (Change::Replaced | Change::Modified, _) | (Change::Deleted | Change::Renamed, _) => false,
@@ -45,7 +71,8 @@ pub(crate) fn unseen_before<T: ReadTables>(
     })
 }
 
-/// Whether nobody was promised to see `entry`, which stood until `until`.
+/// Returns whether `entry`, which was valid until `until`, may be thinned out: no guaranteed moment lies in its
+/// lifetime, and no ancestor directory keeps all versions.
 pub(crate) fn is_unseen<T: ReadTables>(
     tables: &T,
     now_ms: i64,
@@ -58,7 +85,8 @@ pub(crate) fn is_unseen<T: ReadTables>(
         && versioning_at(tables, directory, name)?.is_none())
 }
 
-/// Whether a whole minute, a snapshot or the horizon lies in the time of `entry`, which stood until `until`.
+/// Returns whether the history must keep `entry`, because a full minute, a snapshot or the expiry horizon lies in its
+/// lifetime. The lifetime ends at `until`.
 pub(crate) fn is_promised<T: ReadTables>(
     tables: &T,
     now_ms: i64,
@@ -66,9 +94,12 @@ pub(crate) fn is_promised<T: ReadTables>(
     until: Stamp,
 ) -> Result<bool, T::Error> {
     let (since, counters) = (entry.first(), tables.counters()?);
-    // The version before it may have expired already. So this one must show what was there since the horizon.
+    // An entry that was valid at the horizon is kept. Its predecessor may already have expired, so only this entry can
+    // show the state at the horizon.
     let stood_at_horizon = (since..until).contains(&counters.horizon);
-    // Stamps that are ahead of the clock measure no time without a correction. Only a mount's versions have another date.
+    // While the stamps are ahead of the clock and uncorrected, they do not show how much time has passed, so the
+    // version is kept. The exception is a version from a mount, whose own ctime can prove that it was written in the
+    // current minute.
     let is_ahead = counters.format >= WITH_CLOCK_GUARDS
         && counters.corrections.time_of(counters.last_stamp) > now_ms.saturating_add(CLOCK_TOLERANCE_MS);
     let is_of_this_minute = (entry.origin.ctime).is_some_and(|ctime| ctime.ms / 60_000 == now_ms / 60_000);

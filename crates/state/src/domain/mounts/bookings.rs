@@ -1,8 +1,10 @@
-//! Joins [`minfs_leases::bookings`] to quotas. `apply` calls it.
+//! Connects [`minfs_leases::bookings`] to quotas. `apply` calls this module.
 //!
-//! No check of a quota counts bookings, so nothing is refused because of them. A change that needs their room recalls them.
+//! A mount with a write lease reports success before the servers have checked the quota. So it gets a *booking*: a
+//! share of the quota for its queued changes. Quota checks ignore bookings, so a booking never causes a refusal.
+//! Instead, a change that needs booked room recalls the write leases first.
 //!
-//! Invariant: what is used of a quota and what is booked fit into it together, if anything is booked.
+//! Invariant: if anything is booked, the usage plus all bookings does not exceed the quota.
 
 use minfs_leases::bookings;
 use minfs_leases::records::Room;
@@ -16,16 +18,17 @@ use crate::domain::state::{Directory, Totals};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::{quotas_above, used};
 
-/// The most that a session books at one quota. A mount asks again when it has used half.
+/// The largest booking of one session under one quota. A mount asks for more when it has used half of its booking.
 const MOST: Room = Room {
     bytes: 32 << 20,
     files: 4096,
 };
 
-/// It gets this part of what is free at most, so others rarely need it: that ends the session of a frozen mount.
+/// A session books at most `1 / SHARE` of the free quota, so that other clients rarely need the booked room. Taking it
+/// back from a frozen mount ends that mount's session.
 const SHARE: u64 = 16;
 
-/// What is left of the quota of a directory beside `taken`.
+/// Returns how much of a directory's quota remains after subtracting the given usage.
 fn free(record: &Directory, Totals { bytes, files }: Totals) -> Room {
     let left = |limit: Option<u64>, taken| limit.map_or(u64::MAX, |limit| limit.saturating_sub(taken));
     Room {
@@ -34,13 +37,14 @@ fn free(record: &Directory, Totals { bytes, files }: Totals) -> Room {
     }
 }
 
-/// With what open writes have reserved.
+/// Returns the quota usage of a directory, including the reservations of open writes.
 fn taken(record: &Directory) -> Totals {
     used(record).plus(record.reserved.growth)
 }
 
-/// Books room for a session that has just got a write lease below `quotas`, the nearest first. It keeps what it has: steps
-/// that count on that may follow in its queue.
+/// Books room for a session that has just got a write lease. `quotas` lists the quota directories at and above the
+/// lease, nearest first. The booking never shrinks here, because the mount may already have queued changes that rely on
+/// it.
 pub(super) fn book<T: Tables>(
     tables: &mut T,
     session: u64,
@@ -62,7 +66,8 @@ fn numbers(quotas: &[(InodeId, Directory)]) -> Vec<u64> {
     quotas.iter().map(|(inode, _)| inode.0).collect()
 }
 
-/// Takes what a step that has returned adds from its session's booking. Returns whether that had enough.
+/// Subtracts the growth of a queued change from its session's booking. Returns `false`, and subtracts nothing, if the
+/// booking does not cover the change.
 pub(crate) fn use_room<T: Tables>(tables: &mut T, cause: Cause<'_>, op: &ClientOp) -> Result<bool, T::Error> {
     let length = |source: &Source| match *source {
         Source::Content(ref content) => content.len() as u64,
@@ -100,7 +105,8 @@ pub(crate) fn use_room<T: Tables>(tables: &mut T, cause: Cause<'_>, op: &ClientO
     }
 }
 
-/// Whether a directory has grown since `before`, into room that is booked.
+/// Returns whether the usage of a quota directory has grown since `before` so much that the bookings of mounts do not
+/// fit any more.
 pub(crate) fn takes_booked_room<T: ReadTables>(
     tables: &T,
     inode: InodeId,
@@ -110,7 +116,8 @@ pub(crate) fn takes_booked_room<T: ReadTables>(
     let Some(now) = tables.directory(inode)?.filter(|_| booked != Room::default()) else {
         return Ok(false);
     };
-    // The end of an open write makes used of what was reserved. That may have been beyond the quota.
+    // Check the usage both with and without reservations. Finalizing a write turns reserved room into used room, and
+    // that reservation may have exceeded the quota.
     Ok([taken, used].into_iter().any(|counted| {
         let (more, free) = (counted(&now).minus(counted(before)), free(&now, counted(&now)));
         more.bytes > 0 && free.bytes < booked.bytes || more.files > 0 && free.files < booked.files

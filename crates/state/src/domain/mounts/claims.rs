@@ -1,7 +1,8 @@
-//! Finds what a change needs of leases, from its accesses to the tables. So no rule can forget a lease.
+//! Collects the directories that a change reads and writes (its *claims*), so that `apply` can check them for
+//! conflicting leases. The claims are derived from the table accesses, so no rule can forget the check.
 //!
-//! Invariant: a lease on a directory covers its own attributes, its names, and the entries of its files. Whatever changes one of
-//! these claims the directory.
+//! Invariant: a lease on a directory covers the directory's attributes, the names in it, and the entries of its files.
+//! Every change to one of these claims the directory.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +15,11 @@ pub use crate::domain::tables::Leases;
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::Versioning;
 
-/// The directory where another session may have queued a change of what a read has `found` in `parent`.
+/// Returns the directory whose write lease blocks a lookup, if any. The lookup has `found` an entry, or nothing, in
+/// `parent`, and another session may have queued a change to that result.
 ///
-/// A queued change of a subdirectory needs the write leases on both. So a path can lead through a directory that has one.
+/// A mount can queue a change to a subdirectory only if it has write leases on both the parent and the subdirectory. So
+/// a path may pass through a leased directory without waiting.
 ///
 /// # Errors
 /// Those of the tables.
@@ -32,7 +35,7 @@ pub fn met_by_read<T: ReadTables>(
     Ok((is_leased(parent)? && is_leased(directory)?).then_some(directory))
 }
 
-/// Which accesses count.
+/// Which table accesses of a change are checked against leases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Counted {
     #[default]
@@ -41,19 +44,19 @@ pub(crate) enum Counted {
     All,
 }
 
-/// What the present change has needed so far.
+/// The directory accesses that the current change has made so far, and the facts needed to check them against leases.
 #[derive(Default)]
 pub(crate) struct Claims {
-    /// There are leases, or its command may take some.
+    /// Whether lease conflicts are possible at all: leases exist, or the current command may take some.
     pub(crate) are_possible: bool,
     pub(crate) counted: Counted,
     pub(crate) session: SessionId,
     pub(crate) needs: RefCell<BTreeSet<(u64, Need)>>,
-    /// The directories with a quota that it has written, as they were before.
+    /// The quota directories that the change has written, with their records from before the change.
     pub(crate) quotas: BTreeMap<InodeId, Directory>,
-    /// It uses room that its session has booked.
+    /// Whether the change is covered by quota that its session has booked.
     pub(crate) is_booked: bool,
-    /// It asks for a write lease in turn.
+    /// Whether the change requests a write lease and wants to wait for its turn.
     pub(crate) wants_turn: bool,
 }
 
@@ -78,7 +81,8 @@ impl Claims {
         Ok(())
     }
 
-    /// The record of a directory is about to be `new`.
+    /// Must be called before the record of a directory is overwritten with `new`. Saves the old record if the directory
+    /// has a quota.
     pub(crate) fn write_directory<T: ReadTables>(
         &mut self,
         tables: &T,
@@ -93,7 +97,7 @@ impl Claims {
         Ok(())
     }
 
-    /// A name is about to stand for `new`.
+    /// Must be called before the entry at a name is replaced with `new` or removed. Claims the affected directories.
     pub(crate) fn write<T: ReadTables>(
         &self,
         tables: &T,

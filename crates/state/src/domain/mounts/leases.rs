@@ -1,8 +1,12 @@
-//! Joins the rules of [`minfs_leases::table`] to the tree, to rights and to sessions. `apply` calls it.
+//! Connects the lease rules of [`minfs_leases::table`] to the directory tree, to rights and to sessions. `apply` calls
+//! this module.
 //!
 //! Invariants:
-//! - A change that meets another session's lease is reverted, and recalls that lease.
-//! - A write lease below a quota has a booking. None is in a bucket with versioning: there, only the servers can tell what is refused.
+//!
+//! - A change that conflicts with another session's lease is rolled back, and that lease is recalled.
+//! - A write lease below a quota always comes with a booked share of the quota.
+//! - No write lease is granted in a bucket with versioning, because a mount cannot predict which changes the servers
+//!   would refuse there.
 
 use std::collections::BTreeSet;
 
@@ -25,14 +29,14 @@ use crate::domain::tree::buckets::versioning_at;
 use crate::domain::tree::quotas::quotas_above;
 use crate::domain::tree::walk::{LastLink, allowed, find, is_in_tree, with_those_above};
 
-/// One command stops recalling after so many leases. Whoever waits sends it again.
+/// One command stops recalling after this many leases. The blocked command is sent again, and then recalls more.
 const RECALLED_AT_ONCE: usize = 10_000;
 
-/// Says which reads and writes of `op` must be checked against leases.
-/// `has_returned`: the mount has already reported success. Such a step reads only directories that its session has leased.
+/// Returns which table accesses of `op` must be checked against leases. `has_returned` means that the mount queued the
+/// change and has already reported success. Such a change reads only directories that its session has leased.
 pub(crate) fn counted(op: &ClientOp, has_returned: bool) -> Counted {
     match op {
-        // These change nothing that a mount shows.
+        // These operations change nothing that a mount could have cached.
         ClientOp::Stage { .. }
         | ClientOp::Abandon { .. }
         | ClientOp::Mount(MountOp::Pin(_) | MountOp::Unpin(_)) => Counted::None,
@@ -42,7 +46,7 @@ pub(crate) fn counted(op: &ClientOp, has_returned: bool) -> Counted {
     }
 }
 
-/// Whether `op` waits for its turn if it meets a lease.
+/// Returns whether `op` requests a lease and wants to wait for its turn if another session holds it.
 pub(crate) fn wants_turn(op: &ClientOp) -> bool {
     matches!(
         op,
@@ -53,7 +57,8 @@ pub(crate) fn wants_turn(op: &ClientOp) -> bool {
     )
 }
 
-/// A need that is not met, and for whom leases must be recalled.
+/// The first lease conflict, if any: the session on whose behalf leases must be recalled, and the blocked directory
+/// with the access that is needed there.
 type Met = Option<(By, (u64, Need))>;
 
 pub(crate) fn first_in_the_way<T: Tables>(
@@ -88,7 +93,7 @@ fn way_from<T: ReadTables>(tables: &T, directory: InodeId) -> Result<Vec<u64>, T
         .collect())
 }
 
-/// Recalls the leases that are in the way of `needs`.
+/// Recalls the leases that conflict with `needs`.
 pub(crate) fn recall<T: Tables>(
     tables: &mut T,
     by: By,
@@ -103,8 +108,11 @@ pub(crate) fn recall<T: Tables>(
     Ok(())
 }
 
-/// Recalls the write leases of a user who is about to lose a right at `paths`. Returns the answer if that must wait: a queued change
-/// that is refused would end its session, with all closed files and locks in other directories.
+/// Recalls the write leases of a user who is about to lose a right at `paths`. Returns `Outcome::Leased` if the change
+/// of rights must wait for them.
+///
+/// The user's mounts must commit their queues first. A refused queued change would end the whole session, and the mount
+/// would lose its queued files and its locks in other directories, too.
 pub(crate) fn flush_of_user<T: Tables>(
     tables: &mut T,
     now_ms: i64,
@@ -141,7 +149,7 @@ pub(crate) fn recall_of_user<T: Tables>(tables: &mut T, user: &str) -> Result<()
     Ok(())
 }
 
-/// Takes leases away that were not given back in time.
+/// Revokes leases that a mount did not return in time, and ends its session if the revocation requires that.
 pub(crate) fn revoke<T: Tables>(
     tables: &mut T,
     now_ms: i64,
@@ -153,7 +161,8 @@ pub(crate) fn revoke<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// Carries out a step that has returned under a write lease. What it creates has the session's next reserved inode number.
+/// Applies a change that a mount queued under a write lease and has already reported as done. An entry that the change
+/// creates gets the session's next reserved inode number.
 pub(crate) fn returned<T: Tables>(
     tables: &mut T,
     mut cause: Cause<'_>,
@@ -264,7 +273,8 @@ fn take<T: Tables>(
     Ok(Err(refusals::no_lease().into()))
 }
 
-/// Answers with the session's next reserved inode number. It gets new ones only when it has used all.
+/// Returns the session's next reserved inode number. A new range of numbers is reserved only when the session has used
+/// up the previous range.
 fn reserve<T: Tables>(tables: &mut T, by: By, lacks_space: bool) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
     let leases = &mut Leases(&mut *tables);

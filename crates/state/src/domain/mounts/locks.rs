@@ -1,9 +1,10 @@
-//! What sessions hold: pins, and the advisory locks of `fcntl` and `flock`.
+//! Manages the pins of sessions on open files, and the advisory locks of `fcntl` and `flock`.
 //!
 //! Invariants:
+//!
 //! - Among sessions that have not ended, no two locks conflict.
-//! - A lock keeps nobody out once its user has lost the right to take it, however that has happened.
-//! - [`Session::holds`] is the number of its holds and of the locks in them.
+//! - A lock stops blocking other sessions once its user has lost the right to take it, for whatever reason.
+//! - [`Session::holds`] equals the number of the session's pins plus the number of its locks.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
@@ -18,13 +19,14 @@ use crate::domain::state::{HIDDEN, Hold, Lock, Right, Session, SessionId, Stamp}
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::walk::allowed;
 
-/// The most pins and locks of a session together.
+/// The maximum total number of pins and locks in one session.
 const MAX_HOLDS: u64 = 1 << 17;
 
-/// The most locks of a session in one file.
+/// The maximum number of locks that one session can have on one file.
 const MAX_LOCKS: usize = 4096;
 
-/// The session of a change. It may have closed itself in the same request.
+/// Returns the session that sent a change, or a refusal if it has ended. An earlier step of the same request may have
+/// closed the session.
 pub(crate) fn session_of<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -36,7 +38,7 @@ pub(crate) fn session_of<T: ReadTables>(
     Ok(session.ok_or_else(|| refusals::session_ended(id.0).into()))
 }
 
-/// Keeps a file reachable by its inode.
+/// Pins a file, so that it stays reachable by its inode even after it is deleted.
 pub(crate) fn pin<T: Tables>(tables: &mut T, cause: Cause<'_>, file: &Handle) -> Result<Applied, T::Error> {
     let session = allowed!(session_of(tables, cause)?);
     let found = allowed!(resolve(
@@ -54,7 +56,7 @@ pub(crate) fn pin<T: Tables>(tables: &mut T, cause: Cause<'_>, file: &Handle) ->
     Ok(Ok(Outcome::Changed))
 }
 
-/// Gives up a pin with its locks, if the session has it.
+/// Releases a session's pin on a file together with its locks there. Does nothing if there is no such pin.
 pub(crate) fn release_hold<T: Tables>(tables: &mut T, id: SessionId, inode: InodeId) -> Result<(), T::Error> {
     let Some(hold) = tables.hold(inode, id)? else {
         return Ok(());
@@ -74,7 +76,7 @@ fn size_of_hold(hold: &Hold) -> u64 {
     1 + hold.locks.len() as u64
 }
 
-/// Writes a hold in place of `old`, within the limits.
+/// Stores `hold` in place of `old`. Refuses if the session would exceed its limits for pins and locks.
 fn put_hold<T: Tables>(
     tables: &mut T,
     mut session: Session,
@@ -97,7 +99,7 @@ fn put_hold<T: Tables>(
     tables.put_hold(inode, session.id, hold).map(Ok)
 }
 
-/// Takes, tests or gives up a lock.
+/// Takes, tests or releases an advisory lock.
 pub(crate) fn lock<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -106,7 +108,7 @@ pub(crate) fn lock<T: Tables>(
     action: LockAction,
 ) -> Result<Applied, T::Error> {
     let session = allowed!(session_of(tables, cause)?);
-    // A lock can be given up whatever has become of the file and of the rights.
+    // Releasing a lock needs no checks. It must work even if the file is gone or the user has lost the rights to it.
     if action != LockAction::Release {
         let right = if action == LockAction::Take {
             right_for(&lock)
@@ -117,7 +119,7 @@ pub(crate) fn lock<T: Tables>(
         allowed!(check_not_revoked(tables, cause, file)?);
         while let Some((holder, met)) = conflict(tables, session.id, file.inode, (&lock, action))? {
             if holder.id == session.id || may_keep(tables, cause, &holder, &found, &met)? {
-                // Who has it within its session is nobody else's business.
+                // Do not reveal which owner inside the holding session has the lock.
                 let lock = Lock {
                     owner: 0,
                     is_flock: false,
@@ -193,7 +195,8 @@ fn may_keep<T: ReadTables>(
     Ok(false)
 }
 
-/// Refuses a session that may still believe in a lock that it has lost. That ends when it gives up its pin.
+/// Refuses access to a file if the session's locks on it were revoked, because the mount may still believe that it
+/// holds them. The refusals stop when the session releases its pin.
 pub(crate) fn check_not_revoked<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -210,7 +213,7 @@ pub(crate) fn check_not_revoked<T: ReadTables>(
     })
 }
 
-/// The first lock that is in the way of `wanted`, and who has it.
+/// Returns the first lock that conflicts with `wanted`, together with the session that holds it.
 fn conflict<T: ReadTables>(
     tables: &T,
     id: SessionId,
@@ -241,7 +244,7 @@ fn same_owner(a: &Lock, b: &Lock) -> bool {
     (a.owner, a.is_flock) == (b.owner, b.is_flock)
 }
 
-/// The locks that are left when the owner of `range` gives it up.
+/// Returns the locks that remain after the owner of `range` has unlocked that range.
 fn without(locks: &[Lock], range: &Lock) -> Vec<Lock> {
     let mut left = Vec::with_capacity(locks.len() + 2);
     for &lock in locks {
@@ -261,7 +264,8 @@ fn without(locks: &[Lock], range: &Lock) -> Vec<Lock> {
     left
 }
 
-/// The locks with `new` in place of what its owner had there. It joins its neighbours of the same mode, as in POSIX.
+/// Returns `locks` with `new` added, replacing the same owner's locks in that range. As in POSIX, adjacent locks of the
+/// same owner and mode are merged.
 fn with(locks: &[Lock], mut new: Lock) -> Vec<Lock> {
     let mut locks = without(locks, &new);
     locks.retain(|lock| {

@@ -1,10 +1,12 @@
-//! What mounts hold in the state.
+//! The server side of mounts: their sessions, and the pins, locks and leases that a session holds.
 //!
-//! - [`claims`]: what a change needs of leases.
-//! - `locks`: pins and advisory locks.
-//! - [`sessions`]: who has them.
-//! - `leases`: who may cache a directory.
-//! - `bookings`: the room that write leases have below quotas.
+//! `apply` calls these rules. Begin with [`sessions`]. The crate `minfs_leases` explains the lease protocol itself.
+//!
+//! - [`claims`]: collects the directories that a change touches, to check them for leases.
+//! - `locks`: manages pins on open files, and advisory locks.
+//! - [`sessions`]: opens and ends sessions, and detects retried requests.
+//! - `leases`: grants and recalls the leases that let a mount cache a directory.
+//! - `bookings`: sets aside a share of a quota for the changes that a mount queues.
 
 pub(super) mod bookings;
 pub mod claims;

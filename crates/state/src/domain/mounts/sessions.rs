@@ -1,8 +1,10 @@
-//! Sessions: their beginning and end, and the answer that makes a repeated request change nothing.
+//! Opens and ends the sessions of mounts. Also stores the last answer of each session, so that a retried request
+//! changes nothing.
 //!
 //! Invariants:
-//! - An ended session never changes anything again, and its locks do not count.
-//! - A request is applied only if its number is higher than all before it.
+//!
+//! - An ended session can never change anything again, and its locks are ignored.
+//! - A request is applied only if its number is higher than the numbers of all earlier requests of its session.
 //! - [`Counters::sessions`](crate::domain::state::Counters::sessions) counts the sessions that have not ended.
 
 use minfs_leases::table::{self, By};
@@ -21,15 +23,15 @@ use crate::domain::state::{Right, Session, SessionId, Stamp};
 use crate::domain::tables::{ReadTables, RequestRecord, Tables};
 use crate::domain::tree::walk::{allowed, assign_inode};
 
-/// The most sessions of a cluster, and of one user. Ended ones count until they are cleared.
+/// The maximum number of sessions in a cluster. Ended sessions count until their records are removed.
 const MAX_SESSIONS: usize = 10_000;
 const MAX_SESSIONS_OF_USER: usize = 4096;
 
-/// The most records that one command clears.
+/// The maximum number of records that one `TidySessions` command removes.
 const CLEARED_AT_ONCE: u32 = 512;
 
-/// [`Session::user`] and [`Session::credential`]. `is_renewable`: the key and the expiry are left out, so a new token goes on with
-/// the session.
+/// Computes [`Session::user`] and [`Session::credential`] for `subject`. If `is_renewable` is set, the digest omits the
+/// access key and the expiry time, so that a renewed token can continue the session.
 fn owner(subject: &Subject, is_renewable: bool) -> (&str, u64) {
     let Subject::User(Credential {
         user, key, limits, ..
@@ -62,22 +64,24 @@ fn owner(subject: &Subject, is_renewable: bool) -> (&str, u64) {
     (user, digest.digest())
 }
 
-/// Checks that a session has not ended, and belongs to `subject`. Another one's gets the answer of one that has ended.
+/// Checks that a session has not ended and belongs to `subject`. A session that belongs to another caller is reported
+/// as ended.
 ///
 /// # Errors
-/// Those of the tables. Inside: the refusal.
+/// The outer error means that the tables cannot be read. The inner refusal means that the credential is invalid, or
+/// that the caller cannot use the session.
 pub fn check<T: ReadTables>(
     tables: &T,
     id: SessionId,
     subject: &Subject,
     now_ms: i64,
 ) -> Result<Result<(), Refusal>, T::Error> {
-    // Who has lost its access must not keep its locks by renewals.
+    // Validate the credential again, so that a user who has lost access cannot keep locks by renewing the session.
     if allowed!(Access::of(tables, subject, now_ms)?).only_rewrites() {
         return Ok(Err(Refusal::permission_denied("a DataServer has no session")));
     }
     let is_renewable = tables.counters()?.format >= WITH_RENEWABLE_SESSIONS;
-    // It may have been opened in an older format.
+    // Accept both digests, because the session may have been opened in an older format.
     let owners = [owner(subject, false), owner(subject, is_renewable)];
     Ok(match tables.session(id)? {
         Some(session) if !session.has_ended && owners.contains(&(&session.user, session.credential)) => {
@@ -87,7 +91,8 @@ pub fn check<T: ReadTables>(
     })
 }
 
-/// Whether the last request of a session has met a lock of `holder`. That proves a right where the holder works.
+/// Returns whether the last request of the session `id` conflicted with a lock of the session `holder`. Such a conflict
+/// proves that the caller has a right to a file that `holder` uses.
 ///
 /// # Errors
 /// Those of the tables.
@@ -102,7 +107,8 @@ pub fn has_met_lock_of<T: ReadTables>(
     Ok(matches!(last, Some(Ok(Outcome::Group(answers))) if answers.iter().any(is_of_holder)))
 }
 
-/// [`turns::is_awaited`]. Who may not write there learns nothing of other mounts.
+/// Returns the result of [`turns::is_awaited`] for `directory`. Always returns `false` if the caller may not write
+/// there, so that such a caller learns nothing about other mounts.
 ///
 /// # Errors
 /// Those of the tables.
@@ -121,7 +127,8 @@ pub fn awaits_turn<T: ReadTables>(
     )
 }
 
-/// Calls `perform` for a request of a session, unless it is a repeat, and keeps its answer.
+/// Calls `perform` for a request of a session, and stores the answer. If the request is a retry, returns the stored
+/// answer instead.
 pub(crate) fn once<T: Tables>(
     tables: &mut T,
     command: &Command,
@@ -185,7 +192,7 @@ pub(crate) fn open<T: Tables>(tables: &mut T, subject: &Subject) -> Result<Appli
     Ok(Ok(Outcome::Created { inode }))
 }
 
-/// Ends a session. [`tidy`] clears what it has held.
+/// Marks a session as ended, and removes its leases. [`tidy`] later releases its pins and locks.
 pub(crate) fn end<T: Tables>(tables: &mut T, id: SessionId) -> Result<(), T::Error> {
     let Some(mut session) = tables.session(id)?.filter(|session| !session.has_ended) else {
         return Ok(());
@@ -200,7 +207,8 @@ pub(crate) fn end<T: Tables>(tables: &mut T, id: SessionId) -> Result<(), T::Err
     tables.put_counters(counters)
 }
 
-/// Ends all sessions. After a restore or a recovery, the state lacks locks and answers that their clients know.
+/// Ends all sessions. This is necessary after a restore or a recovery, because the state may lack locks and answers
+/// that the mounts rely on.
 pub(crate) fn end_all<T: Tables>(tables: &mut T) -> Result<(), T::Error> {
     if tables.counters()?.sessions > 0 {
         for session in tables.sessions()? {
@@ -210,7 +218,9 @@ pub(crate) fn end_all<T: Tables>(tables: &mut T) -> Result<(), T::Error> {
     Ok(())
 }
 
-/// Ends the sessions `ended` and clears what they have held. Ends the forwards up to `through`. It does a part of much work.
+/// Ends the sessions in `ended`, releases their pins and locks, and removes the forwards (records that lead to renamed
+/// or deleted files) up to the stamp `through`. Handles a limited number of records; the outcome tells whether more are
+/// left.
 pub(crate) fn tidy<T: Tables>(
     tables: &mut T,
     now: i64,

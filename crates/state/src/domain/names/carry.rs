@@ -1,6 +1,7 @@
-//! What each operation does with each kind of attribute. `docs/design/semantics.md` has the same table.
+//! Decides which attributes an entry keeps when it is overwritten, edited, copied, renamed or restored.
+//! `docs/design/semantics.md` shows these rules as a table.
 //!
-//! Invariant: every rule that gives a name the attributes of another version or place asks [`carry`].
+//! Invariant: every rule that takes over attributes from another version or another path calls [`carry`].
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::modes::{CAPABILITY, without_setuid};
@@ -18,7 +19,7 @@ use crate::domain::tree::object_lock::fields_of;
 /// The bit of a directory's mode that gives new entries its group.
 const SETGID: u32 = 0o2000;
 
-/// A column of the table.
+/// The kinds of operations that differ in which attributes they keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     /// All content is replaced.
@@ -28,7 +29,8 @@ pub(crate) enum Operation {
     Copy,
     Rename,
     Restore,
-    /// A deleted directory comes back itself, at another place. Like a copy, but it keeps its versions, and what limits their ACLs.
+    /// A deleted directory is restored to a different path. This resembles a copy, but the directory keeps its object
+    /// versions and the settings that restrict their ACLs.
     Rescue,
 }
 
@@ -41,7 +43,8 @@ pub(crate) fn carry(cause: Cause<'_>, attributes: &mut Attributes, operation: Op
     if cause.format < WITH_CARRIED_ATTRIBUTES {
         return;
     }
-    // Fields of the attribute `ATTRIBUTES`, and whole attributes.
+    // `fields` lists the JSON fields to remove from the extended attribute `ATTRIBUTES`. `extended` lists the extended
+    // attributes to remove completely.
     let (fields, extended): (&[&str], &[&str]) = match operation {
         Operation::Overwrite => (
             &["content", "version", "renamed", "metadata", "headers"],
@@ -60,15 +63,19 @@ pub(crate) fn carry(cause: Cause<'_>, attributes: &mut Attributes, operation: Op
         }
     };
     remove(attributes, fields, extended);
-    // A mount knows which account writes, and says so itself.
+    // Sessions are exempt, because a mount knows which local account writes, and asks explicitly for setuid to be
+    // cleared.
     let is_unprivileged = cause.session.is_none() && cause.access.owner().is_some_and(|(uid, _)| uid != 0);
     if is_unprivileged && matches!(operation, Operation::Overwrite | Operation::Edit) {
         attributes.mode = without_setuid(attributes.mode);
     }
 }
 
-/// Whether the S3 ACL in these attributes would apply at this new name. All names of a file share their attributes, so a file with
-/// hard links keeps its ACL when it leaves its key. It must not become public by coming back. Any directory above may be the bucket.
+/// Returns whether the S3 ACL in `attributes` would take effect at the given new name. Each ancestor directory is tried
+/// as the bucket.
+///
+/// All hard links share their attributes, so a hard-linked file keeps its ACL when it is moved away from its key. The
+/// file must not become public again just because it returns to that key.
 pub(crate) fn acl_applies_at<T: ReadTables>(
     tables: &T,
     attributes: &Attributes,
@@ -95,14 +102,16 @@ pub(crate) fn acl_applies_at<T: ReadTables>(
     Ok(false)
 }
 
-/// Drops the S3 ACL of a bucket that is renamed, if it has a policy. That names the old bucket, so its denials would not limit the ACL.
+/// Drops the S3 ACL of a renamed bucket if the bucket has a policy. The policy refers to the old bucket name, so its
+/// `Deny` statements would stop restricting the ACL.
 pub(crate) fn drop_limited_acl(attributes: &mut Attributes) {
     if fields_of(Some(&attributes.access)).is_some_and(|fields| fields.contains_key("policy")) {
         attributes.access = without(&attributes.access, &["acl"]);
     }
 }
 
-/// Removes fields of the attribute [`ATTRIBUTES`], and whole attributes.
+/// Removes the JSON `fields` from the extended attribute [`ATTRIBUTES`], and removes the extended attributes listed in
+/// `extended`.
 pub(crate) fn remove(attributes: &mut Attributes, fields: &[&str], extended: &[&str]) {
     let all = &mut attributes.extended;
     all.retain(|name, _| !extended.contains(&name.as_str()));
@@ -114,9 +123,10 @@ pub(crate) fn remove(attributes: &mut Attributes, fields: &[&str], extended: &[&
     }
 }
 
-/// A JSON object without these fields, or nothing if no other is left. Gateways ignore what is no object.
+/// Returns the JSON object `json` without `fields`, or an empty vector if no field remains. Input that is not a JSON
+/// object is returned unchanged, because S3 gateways ignore it.
 fn without(json: &Vec<u8>, fields: &[&str]) -> Vec<u8> {
-    // The other values keep their bytes, so every release writes the same.
+    // The remaining values are copied as raw bytes, so every release produces identical output.
     let mut left = fields_of(Some(json)).unwrap_or_default();
     let had = left.len();
     left.retain(|name, _| !fields.contains(&name.as_str()));
@@ -127,7 +137,8 @@ fn without(json: &Vec<u8>, fields: &[&str]) -> Vec<u8> {
     }
 }
 
-/// Gives a new entry the group of its `directory` if that has the setgid bit, unless `change` names one. A mount has done so itself.
+/// Gives a new entry the group of its `directory` if the directory has the setgid bit, unless `change` specifies a
+/// group. Skips changes from mounts, which apply this rule themselves.
 pub(crate) fn inherit_group<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,

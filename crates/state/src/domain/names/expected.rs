@@ -1,6 +1,8 @@
-//! Checks again what a kernel or a mount has checked before a step. Another client may have changed it since.
+//! Verifies the preconditions of a mount's change. The kernel or the mount has already checked them, but another client
+//! may have changed the entry since then.
 //!
-//! What is missing or forbidden passes here: the rule of the step refuses it in its own words.
+//! A missing entry or a missing right is not reported here. The rule for the change itself refuses it, with a more
+//! specific message.
 
 use minfs_proto::refusals;
 
@@ -41,7 +43,7 @@ pub(crate) fn check<T: ReadTables>(
                 }
             }));
         }
-        // Decoding has refused it.
+        // Preconditions on any other operation were already rejected when the request was decoded.
         _ => return Ok(Ok(())),
     };
     let entry_at = |target: &Target| -> Result<_, T::Error> {

@@ -1,9 +1,11 @@
-//! A file as one thing, whatever its names are: finds it by its inode, and gives it a new version at each name.
+//! Finds a file by its inode, and installs a new version under all its names (hard links).
 //!
 //! Invariants:
-//! - All names of a file have the same attributes and content. Each name has its own past, and counts for its own directories.
-//! - An *amendment* replaces a version without a past entry, and stands in for it. It never takes a version that stood at a whole
-//!   minute, at a snapshot or at the horizon.
+//!
+//! - All names of a file have the same attributes and content. Each name has its own history, and counts in the totals
+//!   of its own ancestor directories.
+//! - An *amendment* replaces a version without creating a history entry; reads of that time then return the new
+//!   version. A version that was valid at a full minute, at a snapshot or at the expiry horizon is never amended.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
@@ -27,21 +29,23 @@ use crate::domain::tree::quotas::{Quotas, check_all_bytes, check_claim, check_qu
 use crate::domain::tree::totals::{Growth, add_totals};
 use crate::domain::tree::walk::{Dentry, LastLink, Missing, allowed, is_in_tree, place_of};
 
-/// A file that its session deletes so soon after creating it leaves no past. SQLite makes one for each commit.
-/// Attributes that it sets so soon after a write belong to the same save.
+/// If a session deletes a file within this many milliseconds of creating it, the file leaves no history. SQLite creates
+/// such a file for each commit. Attributes that the session sets within this time after a write count as part of the
+/// same save.
 const SHORT_LIFE_MS: i64 = 5000;
 
-/// A save that pauses for longer leaves a locked version.
+/// Under object lock, if a program pauses for this many milliseconds while it saves a file, the content so far stays as
+/// a locked version.
 const LONGEST_PAUSE_MS: i64 = 60_000;
 
-/// What a [`Handle`] stands for, and one of its names.
+/// The entry that a [`Handle`] refers to, together with one of its names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
     /// The directory. [`HIDDEN`] for a deleted file.
     pub directory: InodeId,
-    /// The name in it.
+    /// The entry's name in `directory`.
     pub name: String,
-    /// What is there.
+    /// The entry itself.
     pub entry: Entry,
 }
 
@@ -50,7 +54,8 @@ impl Found {
         (self.directory, &self.name)
     }
 
-    /// The quotas that an open write of the file counts for. `Stage` needs these: a deleted file has no directory.
+    /// Returns the quotas that an open write of this file counts against. This also works for a deleted file, which has
+    /// no directory.
     pub(crate) fn quotas<T: ReadTables>(&self, tables: &T) -> Result<Quotas, T::Error> {
         match self.directory {
             HIDDEN => quotas_of_deleted(tables, self.entry.inode),
@@ -79,10 +84,12 @@ impl From<Found> for Dentry {
     }
 }
 
-/// Finds what `handle` stands for at the moment `at`. The past knows a file only by its name.
+/// Finds the entry that `handle` refers to at the moment `at`. For an earlier moment only the handle's path is tried,
+/// because the history is indexed by name.
 ///
 /// # Errors
-/// Those of the tables. Inside: it is gone, or the demand is met at none of its names.
+/// The outer error means that the tables cannot be read. The inner refusal means that the entry is gone, or that the
+/// caller lacks the permission at all of its names.
 pub fn resolve<T: ReadTables>(
     tables: &T,
     demand: Demand<'_>,
@@ -95,7 +102,8 @@ pub fn resolve<T: ReadTables>(
         let place = allowed!(place_at(tables, demand, target, at, LastLink::Keep)?);
         return Ok(Found::at(place, *inode).ok_or_else(stale));
     }
-    // Only a refusal at the client's own path is told. Another one would say that the inode exists.
+    // Report a missing permission only for the path that the client sent. Reporting it for another name would reveal
+    // that the inode exists.
     let denial = match place_of(tables, demand, target, at, LastLink::Keep)? {
         Ok(place) => match Found::at(place, *inode) {
             Some(found) => return Ok(Ok(found)),
@@ -123,7 +131,8 @@ fn follow<T: ReadTables>(tables: &T, demand: Demand<'_>, handle: &Handle) -> Res
     let places = match tables.names(inode)? {
         Some(names) if names.deleted.is_some() => vec![(HIDDEN, inode.to_string())],
         Some(names) => names.places,
-        // Its directory may have been deleted with everything in it.
+        // The file has no `Names` record, but its directory may have been deleted recursively. In that case the entry
+        // is still in that directory.
         None => Vec::from_iter(
             handle
                 .target
@@ -156,24 +165,25 @@ fn follow<T: ReadTables>(tables: &T, demand: Demand<'_>, handle: &Handle) -> Res
 /// How a version differs from the one before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Revision {
-    /// It has other bytes. `amends`: if the same session has written the one before, that needs no place in the past.
-    /// `is_same_save`: the one before was not synced, so it may be half written.
+    /// The content has changed. If `amends` is set and the same session wrote the previous version, the history need
+    /// not keep that version. `is_same_save` means that the previous version was not synced, so it may be half written.
     Content { amends: bool, is_same_save: bool },
-    /// It has other attributes.
+    /// Only the attributes have changed.
     Attributes,
-    /// It has the same bytes in other blocks.
+    /// The file was defragmented: it has the same bytes in different blocks.
     Rewrite,
 }
 
 impl Revision {
-    /// Other bytes, and the version before stays.
+    /// A change of content that keeps the previous version in the history.
     pub(crate) const NEW: Revision = Revision::Content {
         amends: false,
         is_same_save: false,
     };
 }
 
-/// Makes `entry` the new version of a file at all its names, with its references on the content and the times of the change.
+/// Installs `entry` as the new version of a file under all its names. Checks the quotas, and updates the reference
+/// counts and timestamps.
 pub(crate) fn revise<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -182,7 +192,8 @@ pub(crate) fn revise<T: Tables>(
     revision: Revision,
 ) -> Result<Result<(), Refusal>, T::Error> {
     if let Revision::Content { .. } = revision {
-        // Without an atime of its own, it shows the mtime.
+        // A file without a stored atime reports its mtime as the atime. Store the old value, so that the atime does not
+        // change with the mtime.
         entry.attributes.atime.get_or_insert(found.entry.mtime());
         entry.set_mtime(cause.time);
     }
@@ -211,7 +222,8 @@ pub(crate) fn revise<T: Tables>(
     revise_name(tables, cause, place, found.entry, entry, revision).map(Ok)
 }
 
-/// A locked version keeps its bytes and its metadata once it is saved. What may change them makes a new version.
+/// Returns the kind of revision that object lock permits. A locked version must keep its bytes and metadata once it is
+/// saved, so a change that might alter them becomes `Revision::NEW`.
 fn allowed_revision<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -232,7 +244,8 @@ fn allowed_revision<T: ReadTables>(
     })
 }
 
-/// Whether the session of the change has made `old`, less than `ms` ago by the stamps and by its own clock.
+/// Returns whether the session of this change wrote `old` less than `ms` milliseconds ago, according to both the stamps
+/// and the mount's clock.
 fn follows_within(cause: Cause<'_>, old: &Entry, ms: i64) -> bool {
     is_writer(cause, old)
         && cause.stamp.ms() - old.since.ms() < ms
@@ -243,7 +256,7 @@ fn growth(old: &Entry, size: u64) -> Growth {
     Growth::new(size as i64 - old.size as i64, 0)
 }
 
-/// Checks that the other names of the file at `place` may get `size` bytes.
+/// Checks that the quotas above the file's other hard links allow it to grow to `size` bytes.
 pub(crate) fn check_other_names<T: ReadTables>(
     tables: &T,
     place: Name<'_>,
@@ -265,7 +278,7 @@ pub(crate) fn check_other_names<T: ReadTables>(
     }
 }
 
-/// Gives the other names of a file the version that `place` gets.
+/// Installs `entry` as the new version under all hard links of the file except `place`.
 pub(crate) fn spread<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -285,7 +298,8 @@ fn is_writer(cause: Cause<'_>, entry: &Entry) -> bool {
     (entry.origin.writer).is_some_and(|writer| Some(writer.session) == cause.session)
 }
 
-/// Whether the session of the change has created the file, and the past has nothing of it and needs nothing.
+/// Returns whether `entry` is a draft: the session of this change created the file, the history contains no version of
+/// it, and the history is not required to keep this version.
 fn is_draft<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -306,12 +320,12 @@ pub(crate) fn is_short_lived<T: ReadTables>(
 ) -> Result<bool, T::Error> {
     Ok(entry.is_file()
         && cause.stamp.ms() - entry.first().ms() < SHORT_LIFE_MS
-        // Stamps that are ahead of the clock measure no time.
+        // Check the creation time, too, because stamps do not show elapsed time while they are ahead of the clock.
         && (entry.attributes.created).is_none_or(|created| cause.time.ms.abs_diff(created.ms) < SHORT_LIFE_MS.unsigned_abs())
         && is_draft(tables, cause, place, entry)?)
 }
 
-/// The origin of the version after `old`, if that goes to the past.
+/// Returns the `Origin` for the version that follows `old`, assuming that `old` moves to the history.
 fn origin_after(cause: Cause<'_>, old: &Entry, revision: Revision) -> Origin {
     let writer = |session| Writer {
         session,
@@ -337,7 +351,7 @@ fn origin_after(cause: Cause<'_>, old: &Entry, revision: Revision) -> Origin {
     }
 }
 
-/// Replaces `old` at one name.
+/// Replaces `old` with `entry` under one name. `old` moves to the history, unless this change only amends it.
 fn revise_name<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -348,7 +362,7 @@ fn revise_name<T: Tables>(
 ) -> Result<(), T::Error> {
     let (directory, name) = place;
     let revision = allowed_revision(tables, cause, &old, &entry, revision)?;
-    // The open writes of old clients belong to the name.
+    // The open writes of old clients belong to one name, so each hard link keeps its own list.
     if let (EntryKind::File { open: from, .. }, EntryKind::File { open: to, .. }) =
         (&mut old.kind, &mut entry.kind)
     {
@@ -371,7 +385,7 @@ fn revise_name<T: Tables>(
         move_references(tables, cause.now_ms, &lost, &gained)?;
     } else {
         let (ended_by, role) = match revision {
-            // A file that is still being written is no version of an object.
+            // An intermediate state of a file that is still being written does not count as an S3 object version.
             Revision::Content { is_same_save, .. }
                 if goes_on && (is_same_save || versioning_at(tables, directory, name)?.is_some()) =>
             {

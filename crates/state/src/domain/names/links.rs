@@ -1,4 +1,5 @@
-//! The rules that only mounts need, and that change no content: hard links, files without a name, whiteouts and attributes.
+//! Applies the metadata operations that only mounts use: hard links, unnamed files, whiteouts, and attribute changes by
+//! inode.
 
 use super::carry::{Operation, acl_applies_at, carry};
 use crate::domain::formats::WITH_RENAME_STAMPS;
@@ -24,7 +25,7 @@ use crate::domain::tree::quotas::check_quotas;
 use crate::domain::tree::totals::{add_totals, weight};
 use crate::domain::tree::walk::{LastLink, allowed};
 
-/// Gives a file or a symbolic link one more name.
+/// Creates a hard link to a file or a symbolic link.
 pub(crate) fn link<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -53,7 +54,8 @@ pub(crate) fn link<T: Tables>(
     }
     let growth = weight(tables, &found.entry)?;
     allowed!(check_quotas(tables, place.directory, growth, &[])?);
-    // With so many others, this has made no name a copy. So the refusal changes nothing.
+    // `present_other_names` can write, but if the file still has the maximum number of names, it has detached none. So
+    // this refusal leaves the state unchanged.
     if present_other_names(tables, cause.stamp, found.place(), &found.entry)?.len() + 1 >= MAX_NAMES {
         return Ok(Err(refusals::too_many_names(MAX_NAMES, &file.target).into()));
     }
@@ -75,7 +77,8 @@ pub(crate) fn link<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// Creates a file that is like a deleted one, until [`link`] names it.
+/// Creates a file without a name (`O_TMPFILE`). It is stored like a deleted but open file until [`link`] gives it a
+/// name.
 pub(crate) fn create_unnamed<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -105,7 +108,7 @@ fn give_first_name<T: Tables>(
         ..found.entry.clone()
     };
     add_references(tables, &entry)?;
-    // This frees what it has reserved of its quotas, so that it counts once.
+    // This also releases the quota that the unnamed file has reserved, so the file is not counted twice.
     forget_deleted(tables, cause.now_ms, &entry)?;
     let growth = weight(tables, &entry)?;
     allowed!(check_quotas(tables, new.0, growth, &[])?);
@@ -149,14 +152,16 @@ pub(crate) fn set_inode<T: Tables>(
     let mut entry = old.clone();
     allowed!(set_attributes_of(&mut entry, change));
     if let Some(mtime) = mtime {
-        // Without an atime of its own, it shows the mtime.
+        // An entry without a stored atime reports its mtime as the atime. Store the old value, so that the atime does
+        // not change with the mtime.
         let shown = record.as_ref().map_or(old.mtime(), |record| record.mtime());
         entry.attributes.atime.get_or_insert(shown);
         entry.set_mtime(mtime);
     }
     entry.attributes.atime = atime.or(entry.attributes.atime);
     let Some(mut record) = record else {
-        // As on Linux. The kernel has done so only if it knew of them.
+        // As on Linux, a change of owner clears setuid and the file capabilities. The client's kernel clears them only
+        // if it knew that they were set.
         if cause.format >= WITH_SETUID_CLEARING
             && change.mode.is_none()
             && change.uid.or(change.gid).is_some()

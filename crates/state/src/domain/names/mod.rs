@@ -1,12 +1,13 @@
-//! The commands that change names and attributes.
+//! Applies the commands that change names and attributes. `apply` calls these rules. Begin with `namespace`.
 //!
-//! - `carry`: which attributes an operation carries over.
-//! - [`inodes`]: finds a file by its inode, and changes it at all its names.
-//! - `namespace`: create, delete and attributes, by path.
-//! - `rename`: rename, replace and exchange, by path.
-//! - `links`: what only mounts do: hard links, files without a name, whiteouts, and attributes by inode.
-//! - `expected`: what a mount has checked before a change.
-//! - `restore`: restore and copy.
+//! - `carry`: decides which attributes survive an overwrite, copy, rename or restore.
+//! - [`inodes`]: finds a file by its inode, and changes it under all its hard links.
+//! - `namespace`: creates and deletes entries and sets their attributes, by path.
+//! - `rename`: renames, replaces and exchanges entries, by path.
+//! - `links`: implements the operations that only mounts use: hard links, unnamed files, whiteouts, and attribute
+//!   changes by inode.
+//! - `expected`: verifies the preconditions that a mount sends with a change.
+//! - `restore`: restores entries from the history, and copies entries.
 
 pub(super) mod carry;
 pub(super) mod expected;

@@ -1,6 +1,7 @@
-//! The rules of names: create, delete, and change attributes.
+//! Creates and deletes entries, and changes their attributes and quotas.
 //!
-//! Each rule changes one or two directories, whatever is below them.
+//! No rule here rewrites the entries below a directory. A recursive delete only moves the directory's own entry to the
+//! history.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{IMPLICIT, UPLOADS, VERSIONING};
@@ -32,10 +33,10 @@ use crate::domain::tree::quotas::{check_claim, check_may_end, count_change};
 use crate::domain::tree::totals::{Growth, add_totals, weight};
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, assign_inode, continued, place_of};
 
-/// The most extended attributes of one file or directory.
+/// The maximum number of extended attributes of one file or directory.
 const MAX_EXTENDED: usize = 64;
 
-/// The most bytes of their names and values together.
+/// The maximum total size of the names and values of an entry's extended attributes, in bytes.
 const MAX_EXTENDED_BYTES: usize = 64 << 10;
 
 pub(super) fn not_found(target: &Target) -> Refusal {
@@ -46,7 +47,8 @@ pub(super) fn already_exists(target: &Target) -> Refusal {
     Refusal::already_exists(format!("already exists: {target}"))
 }
 
-/// Changes `entry` as `change` says, except the time.
+/// Applies `change` to the attributes of `entry`, except for the mtime. Refuses if the extended attributes become too
+/// large.
 pub(crate) fn set_attributes_of(entry: &mut Entry, change: &AttributeChange) -> Result<(), Refusal> {
     let Attributes {
         mode,
@@ -74,7 +76,7 @@ pub(crate) fn set_attributes_of(entry: &mut Entry, change: &AttributeChange) -> 
     Ok(())
 }
 
-/// A new entry with its inode, which is in no directory yet.
+/// Builds a new entry and assigns its inode, but does not put it into a directory.
 pub(super) fn unplaced_entry<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -109,7 +111,7 @@ pub(super) fn unplaced_entry<T: Tables>(
     Ok(Ok(entry))
 }
 
-/// Creates an entry at a free place.
+/// Creates an entry called `name` in `directory`. The caller has checked that the name is free.
 pub(crate) fn new_entry<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -168,7 +170,8 @@ pub(crate) fn create<T: Tables>(
     Ok(entry.map(|entry| Outcome::Created { inode: entry.inode }))
 }
 
-/// Checks that whoever changes the attributes `old` of a directory may change the settings among them.
+/// Checks a change to the attributes `old` of a directory. Attributes that are bucket settings need the right to
+/// administer, and the versioning of a bucket with object lock cannot be changed.
 pub(crate) fn check_settings<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -203,7 +206,7 @@ pub(crate) fn check_settings<T: ReadTables>(
 /// An entry, with its directory and its name.
 type Existing = (InodeId, String, Entry);
 
-/// The entry at `target`, for a change of something that exists.
+/// Resolves `target` to an existing entry, and refuses with "not found" if there is none.
 pub(super) fn existing<T: Tables>(
     tables: &T,
     demand: Demand<'_>,
@@ -223,7 +226,7 @@ pub(super) fn existing<T: Tables>(
     )
 }
 
-/// Refuses unless what is at `target` has stood since `version`.
+/// Refuses unless the current entry at `target` has the stamp `version`.
 pub(crate) fn require<T: Tables>(
     tables: &T,
     cause: Cause<'_>,
@@ -238,7 +241,8 @@ pub(crate) fn require<T: Tables>(
     })
 }
 
-/// Checks the right to take `entry` away from its place. A quota or a policy would go with it, so that needs the right to set them.
+/// Checks that the caller may delete, move or replace `entry`. If that would also remove a quota or a bucket policy
+/// from its path, the caller needs the right to administer.
 pub(super) fn check_may_take<T: ReadTables>(
     tables: &T,
     cause: Cause<'_>,
@@ -292,7 +296,7 @@ pub(crate) fn delete<T: Tables>(
     Ok(Ok(Outcome::Deleted))
 }
 
-/// Deletes what is at `target`, and all that the past has of it.
+/// Permanently deletes the entry at `target` together with its whole history.
 pub(crate) fn delete_forever<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -321,7 +325,8 @@ pub(crate) fn delete_forever<T: Tables>(
         Forgotten::Nothing if !exists => return Ok(Err(not_found(target))),
         Forgotten::Nothing | Forgotten::All => Outcome::Deleted,
     };
-    // Each multipart upload ends with the erasure of its parts, which are no objects.
+    // Every multipart upload ends by permanently deleting its parts. Parts are not objects, so that does not update
+    // `last_erased`.
     if cause.format >= WITH_ERASURE_STAMP && !target.path.names().any(|name| name == UPLOADS) {
         let mut counters = tables.counters()?;
         counters.last_erased = cause.stamp;
@@ -334,7 +339,8 @@ pub(super) fn is_empty<T: ReadTables>(tables: &T, directory: InodeId) -> Result<
     Ok(tables.children(directory, "", 1)?.is_empty())
 }
 
-/// What a deletion changes beside the entry itself.
+/// Does the bookkeeping for a deleted entry: updates its hard links, abandons its open writes, and marks the record of
+/// a directory as deleted.
 pub(super) fn mark_deleted<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -398,7 +404,8 @@ pub(crate) fn set_attributes<T: Tables>(
         (Change::Modified, Role::default()),
     )?;
     spread(tables, cause, (directory, &name), &entry, Revision::Attributes)?;
-    // That is how a directory is put as an object.
+    // Removing the attribute `IMPLICIT` is how an S3 gateway turns an existing directory into an object, so this counts
+    // as a new version.
     if entry.is_directory() && change.extended.get(IMPLICIT) == Some(&None) {
         store(tables, cause, (directory, &name), &mut entry, change)?;
     } else {

@@ -1,6 +1,6 @@
-//! The rule of a rename, which may replace what is at the new name, or exchange the two.
+//! Renames an entry. A rename may also replace the destination, or exchange the source and the destination.
 //!
-//! It changes one or two directories, whatever is below them.
+//! Entries are keyed by the inode of their directory, so renaming a directory rewrites nothing below it.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::ATTRIBUTES;
@@ -78,7 +78,8 @@ pub(crate) fn rename<T: Tables>(
     };
     let source_stays = what_stays(tables, directory, &name, Some(&source))?;
     let old_stays = what_stays(tables, place.directory, &place.name, place.entry.as_ref())?;
-    // What is above both places does not grow, unless a version stays behind.
+    // The common ancestors of the source and the destination do not grow, so their quotas are skipped. The exception is
+    // a rename that leaves a noncurrent version behind.
     let same = |above, stays| {
         if stays == Growth::default() {
             above
@@ -159,7 +160,7 @@ fn check_may_leave<T: ReadTables>(
     check_none_below(tables, cause.now_ms, entry, target)
 }
 
-/// Checks that what is at `place`, if anything, may give way to `source`.
+/// Checks that `mode` and the file types allow `source` to be renamed to `place`, which may already contain an entry.
 fn check_replacement<T: ReadTables>(
     tables: &T,
     source: &Entry,
@@ -186,7 +187,7 @@ fn check_replacement<T: ReadTables>(
     Ok(Ok(()))
 }
 
-/// Removes an entry that gets another place.
+/// Removes a renamed entry from its old name, and records that name in the history.
 fn leave<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -200,7 +201,8 @@ fn leave<T: Tables>(
     add_totals(tables, directory, weight.reversed(), Some(cause.time))
 }
 
-/// Files an entry that had another place. Its open writes go with it. A file is a new object of its new key.
+/// Stores a renamed entry under its new name, and updates its open writes. For S3, a renamed file is a new object under
+/// the new key.
 fn move_to<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -230,7 +232,7 @@ fn move_to<T: Tables>(
             } else if cause.format >= WITH_RENAME_STAMPS
                 && acl_applies_at(tables, &entry.attributes, (directory, name))?
             {
-                // All names of a file have the same attributes.
+                // All hard links of a file share their attributes, so the ACL must be removed under every name.
                 carry(cause, &mut entry.attributes, Operation::Rename);
                 spread(tables, cause, (directory, name), &entry, Revision::Attributes)?;
             }

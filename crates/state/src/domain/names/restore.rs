@@ -1,7 +1,38 @@
-//! Brings back what was deleted, replaced or renamed, and copies what exists or existed.
+//! Restores entries that were deleted, replaced or renamed, and copies current or earlier entries.
 //!
-//! No block is copied: a copy has the same blocks as the original. A deleted directory comes back in one step with
-//! everything below it, because only its own entry went to the past.
+//! Undoing `rm -r` on a million files must fit into one command, which cannot write a million records. It need not: the
+//! deletion moved only the top directory's entry to the history, and all entries below it are still stored under the
+//! inodes of their directories. A restore has two steps.
+//!
+//! First, `find_lost` searches the history for the entry that most recently disappeared from the path. The ancestors
+//! may have been deleted and created again, too. So for each component of the path it tries every directory that had
+//! this name, newest first.
+//!
+//! Second, the entry is brought back in one of three ways:
+//!
+//! - A file or link is copied from its history entry (`put_copy`). The copy gets a new inode and shares the blocks, so
+//!   no data moves.
+//! - A deleted directory is attached to the tree again (`put_back`), which makes everything below it reachable at once.
+//! - If the directory cannot be attached, for example because it was only renamed, an empty copy is created. The
+//!   outcome has `complete: false`, and the client copies the children from the history one by one.
+//!
+//! For example:
+//!
+//! ```text
+//! stamp 10  /a (inode 7) contains b (inode 8), which contains f
+//! stamp 20  rm -r /a       the entry (root, a) moves to the history
+//! stamp 30  mkdir /a       a new directory, inode 9
+//! stamp 40  restore /a/b
+//! ```
+//!
+//! The search finds no `b` in inode 9, so it tries inode 7, and finds it there. Inode 8 is detached from inode 7 and
+//! becomes the entry `(9, b)`. The entry `(8, f)` is never touched.
+//!
+//! Invariant: a directory is at no more than one path at any moment. The price is that if inode 7 is restored later, it
+//! comes back without `b`.
+//!
+//! A restore is an ordinary change with a new stamp. A file that it replaces moves to the history, so the restore can
+//! be undone.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{IMPLICIT, LIFECYCLE, RESTORING, VERSION_MOMENTS, VERSIONING};
@@ -30,10 +61,11 @@ use crate::domain::tree::walk::{
     Dentry, LastLink, allowed, assign_inode, entry_at, is_in_tree, place_of, with_those_above,
 };
 
-/// The most versions of names that a search for something deleted looks at.
+/// The maximum number of entries that the search for a deleted path examines.
 const MAX_SEARCHED: usize = 5000;
 
-/// Copies one thing as it was at `at`. Both have the same blocks.
+/// Copies one entry as it was at the moment `at`. The copy shares the blocks of the original. With `Purpose::Undelete`,
+/// a deleted directory is brought back itself where possible.
 pub(crate) fn copy<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -71,7 +103,8 @@ pub(crate) fn copy<T: Tables>(
         && let Ok(last) = deleted(tables, source.inode, deletion)?
         && real_path(tables, source.inode, "")? == real_path(tables, place.directory, &place.name)?
         && let is_of_moment = last.deletion.at.before() == at
-        // What it got after the moment would be under that policy until the client has removed it.
+        // The directory may contain files that were added after `at`. A bucket policy above it would apply to those
+        // files until the client has removed them.
         && (is_of_moment || !has_policy_above(tables, place.directory)?)
         && let has_versions = versioning_at(tables, place.directory, &place.name)?.is_some()
         && let Some(attributes) = as_it_was(
@@ -84,7 +117,7 @@ pub(crate) fn copy<T: Tables>(
     {
         return Ok(Ok(Outcome::Restored { at, complete }));
     }
-    // Like a quota, these settings are not part of a copy by somebody who may not set them.
+    // Bucket settings that only an administrator may set are left out of a copy that somebody else makes.
     if !administers {
         let extended = &mut source.attributes.extended;
         extended.retain(|name, value| !changes_setting(name, None, Some(value)));
@@ -106,18 +139,21 @@ fn has_policy_above<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result
     Ok(false)
 }
 
-/// The attributes with which a deleted directory comes back. `None`: only who `administers` it may give it those of `then`.
+/// Returns the attributes with which a deleted directory is restored. `last` contains its attributes at the deletion,
+/// and `then` those at the requested moment. Returns `None` if the change needs the right to administer and the caller
+/// lacks it.
 fn as_it_was(
     last: &Attributes,
     then: &Attributes,
     (administers, has_versions, is_of_moment): (bool, bool, bool),
 ) -> Option<Attributes> {
     let mut new = then.clone();
-    // No setting is safe for the files of both times.
+    // The directory may still contain files from after the requested moment, and neither policy is safe for the files
+    // of both times. `RESTORING` makes S3 gateways deny all access meanwhile.
     if !(is_of_moment || last.access.is_empty() && then.access.is_empty()) {
         new.access = RESTORING.to_vec();
     }
-    // Its versions and their locks rest on these.
+    // These attributes keep their last values, because the directory's object versions and their locks depend on them.
     for name in [VERSIONING].into_iter().chain(has_versions.then_some(IMPLICIT)) {
         new.extended.remove(name);
         new.extended.extend(
@@ -207,19 +243,19 @@ fn put_copy<T: Tables>(
     Ok(Ok(inode))
 }
 
-/// Something that does not exist any more, as it was when it ended.
+/// An entry that has disappeared from its path, in its last state.
 struct Lost {
-    /// The directory that it was in.
+    /// The directory that contained the entry.
     directory: InodeId,
     entry: Entry,
-    /// The last moment at which it stood.
+    /// The last stamp at which the entry existed at its path.
     at: Stamp,
 }
 
 /// The versions of a name in a directory, newest first.
 struct Versions {
     directory: InodeId,
-    /// Only versions that stood before this stamp.
+    /// Only versions that existed before this stamp are returned.
     until: Stamp,
     begun: bool,
 }
@@ -233,7 +269,8 @@ impl Versions {
         }
     }
 
-    /// The next version, and when it ended. [`Stamp::PRESENT`]: it has not.
+    /// Returns the next older version and the stamp at which it ended, which is [`Stamp::PRESENT`] for the current
+    /// version.
     fn next<T: ReadTables>(&mut self, tables: &T, name: &str) -> Result<Option<(Entry, Stamp)>, T::Error> {
         let ended = self.until;
         let begins = !std::mem::replace(&mut self.begun, true);
@@ -261,14 +298,15 @@ impl Versions {
     }
 }
 
-/// Finds what stood last under `names` below `directory` and does not stand there any more. Of several directories that
-/// had the same name, it looks into the newest one first.
+/// Finds the entry that most recently disappeared from the path `names` below `directory`. If several directories had
+/// the same name over time, the newest is searched first.
 fn find_lost<T: ReadTables>(
     tables: &T,
     directory: InodeId,
     names: &[&str],
 ) -> Result<Option<Lost>, T::Error> {
-    // One element for each name on the way. Not recursive: a path can have 2,048 names.
+    // The stack of the search, with one element per path component. Recursion is avoided because a path can have 2,048
+    // components.
     let mut way = vec![Versions::new(directory, Stamp::PRESENT)];
     for _ in 0..MAX_SEARCHED {
         let depth = way.len();
@@ -292,7 +330,7 @@ fn find_lost<T: ReadTables>(
     Ok(None)
 }
 
-/// Brings back what was deleted last at `from`, or the version of a file before the present one.
+/// Restores the entry that was last deleted at `from`, or the previous version of an existing file, to the path `to`.
 pub(crate) fn restore<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -301,7 +339,7 @@ pub(crate) fn restore<T: Tables>(
 ) -> Result<Applied, T::Error> {
     let names: Vec<&str> = from.path.names().collect();
     let demand = cause.access.to(Right::Administer);
-    // What can be restored is told only to those who may.
+    // Check the right before searching, so that an unauthorized caller cannot learn what was deleted.
     let asked = real_path(tables, from.directory, &names.join("/"))?;
     allowed!(demand.check_path(asked.as_deref(), from));
     let lost = match is_in_tree(tables, from.directory)? {
@@ -310,7 +348,7 @@ pub(crate) fn restore<T: Tables>(
     };
     let not_found = || Refusal::not_found(format!("nothing was deleted: {from}"));
     let Lost { directory, entry, at } = allowed!(lost.ok_or_else(not_found));
-    // The directory may have another place now.
+    // Check the right again, because the directory that contained the entry may have moved to another path since.
     let name = names.last().copied().unwrap_or_default();
     if !demand.is_met(tables, directory, name, Some(&entry))? {
         return Ok(Err(demand.refusal(from)));
@@ -334,7 +372,8 @@ pub(crate) fn restore<T: Tables>(
         true => deletion_of(tables, entry.inode)?,
         false => None,
     };
-    // The versions in a folder stay in their bucket.
+    // Object versions must stay in their bucket. So a deleted folder that holds versions is attached again only at its
+    // original path, and is copied otherwise.
     if let Some(deletion) = deletion
         && (is_in_place
             || cause.format < WITH_SAFE_UNDO
@@ -358,11 +397,12 @@ pub(crate) fn restore<T: Tables>(
 struct Deletion {
     /// The directory that was deleted.
     top: InodeId,
-    /// When.
+    /// The stamp of the deletion.
     at: Stamp,
 }
 
-/// `None` if the directory is in the tree, or if the records below it may be removed by now.
+/// Returns the deletion that removed `directory` from the tree. Returns `None` if the directory is still in the tree,
+/// or if the deletion has expired, so that records below it may be gone.
 fn deletion_of<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<Option<Deletion>, T::Error> {
     let horizon = tables.counters()?.horizon;
     while let Some(record) = tables.directory(directory)? {
@@ -425,13 +465,14 @@ fn put_back<T: Tables>(
             &Target::from(inode)
         )?);
     }
-    // In a bucket with object lock, a deleted directory is retained. Another one was deleted before it came under the lock.
+    // A directory that is deleted in a bucket with object lock is marked as retained. A directory without that mark was
+    // not under the lock when it was deleted, so it is checked as if it came from outside the bucket.
     let is_retained = tables.directory(deletion.top)?.is_some_and(|top| top.retained);
     let from = is_retained.then_some(record.parent);
     let to = (place.directory, place.name.as_str());
     allowed!(check_may_enter(tables, &entry, from, to, &place.name)?);
     let growth = weight(tables, &entry)?;
-    // A retained directory counts where it was.
+    // A retained directory already counts against the quotas above its old path, so those quotas are skipped.
     let counted = match is_retained {
         true => with_those_above(tables, record.parent)?,
         false => Vec::new(),
@@ -440,8 +481,8 @@ fn put_back<T: Tables>(
     allowed!(check_move(tables, &entry, place.directory)?);
     release(tables, inode)?;
     if deletion.top != inode {
-        // Until the deletion it was in the deleted directory, and no longer. If that comes back later, it comes without
-        // this one.
+        // Only an ancestor was deleted. Detach this directory from its old parent, as if it had been renamed at the
+        // time of that deletion. If the ancestor is restored later, it comes back without this directory.
         tables.remove_entry(record.parent, &record.name)?;
         let then = Cause {
             stamp: deletion.at,

@@ -1,6 +1,7 @@
-//! The commands that configure a bucket, and that change one version of an object in place.
+//! Applies the commands that configure a bucket, and that change one version of an object in place.
 //!
-//! Invariant: a retention that holds is never shortened, except in the mode governance by whoever administers its place.
+//! Invariant: an active retention is never shortened, unless it is in governance mode and the caller may administer the
+//! object's path.
 
 use minfs_proto::limits::MAX_RETENTION_YEARS;
 use minfs_proto::object_keys::{ATTRIBUTES, MARKED};
@@ -22,7 +23,8 @@ use crate::domain::tree::buckets::Versioning;
 use crate::domain::tree::object_lock::{date_after, end_at, fields_of, note_lock, now, start_clock};
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
 
-/// Sets the access settings of a bucket, or enables its object lock. `tenure`: that of the command.
+/// Sets the policy and ACL of a bucket, or enables its object lock. `tenure` comes from the command, and starts the
+/// clock for object locks.
 pub(crate) fn configure<T: Tables>(
     tables: &mut T,
     (cause, tenure): (Cause<'_>, Option<Tenure>),
@@ -66,7 +68,7 @@ pub(crate) fn configure<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// Changes the lock of a version, or a field of a noncurrent one.
+/// Changes the object lock of a version, or a metadata field of a noncurrent version.
 pub(crate) fn change_version<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -85,7 +87,8 @@ pub(crate) fn change_version<T: Tables>(
     };
     let mut entry = version.record.entry().clone();
     if let Some((field, value)) = &change.field {
-        // The present version changes like any file, with a past.
+        // The metadata of the current version must be changed like that of any file, so that the change is recorded in
+        // the history.
         if version.record.is_present() {
             return Ok(Err(refusals::other_version_required(target).into()));
         }
@@ -96,7 +99,8 @@ pub(crate) fn change_version<T: Tables>(
         if record.is_none_or(|record| record.object_lock.is_none()) {
             return Ok(Err(refusals::no_object_lock(&change.bucket).into()));
         }
-        // Nobody has seen the default retention of a version that this request has stored.
+        // If this same command has stored the version, nobody has seen its default retention yet. So the request may
+        // replace that retention freely.
         let now = now(tables, cause.now_ms)?;
         let old = match version.stored > cause.began {
             true => ObjectLock::default(),
@@ -106,9 +110,10 @@ pub(crate) fn change_version<T: Tables>(
             let demand = cause.access.to(Right::Administer);
             allowed!(Key::find(tables, demand, &change.bucket, &change.key)?);
         }
-        // With this mark it would be no version when it ends.
+        // With the attribute `MARKED`, the entry would not count as a version after it is replaced or deleted.
         entry.attributes.extended.remove(MARKED);
-        // Somebody relies on these bytes, so no mount may go on with its save.
+        // Somebody relies on exactly these bytes. Clear the writer, so that a mount which is still saving the file
+        // cannot amend this version.
         entry
             .origin
             .writer
@@ -132,7 +137,8 @@ pub(crate) fn change_version<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// Changes `lock`, as far as `old` allows it. Returns whether that takes protection away.
+/// Applies `change` to `lock`, or refuses if the existing protection `old` forbids it. Returns whether the change
+/// weakens the protection.
 fn change_lock(
     lock: &mut ObjectLock,
     old: ObjectLock,
@@ -167,7 +173,8 @@ fn change_lock(
     Ok(is_weaker)
 }
 
-/// Sets or removes one field in the attribute [`ATTRIBUTES`]. The others keep their bytes.
+/// Sets or removes one JSON field in the extended attribute [`ATTRIBUTES`]. The values of the other fields are
+/// preserved byte for byte.
 fn set_field(entry: &mut Entry, field: &str, value: &str, target: &Target) -> Result<(), Refusal> {
     let not_json =
         || Refusal::invalid_argument(format!("the attribute {ATTRIBUTES} would not be JSON: {target}"));

@@ -1,6 +1,7 @@
-//! The commands that name an object by its bucket and its key, and the one that makes room for longer keys.
+//! Applies the commands that address an S3 object by bucket and key. Also applies `MoveInside`, which lets the keys `a`
+//! and `a/b` exist together.
 //!
-//! They follow no link within the bucket: a link is no object, and has no versions.
+//! These commands follow no symbolic links within the bucket, because a link is not an object and has no versions.
 
 use minfs_proto::ids::{ID_LIMIT, InodeId};
 use minfs_proto::object_keys::{FOLDER, IMPLICIT, ITSELF};
@@ -25,21 +26,22 @@ use crate::domain::tree::quotas::check_quotas;
 use crate::domain::tree::totals::{Growth, add_totals};
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
 
-/// A key in its bucket.
+/// An S3 key together with its resolved bucket.
 pub struct Key {
     pub(crate) bucket: Entry,
-    /// The names in its path.
+    /// The components of the key's path below the bucket.
     names: Vec<String>,
-    /// Its path, for people.
+    /// The full path of the key, for error messages.
     pub(crate) target: Target,
     view: View,
 }
 
 impl Key {
-    /// Finds the bucket, and checks the demand at the path of the key.
+    /// Resolves the bucket, and checks the permission `demand` at the path of the key.
     ///
     /// # Errors
-    /// Those of the tables. Inside: there is no such bucket, or the demand is not met.
+    /// The outer error means that the tables cannot be read. The inner refusal means that the bucket does not exist, or
+    /// that the caller lacks the permission.
     pub fn find<T: ReadTables>(
         tables: &T,
         demand: Demand<'_>,
@@ -65,24 +67,24 @@ impl Key {
         }))
     }
 
-    /// Its versions and delete markers.
+    /// Returns a reader for the key's versions and delete markers, newest first.
     pub fn versions(&self) -> Versions {
         Versions::new(self.bucket.inode, self.names.clone(), self.view)
     }
 }
 
-/// The way to the file of a key, as far as it exists.
+/// The path to the file of a key, split into the directories that exist and the remaining names.
 struct Way {
-    /// The last directory.
+    /// The deepest existing directory on the path.
     directory: InodeId,
-    /// The names below it. Each but the last one needs a directory.
+    /// The remaining names below `directory`. A directory must be created for each of them except the last.
     names: Vec<String>,
-    /// What the first of them stands for: nothing, or a file.
+    /// The file that exists at the first of `names`, if any.
     file: Option<Entry>,
 }
 
 impl Way {
-    /// Also checks that the way may be made.
+    /// Follows the path of `key` as far as it exists, and checks that the missing directories may be created.
     fn to<T: ReadTables>(tables: &T, cause: Cause<'_>, key: &Key) -> Result<Result<Way, Refusal>, T::Error> {
         let mut directory = key.bucket.inode;
         let mut names = key.names.clone();
@@ -99,7 +101,8 @@ impl Way {
             if !cause.to_write().is_met(tables, directory, &names[depth], None)? {
                 return Ok(Err(cause.to_write().refusal(&key.target)));
             }
-            // The checks of a rule come before its changes.
+            // Check for enough inode numbers here, because a rule must not refuse after it has begun to change the
+            // state.
             if tables.counters()?.next_inode + names.len() as u64 >= ID_LIMIT {
                 return Ok(Err(refusals::no_inode_numbers().into()));
             }
@@ -130,7 +133,7 @@ impl Way {
     }
 }
 
-/// The caller has checked that a number is left.
+/// Assigns the next inode number. The caller must have checked that a number is left.
 fn next_inode<T: Tables>(tables: &mut T) -> Result<InodeId, T::Error> {
     let mut counters = tables.counters()?;
     counters.next_inode += 1;
@@ -138,7 +141,8 @@ fn next_inode<T: Tables>(tables: &mut T) -> Result<InodeId, T::Error> {
     Ok(InodeId(counters.next_inode - 1))
 }
 
-/// Creates a directory that exists only for keys. The `file` that has its name moves into it, and stays the same version.
+/// Creates an implicit directory, which exists only as the parent of keys. If a `file` already has this name, the file
+/// moves into the new directory and keeps its S3 version.
 fn new_directory<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -179,7 +183,7 @@ fn new_directory<T: Tables>(
     Ok(entry.inode)
 }
 
-/// Files the same version as `old` at a free name.
+/// Stores a copy of `old` under an unused name. For S3 it remains the same version, with the same id and lock.
 fn put_same_version<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -205,8 +209,8 @@ fn put_same_version<T: Tables>(
     )
 }
 
-/// Moves the object that a name stands for into the directory of this name. A file `a` becomes `a/%self`, so that there can be
-/// keys below `a`. A directory `a` that is an object gets the file `a/%`, which can have content and versions.
+/// Moves the S3 object at `target` into the directory of the same name. A file `a` becomes `a/%self`, so that keys
+/// below `a/` can exist. A directory `a` that is an object gets the file `a/%`, which can have content and versions.
 pub(crate) fn move_inside<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -232,7 +236,7 @@ pub(crate) fn move_inside<T: Tables>(
     if let Some(inner) = tables.entry(directory, name)?.filter(Entry::is_directory) {
         (directory, name) = (inner.inode, ITSELF);
     }
-    // A file that is there is the object already.
+    // If that file already exists, it already represents the object.
     if tables.entry(directory, name)?.is_none() {
         let inode = next_inode(tables)?;
         put_same_version(
@@ -247,8 +251,8 @@ pub(crate) fn move_inside<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// Deletes the present object of a key, if there is one. In a bucket with versioning the key gets a delete marker in any case.
-/// The stamp of the answer is its id.
+/// Deletes the current object of a key, if there is one. In a bucket with versioning the key always gets a delete
+/// marker, and the stamp in the answer is the marker's version id.
 pub(crate) fn delete_object<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -332,7 +336,7 @@ fn folder_of<T: ReadTables>(tables: &T, key: &Key) -> Result<Option<InodeId>, T:
     Ok(is_folder(&found).then_some(found.inode))
 }
 
-/// Makes a delete marker for a name that stands for nothing: a past entry that stood at no moment.
+/// Creates a delete marker for a key that has no current object. The marker is a history entry with an empty lifetime.
 fn mark_deleted<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -350,10 +354,10 @@ fn mark_deleted<T: Tables>(
     file_past(tables, directory, name, None, &marker)
 }
 
-/// Deletes one version or delete marker. If it was the newest, the one before it is the present one again.
+/// Deletes one version or delete marker. If it was the newest, the previous version becomes current again.
 ///
-/// `expired`: a lifecycle rule asks for it. Then the present object must stay as it is, and the past keeps the content for its
-/// usual time. Otherwise the content goes for good.
+/// `expired` is set when a lifecycle rule requests the deletion. The current object must then stay unchanged, and the
+/// content stays in the ordinary history until it expires. Otherwise the content is removed permanently.
 pub(crate) fn delete_version<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -401,7 +405,8 @@ pub(crate) fn delete_version<T: Tables>(
     Ok(Ok(Outcome::Deleted))
 }
 
-/// Makes the newest version the present object. It has counted for the quotas already, or was a gift.
+/// Makes the newest remaining version the current object. Quotas are not checked: a kept version already counts against
+/// them, and any other version is allowed to exceed them.
 fn bring_forward<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -415,7 +420,7 @@ fn bring_forward<T: Tables>(
         return Ok(());
     };
     let Dentry { directory, name, .. } = way.make(tables, cause)?;
-    // It may live on under another name.
+    // Use a new inode, because the version's original inode may still exist under another name.
     let inode = next_inode(tables)?;
     put_same_version(tables, cause, directory, &name, entry, inode)?;
     unlist(tables, cause, key.view, newest)

@@ -1,8 +1,11 @@
-//! The tree as an object store.
+//! Presents the directory tree as an S3 object store, in which a bucket is a directory and a key is a path below it.
 //!
-//! - [`keys`]: the commands that name an object by its key.
-//! - `bucket_commands`: those that configure a bucket or lock a version.
-//! - [`listing`]: lists keys in their byte order.
+//! `apply` calls these modules for the commands of S3 gateways, and the MetaServer's services call them for listings.
+//! Begin with [`keys`].
+//!
+//! - [`keys`]: the commands that address an object by its key.
+//! - `bucket_commands`: the commands that configure a bucket or lock a version.
+//! - [`listing`]: lists keys in byte order.
 
 pub(super) mod bucket_commands;
 pub mod keys;

@@ -13,7 +13,7 @@ use super::Reservation;
 /// later have records of their own: [`ReadTables::moved`](crate::domain::tables::ReadTables::moved).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockRun {
-    /// Block `i` of the file has the number `first + i`.
+    /// The number of the first block. Block `i` of the run has the number `first + i`.
     pub first: BlockId,
     /// The number of blocks; more than 0.
     pub count: u64,
@@ -23,26 +23,28 @@ pub struct BlockRun {
     pub replication: u32,
     /// Replica `j` of block `i` was placed on `servers[(i + j) % servers.len()]`.
     pub servers: Vec<ServerId>,
-    /// With a scheme, a block has shards in the place of replicas, and shard `j` is placed like replica `j`. `replication` is then
-    /// what the block gets back.
+    /// The erasure coding scheme, if the blocks are stored as shards instead of replicas. Shard `j` is placed like
+    /// replica `j`. `replication` then applies only if the blocks are converted back.
     pub scheme: Option<Scheme>,
 }
 
 /// Which blocks are erasure-coded, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Erasure {
-    /// How.
+    /// The numbers of data shards and parity shards.
     pub scheme: Scheme,
-    /// Those with this replication factor: the default when the scheme was set. So a change of the settings converts nothing.
+    /// Blocks with this replication factor are erasure-coded. It is the default factor at the time when the scheme was
+    /// set, so a later change of the default does not convert these blocks back.
     pub replication: u32,
 }
 
-/// A [`BlockRun`] that has a use. Its key is the run's first block.
+/// A [`BlockRun`] that belongs to a file or to an open write, as opposed to garbage. The key of the record is the run's
+/// first block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsedRun {
-    /// Its blocks.
+    /// The blocks and their placement.
     pub run: BlockRun,
-    /// Whether they are written.
+    /// Whether the write of these blocks is still open or has been finalized.
     pub write: WriteState,
 }
 
@@ -51,19 +53,20 @@ pub struct UsedRun {
 pub enum WriteState {
     /// Allocated, not finalized. DataServers may not have the blocks yet.
     Open(OpenWrite),
-    /// A file has it. Every replica should exist.
+    /// The write is finalized and a file uses the blocks, so every replica should exist.
     Written {
-        /// When DataServers got it, Unix milliseconds by the leader's clock. Read it with [`UsedRun::storage`].
+        /// When the DataServers received the blocks, in Unix milliseconds by the leader's clock. A special value marks
+        /// inline content, so read this field through [`UsedRun::storage`].
         at_ms: i64,
         /// The content's size in bytes. The last block may be shorter than the others.
         size: u64,
-        /// How often entries, present and past, and extents have this content; at least 1.
+        /// The number of references to this run from current entries, history entries and extents; at least 1.
         references: u64,
     },
 }
 
 impl UsedRun {
-    /// Records that the file of an open write has another place.
+    /// Updates the directory and name in an open write after its file was renamed.
     pub fn move_to(&mut self, directory: InodeId, file_name: &str) {
         if let WriteState::Open(OpenWrite { parent, name, .. }) = &mut self.write {
             *parent = directory;
@@ -76,7 +79,7 @@ impl UsedRun {
         self.bytes_in(block.0..block.0 + 1)
     }
 
-    /// The size of some of its blocks together, in bytes.
+    /// Returns the total size in bytes of `blocks`, which must lie within the run.
     pub fn bytes_in(&self, blocks: Range<u64>) -> u64 {
         let before = |block: u64| (block - self.run.first.0).saturating_mul(self.run.block_size);
         let size = match self.write {
@@ -86,7 +89,8 @@ impl UsedRun {
         before(blocks.end).min(size) - before(blocks.start).min(size)
     }
 
-    /// Cuts a written run after `kept` blocks (fewer than its count). Returns the others, with the same references.
+    /// Shortens a written run to its first `kept` blocks (fewer than its count). Returns the remaining blocks as a new
+    /// run with the same reference count.
     pub fn split_off(&mut self, kept: u64) -> UsedRun {
         let mut rest = self.clone();
         rest.run = self.run.split_off(kept);
@@ -114,20 +118,22 @@ pub struct OpenWrite {
     pub parent: InodeId,
     /// The file's name in the directory.
     pub name: String,
-    /// The file's inode is not in the tree until the write is finalized.
+    /// Whether the write is staged: its inode appears in the tree only when the write is finalized.
     pub staged: bool,
-    /// It is for a `Write` of the file that has `inode`, and ends in no other way. The file may have another name by now.
+    /// Whether the blocks were allocated for an in-place `Write` to the file `inode`. No other command can finalize
+    /// them. The file may have been renamed since.
     pub for_write: bool,
-    /// What it has reserved of quotas. `None`: it counts for none.
+    /// The quota that the write has reserved, or `None` if it counts against no quota.
     pub reservation: Option<Reservation>,
 }
 
-/// Blocks that no entry, present or past, has any more. The key is the first block.
+/// A record of blocks that no current entry and no history entry uses, so that they may be deleted. The key is the
+/// first block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Garbage {
     /// The blocks, and where they were placed.
     pub run: BlockRun,
-    /// The reason. No block is deleted without a replicated reason.
+    /// Why the blocks became garbage. No block is deleted without such a replicated reason.
     pub reason: GarbageReason,
     /// When the blocks became garbage, Unix milliseconds by the leader's clock.
     pub since_ms: i64,
@@ -146,21 +152,22 @@ pub enum GarbageReason {
     Orphaned,
 }
 
-/// Bytes of a patched block that a stored block has, see [`extents`](crate::domain::blocks::extents).
+/// A byte range of a patched block, and its location in a stored block. See
+/// [`extents`](crate::domain::blocks::extents).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
-    /// Where they begin in the patched block.
+    /// The offset of the range within the patched block.
     pub offset: u64,
-    /// More than 0.
+    /// The length of the range in bytes; more than 0.
     pub length: u64,
-    /// The stored block.
+    /// The stored block that contains the bytes.
     pub stored: BlockId,
-    /// Where they begin in the stored block.
+    /// The offset of the bytes within the stored block.
     pub stored_offset: u64,
 }
 
 impl Extent {
-    /// All `length` bytes of a stored block, at their own offsets.
+    /// Returns an extent that maps all `length` bytes of a stored block to the same offsets in the patched block.
     pub fn whole(stored: BlockId, length: u64) -> Extent {
         Extent {
             offset: 0,
@@ -170,7 +177,7 @@ impl Extent {
         }
     }
 
-    /// What it has of these bytes of the patched block.
+    /// Returns the part of this extent that lies within `range` of the patched block, if any.
     pub fn within(&self, range: Range<u64>) -> Option<Extent> {
         let (offset, end) = (
             self.offset.max(range.start),
@@ -184,7 +191,8 @@ impl Extent {
         })
     }
 
-    /// Whether `next` has the bytes behind it, in both blocks.
+    /// Returns whether `next` starts exactly where this extent ends, both in the patched block and in the same stored
+    /// block.
     pub fn is_continued_by(&self, next: &Extent) -> bool {
         (
             self.stored,

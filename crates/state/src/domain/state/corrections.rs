@@ -1,6 +1,10 @@
-//! Keeps stamps in step with the time after a clock was ahead. [`minfs_proto::clock`] explains how.
+//! Keeps stamps usable as times after a leader's clock was set too far ahead.
 //!
-//! Invariant: a correction begins behind all stamps that exist. Its `last` is not before any stamp that was made within it.
+//! Stamps never decrease, so they stay in the future when the clock is set right. A *correction* then maps a range of
+//! stamps to their real times. [`minfs_proto::clock`] explains this with an example.
+//!
+//! Invariant: a correction starts after all existing stamps, and its `last` covers every stamp that was assigned under
+//! it.
 
 use minfs_proto::clock::{CORRECTED_STAMPS_PER_MS, STAMPS_PER_MS, uncorrected_ms};
 use minfs_proto::v1::ClockCorrection;
@@ -8,16 +12,18 @@ use minfs_proto::v1::ClockCorrection;
 use super::{Counters, Stamp};
 use crate::domain::formats::WITH_CLOCK_CORRECTIONS;
 
-/// A clock that goes back by up to so many milliseconds is not wrong: the clocks of two leaders differ a little.
+/// The clock may go back by this many milliseconds without starting a correction, because the clocks of two leaders
+/// always differ a little.
 pub const CLOCK_TOLERANCE_MS: i64 = 2000;
 
-/// The state keeps so many corrections, and forgets older ones.
+/// The number of corrections that the state keeps. Older ones are dropped.
 const KEPT: usize = 8;
 
-/// A jump of the clock may move the stamps further ahead by so many milliseconds. A larger jump begins a new correction.
+/// How many milliseconds a forward jump of the clock may always add to the stamps within one correction. A larger jump
+/// can start a new correction.
 const MAX_GAIN_MS: i64 = 60_000;
 
-/// The newest corrections of the clock, the oldest first.
+/// The most recent clock corrections, ordered from oldest to newest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Corrections {
     list: [ClockCorrection; KEPT],
@@ -56,7 +62,7 @@ impl Corrections {
         Stamp::default().next(self.time_of(stamp))
     }
 
-    /// Whether the last stamp of a whole minute may lie in `since..until`.
+    /// Returns whether a full minute of real time, such as 12:01:00.000, may lie within `since..until`.
     pub fn minute_in(&self, since: Stamp, until: Stamp) -> bool {
         match (self.of(since), self.of(until)) {
             (None, None) if !self.all().iter().any(|it| (since.0..until.0).contains(&it.first)) => {
@@ -66,7 +72,8 @@ impl Corrections {
                 let minute = |stamp: Stamp| (one.time_of(stamp.0) - 1).div_euclid(60_000);
                 minute(since) < minute(until)
             }
-            // Nobody knows how much time has passed across a jump of the clock.
+            // The range crosses a jump of the clock, so its real duration is unknown. Assume that it contains a full
+            // minute.
             (_, _) => true,
         }
     }
@@ -81,7 +88,8 @@ impl FromIterator<ClockCorrection> for Corrections {
 }
 
 impl Counters {
-    /// The newest correction, if it gives the stamp of a change at `now_ms`.
+    /// Returns the newest correction if it is still active, that is, if it determines the stamp of a change at
+    /// `now_ms`.
     fn correction_at(&self, now_ms: i64) -> Option<ClockCorrection> {
         let newest = self.corrections.all().last().copied();
         newest.filter(|it| it.last >= self.last_stamp.0 && now_ms <= uncorrected_ms(it.last))
@@ -101,7 +109,8 @@ impl Counters {
         self.format >= WITH_CLOCK_CORRECTIONS && newest(&self) != before
     }
 
-    /// Takes a reading of the leader's clock. If the stamps are ahead of it, a correction begins or goes on.
+    /// Processes a reading of the leader's clock. If the stamps are ahead of that clock, starts or extends a
+    /// correction.
     pub(crate) fn read_clock(&mut self, now_ms: i64) {
         let end = match self.correction_at(now_ms) {
             Some(open) => {

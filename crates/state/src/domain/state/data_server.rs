@@ -5,28 +5,29 @@ use minfs_proto::ids::{BlockId, ServerId};
 /// A registered DataServer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataServer {
-    /// Its number.
+    /// The number that the cluster has assigned to this DataServer.
     pub server: ServerId,
-    /// The id that it has in its own configuration.
+    /// The id from the DataServer's own configuration.
     pub id: String,
-    /// `host:port`.
+    /// The DataServer's address, as `host:port`.
     pub addr: String,
-    /// Its health, as the leader recorded it.
+    /// The DataServer's health, as the leader last recorded it.
     pub status: ServerStatus,
     /// The lowest block number that can belong to this cluster on this DataServer. Blocks with lower numbers belong to
     /// another cluster: they are never read, counted, replaced or deleted. `None`: the DataServer holds such blocks and
     /// no operator has admitted it yet, so it gets no blocks.
     pub own_from: Option<BlockId>,
-    /// The name of its failure domain, for example a rack. Empty: it names none. All DataServers without a name are in one
+    /// The name of the DataServer's zone, for example a rack. All DataServers with an empty name are in one common
     /// zone.
     pub zone: String,
-    /// What an operator has decided about it.
+    /// The mode that an operator has chosen, such as draining or maintenance.
     pub mode: ServerMode,
-    /// It gives patched blocks to clients that do not read extents.
+    /// Whether the DataServer can assemble patched blocks for clients that cannot read extents.
     pub assembles: bool,
-    /// Also those with more extents than the release 0.4.0 takes. Such a DataServer takes shards, too.
+    /// Whether the DataServer can also assemble blocks with more extents than release 0.4.0 accepts. Such a DataServer
+    /// also supports erasure-coded shards.
     pub assembles_wide: bool,
-    /// What it has reported last. `None`: it is not encrypted, or does not say.
+    /// The encryption status that the DataServer last reported. `None` if it does not encrypt, or reports no status.
     pub encryption: Option<minfs_proto::admin::Encryption>,
 }
 
@@ -36,7 +37,7 @@ pub const ALL_OWN: Option<BlockId> = Some(BlockId(0));
 /// The health of a DataServer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerStatus {
-    /// It sends heartbeats and takes new blocks.
+    /// The DataServer sends heartbeats and can take new blocks.
     Healthy,
     /// No heartbeat came for `cluster.heartbeat_timeout`.
     Unhealthy,
@@ -44,27 +45,27 @@ pub enum ServerStatus {
     Down,
 }
 
-/// What an operator has decided about a DataServer.
+/// The operating mode that an operator has chosen for a DataServer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ServerMode {
-    /// Nothing.
+    /// The DataServer is in normal use.
     #[default]
     Normal,
-    /// It gets no new blocks, and its replicas move to other DataServers.
+    /// The DataServer gets no new blocks, and its replicas move to other DataServers.
     Draining,
-    /// It may be silent until `until_ms`, Unix milliseconds by the leader's clock, before it counts as down. It gets no new
-    /// blocks. Later, this is the same as `Normal`.
+    /// Until `until_ms`, the DataServer gets no new blocks, and may be offline without counting as down. Afterwards
+    /// this mode behaves like `Normal`.
     Maintenance {
-        /// The end.
+        /// The end of the maintenance, in Unix milliseconds by the leader's clock.
         until_ms: i64,
     },
-    /// It was down and does not come back. Its record stays, because runs name its number, but no list shows it. It is
-    /// `Normal` again when it registers.
+    /// The DataServer was down, and an operator has declared that it will not return. Its record stays, because runs
+    /// refer to its number, but listings hide it. If it registers again, it becomes `Normal`.
     Forgotten,
 }
 
 impl ServerMode {
-    /// The mode at `now_ms`: a maintenance ends by itself.
+    /// Returns the effective mode at `now_ms`, which is `Normal` after a maintenance has ended.
     pub fn at(self, now_ms: i64) -> ServerMode {
         match self {
             ServerMode::Maintenance { until_ms } if until_ms <= now_ms => ServerMode::Normal,

@@ -1,23 +1,25 @@
-//! What records say about limits. In formats before [`WITH_LIMITS`](crate::domain::formats::WITH_LIMITS) all of it has its default.
+//! Defines the quota reservations of open writes. In formats before
+//! [`WITH_LIMITS`](crate::domain::formats::WITH_LIMITS), these fields always have their default values.
 
 use minfs_proto::ids::InodeId;
 
 use super::Totals;
 
-/// What open writes have reserved of a quota.
+/// The sum of the reservations that open writes hold under one quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reserved {
-    /// What they add when they are finalized. What they replace is subtracted.
+    /// The net growth once the open writes are finalized: their sizes minus the versions that they replace.
     pub growth: Totals,
-    /// Their sizes, and their number.
+    /// The full size and the number of the open writes.
     pub all: Totals,
 }
 
 /// What one open write has reserved, and where.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reservation {
-    /// The directories that had a quota above it. They keep the amount if it is moved or deleted: its blocks are still there.
+    /// The ancestor directories that had a quota when the reservation was made. The reservation stays with them even if
+    /// the file is moved or deleted, because its blocks still use space.
     pub directories: Vec<InodeId>,
-    /// What it adds when it is finalized.
+    /// The net growth of the quota usage once the write is finalized.
     pub growth: Totals,
 }

@@ -1,4 +1,8 @@
-//! The records of the replicated state. [`crate::domain::tables`] reads and writes them.
+//! Defines the records of the replicated state. All other modules of `domain` use these types, and read and write them
+//! through [`crate::domain::tables`].
+//!
+//! Begin with [`Entry`] and [`Directory`] for the tree, [`Stamp`] and [`PastEntry`] for the history, and [`UsedRun`]
+//! for blocks.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,45 +33,45 @@ pub use storage::Storage;
 pub use user::{Key, Right, User};
 pub use version::{Adoption, Origin, Role};
 
-// Programs that were written for 0.5.0 find these gates here.
+// Programs that were written for 0.5.0 import these format constants from this module.
 #[doc(hidden)]
 pub use super::formats::{
     WITH_BOOKINGS, WITH_CREATION_TIMES, WITH_ENCRYPTION, WITH_FLUSH_BEFORE_RIGHTS, WITH_LEASES, WITH_LIMITS,
     WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_SAFE_UNDO, WITH_SHARDS, WITH_STEADY_WRITES, WITH_VERSIONS,
 };
 
-/// What a name in a directory stands for. Its key is `(directory, name)`.
+/// A file, directory or symbolic link under one name. The key of the record is `(directory, name)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its inode number.
+    /// The inode number of the file, directory or link.
     pub inode: InodeId,
-    /// Since when the name stands for exactly this.
+    /// The stamp of the change that gave the entry its current state. It also serves as the entry's version.
     pub since: Stamp,
     /// The last change of the content, Unix milliseconds. For a directory see [`Directory::mtime_ms`].
     pub mtime_ms: i64,
-    /// Bytes of a file. 0 for everything else; for a directory see [`Directory::totals`].
+    /// The size of a file in bytes. It is 0 for other kinds; the size of a directory is in [`Directory::totals`].
     pub size: u64,
     /// Owner, permissions and extended attributes.
     pub attributes: Attributes,
     /// Directory, file or symbolic link.
     pub kind: EntryKind,
-    /// What it has of the time before `since`.
+    /// Version information, such as when the content was stored, who wrote it, and its object lock.
     pub origin: Origin,
 }
 
 /// The kind of an [`Entry`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EntryKind {
-    /// Its children have its inode in their keys. Its [`Directory`] has the rest.
+    /// A directory. The keys of its children contain its inode, and its other data is in a [`Directory`] record.
     Directory,
     /// A file and its content.
     File {
-        /// None until the first write is finalized.
+        /// The checksums of the whole content. They are empty until the first write is finalized.
         checksums: Checksums,
         /// The blocks of the content, in order.
         pieces: Vec<Piece>,
-        /// A block before the last one has another size than the rest. Clients that compute where a byte is cannot read
-        /// the file until it is written anew.
+        /// Whether the blocks differ in size, apart from a short last block. Old clients compute block positions from
+        /// one fixed size, so they cannot read such a file until it is rewritten.
         uneven: bool,
         /// The first block of each plain allocation that is not finalized, oldest first. Staged allocations are not in
         /// this list. Past entries and copies have none.
@@ -75,7 +79,7 @@ pub enum EntryKind {
     },
     /// A symbolic link.
     Symlink {
-        /// The path that it points to: absolute, or relative to the link's directory. It may not exist.
+        /// The path that the link points to: absolute, or relative to the link's directory. The path need not exist.
         target: String,
     },
 }
@@ -92,10 +96,10 @@ impl EntryKind {
     }
 }
 
-/// What a client computed from a file's whole content. It is stored and returned unchanged.
+/// The checksums that a client computed from a file's whole content. The servers store and return them unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checksums {
-    /// The MD5, usually in hexadecimal. Empty: unknown.
+    /// The MD5, usually in hexadecimal, or an empty string if it is unknown.
     pub md5: String,
     /// The CRC-32C. It takes a tenth of the time of an MD5, so readers verify the content with it.
     pub crc32c: Option<u32>,
@@ -111,40 +115,40 @@ pub struct Piece {
 }
 
 impl Piece {
-    /// The numbers of its blocks.
+    /// Returns the range of block numbers in this piece.
     pub fn blocks(self) -> Range<u64> {
         self.first.0..self.first.0 + self.count
     }
 }
 
 impl Entry {
-    /// Whether it is a directory.
+    /// Returns whether the entry is a directory.
     pub fn is_directory(&self) -> bool {
         matches!(self.kind, EntryKind::Directory)
     }
 
-    /// Whether it is a file.
+    /// Returns whether the entry is a file.
     pub fn is_file(&self) -> bool {
         matches!(self.kind, EntryKind::File { .. })
     }
 
-    /// The last change of its content. For a directory see [`Directory::mtime`].
+    /// Returns the time of the last change to the content. For a directory, use [`Directory::mtime`].
     pub fn mtime(&self) -> Time {
         let (ms, ns) = (self.mtime_ms, self.attributes.mtime_ns);
         Time { ms, ns }
     }
 
-    /// Sets the same.
+    /// Sets the time of the last change to the content.
     pub fn set_mtime(&mut self, time: Time) {
         (self.mtime_ms, self.attributes.mtime_ns) = (time.ms, time.ns);
     }
 
-    /// The last change of its content, attributes or name.
+    /// Returns the time of the last change to the entry's content, attributes or name.
     pub fn ctime(&self) -> Time {
         self.origin.ctime.unwrap_or(Time::of_ms(self.since.ms()))
     }
 
-    /// The blocks of its content.
+    /// Returns the blocks of a file's content. The list is empty for directories and links.
     pub fn pieces(&self) -> &[Piece] {
         match &self.kind {
             EntryKind::File { pieces, .. } => pieces,
@@ -152,8 +156,9 @@ impl Entry {
         }
     }
 
-    /// Whether a DataServer should write the file anew: old clients cannot read it, or it has so many pieces that each change
-    /// costs much. The second does not count for a file with patched blocks: a mount may go on to write it.
+    /// Returns whether a DataServer should rewrite (defragment) the file. That is the case if uneven blocks keep old
+    /// clients from reading it, or if it has so many pieces that each change is expensive. The number of pieces is
+    /// ignored for a file with patched blocks, because a mount may still be writing it.
     pub fn needs_rewrite(&self) -> bool {
         const MANY_PIECES: usize = 512;
         match &self.kind {
@@ -164,19 +169,20 @@ impl Entry {
         }
     }
 
-    /// Whether it has a patched block.
+    /// Returns whether the file contains a patched block.
     pub fn is_patched(&self) -> bool {
         self.pieces().iter().any(|piece| piece.first.is_patched())
     }
 
-    /// Gives a file other blocks.
+    /// Replaces the pieces of a file. Does nothing for other kinds of entries.
     pub fn set_content(&mut self, new: Vec<Piece>, is_uneven: bool) {
         if let EntryKind::File { pieces, uneven, .. } = &mut self.kind {
             (*pieces, *uneven) = (new, is_uneven);
         }
     }
 
-    /// The entry as a past entry or a copy has it: writes belong to the file, not to them.
+    /// Returns the entry without its open writes, for use in the history or as a copy. Open writes belong only to the
+    /// current file.
     pub fn without_open_writes(mut self) -> Self {
         if let EntryKind::File { open, .. } = &mut self.kind {
             open.clear();
@@ -185,7 +191,8 @@ impl Entry {
     }
 }
 
-/// What users say about a file or directory. MinFS stores it and does not act on it.
+/// The owner, permissions, times and extended attributes of an entry. The MetaServers store the POSIX permissions, but
+/// do not enforce them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attributes {
     /// Permission bits, as in POSIX: at most 0o7777.
@@ -198,20 +205,21 @@ pub struct Attributes {
     pub extended: BTreeMap<String, Vec<u8>>,
     /// The nanoseconds within [`Entry::mtime_ms`].
     pub mtime_ns: u32,
-    /// The last access, as a program has set it: reads do not. `None`: the same as the mtime.
+    /// The access time that a program has set explicitly; reads do not update it. If it is `None`, the mtime is shown
+    /// instead.
     pub atime: Option<Time>,
-    /// When it was created. `None`: in an older format.
+    /// The creation time, or `None` if the entry was created in a format that did not record it.
     pub created: Option<Time>,
-    /// What an empty file is, if not a regular one.
+    /// The type of a device, FIFO or socket, which is stored as an empty file. `None` for all other entries.
     pub special: Option<Special>,
-    /// The policy and the ACL of a bucket. No extended attribute, because those are copied, and older formats let any writer
-    /// set them.
+    /// The policy and the ACL of a bucket. They are not stored as extended attributes, because those are copied with
+    /// the entry, and older formats let any writer set them.
     pub access: Vec<u8>,
 }
 
 impl Attributes {
-    /// The attributes of something that was created without any: of the user 0, with mode 755 for directories, 777 for
-    /// links and 644 for files.
+    /// Returns the default attributes of a new entry: owner 0, and mode 755 for directories, 777 for links and 644 for
+    /// files.
     pub fn new_for(kind: &EntryKind) -> Self {
         Attributes {
             mode: match kind {
@@ -230,58 +238,67 @@ impl Attributes {
         }
     }
 
-    /// The same with another owner: user and group.
+    /// Returns these attributes with the uid and gid in `owner`, or unchanged if `owner` is `None`.
     pub fn owned_by(self, owner: Option<(u32, u32)>) -> Self {
         let (uid, gid) = owner.unwrap_or((self.uid, self.gid));
         Attributes { uid, gid, ..self }
     }
 }
 
-/// The record of a directory beside its [`Entry`]. Its key is the inode. It has no past.
+/// The second record of a directory, in addition to its [`Entry`]. It is keyed by the inode, and no history is kept for
+/// it.
 ///
-/// At every moment a directory has at most one place. So the past of its children can be kept under its inode, whatever
-/// is renamed, deleted or restored.
+/// At any moment a directory is at no more than one path. So the history of its children can be stored under its inode,
+/// and stays valid when the directory is renamed, deleted or restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Directory {
-    /// The directory that it is in. [`InodeId::NONE`] for the root.
+    /// The parent directory, or [`InodeId::NONE`] for the root.
     pub parent: InodeId,
-    /// Its name there. Empty for the root.
+    /// The directory's name in its parent. It is empty for the root.
     pub name: String,
-    /// When it was deleted. `None`: it was not, though a directory above it may be.
+    /// The stamp at which this directory was deleted. `None` if it was not deleted itself, although an ancestor may
+    /// have been.
     pub deleted: Option<Stamp>,
     /// The last change of its list of children, Unix milliseconds.
     pub mtime_ms: i64,
-    /// The nanoseconds within that.
+    /// The nanoseconds within the millisecond `mtime_ms`.
     pub mtime_ns: u32,
-    /// A program has set this time, so it says nothing about the ctime.
+    /// Whether a program has set the mtime explicitly. In that case the ctime cannot be derived from it.
     pub mtime_is_set: bool,
-    /// The directories among its children. `None`: it was created in an older format, and nobody has counted them.
+    /// The number of direct subdirectories. `None` if the directory was created in an older format, which did not count
+    /// them.
     pub subdirectories: Option<u64>,
-    /// What is below it.
+    /// The total size and number of all current entries below the directory.
     pub totals: Totals,
-    /// The noncurrent versions and delete markers below it. They count for quotas, too.
+    /// The total size and number of the noncurrent S3 versions and delete markers below the directory. They also count
+    /// against quotas.
     pub versions: Totals,
-    /// It was deleted in a bucket with versioning. What was below it counts as noncurrent versions, and does not expire.
+    /// Whether the directory was deleted in a bucket with versioning. Its contents then count as noncurrent versions,
+    /// and do not expire.
     pub retained: bool,
-    /// The most that may be below it.
+    /// The limits on the bytes and files below the directory.
     pub quota: Quota,
-    /// Every version of the files below it is kept, also those that were replaced within a minute.
+    /// Whether the history keeps every version of the files below the directory, instead of thinning out those that
+    /// were replaced within a minute.
     pub keeps_versions: bool,
-    /// What open writes have reserved of its quota.
+    /// The part of the directory's quota that open writes have reserved.
     pub reserved: Reserved,
     /// How many directories have a quota: this one and those below it.
     pub quotas: u64,
-    /// The most levels of directories that there have been below it.
+    /// The greatest depth of subdirectories that has ever existed below this directory.
     pub height: u64,
-    /// The past of its children is readable from here on: it has expired earlier than that of others.
+    /// The earliest stamp from which the history of the directory's children is complete. It is set when that history
+    /// expires ahead of the rest.
     pub horizon: Stamp,
-    /// It is a bucket with object lock.
+    /// The object lock settings, if the directory is a bucket with object lock.
     pub object_lock: Option<BucketLock>,
-    /// No version below it is locked from this time on. Locks may have ended earlier.
+    /// An upper bound for the end of all object locks below the directory. The locks may end earlier.
     pub locked_until: LockTime,
-    /// When it was renamed or restored to its place. The keys below it have had their content since then at most.
+    /// The stamp at which the directory was renamed or restored to its current path. No S3 key below it has had its
+    /// content for longer than that.
     pub arrived: Stamp,
-    /// When it last got another name or parent. The S3 ACLs that were set below it before then have ended.
+    /// The stamp at which the directory last got another name or parent. S3 ACLs that were set below it before this
+    /// stamp do not apply.
     pub renamed: Stamp,
 }
 
@@ -312,24 +329,24 @@ impl Directory {
         }
     }
 
-    /// The last change of its list of children.
+    /// Returns the time of the last change to the directory's list of children.
     pub fn mtime(&self) -> Time {
         let (ms, ns) = (self.mtime_ms, self.mtime_ns);
         Time { ms, ns }
     }
 }
 
-/// The sum of all files and directories below a directory.
+/// The total size and number of the entries below a directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Bytes of files.
+    /// The total size of the files, in bytes.
     pub bytes: u64,
-    /// Files, directories and links.
+    /// The number of files, directories and links.
     pub files: u64,
 }
 
 impl Totals {
-    /// The sum. It does not overflow.
+    /// Returns the sum, saturating instead of overflowing.
     pub fn plus(self, other: Totals) -> Totals {
         Totals {
             bytes: self.bytes.saturating_add(other.bytes),
@@ -337,7 +354,7 @@ impl Totals {
         }
     }
 
-    /// The difference, or 0.
+    /// Returns the difference, saturating at 0.
     pub fn minus(self, other: Totals) -> Totals {
         Totals {
             bytes: self.bytes.saturating_sub(other.bytes),
@@ -346,64 +363,65 @@ impl Totals {
     }
 }
 
-/// The limits of [`Totals`]. `None`: no limit.
+/// The limits on the [`Totals`] of a directory. A field that is `None` sets no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
-    /// Bytes of files.
+    /// The maximum total size of the files, in bytes.
     pub bytes: Option<u64>,
-    /// Files, directories and links.
+    /// The maximum number of files, directories and links.
     pub files: Option<u64>,
 }
 
-/// What a name stood for until a change. Its key is `(directory, name, until)`.
+/// An entry in the history: the state of a name before it was deleted, replaced, renamed or modified. The key of the
+/// record is `(directory, name, until)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PastEntry {
-    /// The entry as it was. It stood from its `since` on.
+    /// The entry as it was. It was valid from its `since` stamp on.
     pub entry: Entry,
-    /// When it ended. At this stamp the name already stands for something else, or for nothing.
+    /// The stamp of the change that ended the entry. The entry is not valid at this stamp itself.
     pub until: Stamp,
-    /// What ended it.
+    /// The kind of change that ended the entry.
     pub ended_by: Change,
     /// Who asked for the change: a user, an address, or both (`anna@10.0.0.7`).
     pub caller: String,
-    /// What it is among the versions of an object.
+    /// Whether the entry counts as an S3 version or delete marker, and whether it is protected from expiry.
     pub role: Role,
 }
 
-/// The position of a past entry in the order in which the past expires.
+/// The key of a history entry in the index that orders all such entries for expiry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ExpiryKey {
     /// When the entry ended.
     pub until: Stamp,
-    /// Its directory.
+    /// The directory that contained the entry.
     pub directory: InodeId,
-    /// Its name.
+    /// The entry's name in that directory.
     pub name: String,
 }
 
 /// A change that ended a [`PastEntry`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// It was deleted.
+    /// The entry was deleted.
     Deleted,
     /// The name got other content, or something was renamed or restored over it.
     Replaced,
-    /// It was renamed.
+    /// The entry was renamed.
     Renamed,
-    /// It got other attributes.
+    /// The entry's attributes were changed.
     Modified,
 }
 
 /// A named moment that stays readable until the snapshot is deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Its name.
+    /// The name of the snapshot.
     pub name: String,
-    /// The moment.
+    /// The moment that the snapshot preserves.
     pub at: Stamp,
 }
 
-/// The next numbers to assign, and facts that every command needs.
+/// The cluster-wide record: the next numbers to assign, and the settings and flags that most commands need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counters {
     /// The next [`InodeId`].
@@ -418,39 +436,44 @@ pub struct Counters {
     pub next_request: u64,
     /// The stamp of the last change.
     pub last_stamp: Stamp,
-    /// The past is readable from here on.
+    /// The earliest stamp at which the history can be read. Anything older has expired, except for snapshots.
     pub horizon: Stamp,
     /// For how long leaders have served, in milliseconds of their monotonic clocks.
     pub served_ms: u64,
-    /// Some directory has a quota. Otherwise no change needs to look for one.
+    /// Whether any directory has ever had a quota. If not, changes skip the search for quotas.
     pub quotas: bool,
-    /// Some directory keeps all versions of its files.
+    /// Whether any directory has ever had versioning or kept all versions of its files. If not, changes skip the search
+    /// for such a directory.
     pub keeps_versions: bool,
     /// The first block number of the present [`epoch`](crate::domain::blocks::epoch); 0 in the first epoch.
     pub epoch_from: u64,
-    /// The format that all members can read, see `docs/formats.md`; 0: none was agreed on yet, which means the oldest.
+    /// The format version that all members can read (see `docs/formats.md`). The value 0 means that none has been
+    /// agreed on yet, so the oldest format applies.
     pub format: u32,
-    /// The past entries of older formats that may be versions of objects, see the module `adoption`.
+    /// The progress of the migration that marks S3 versions in the history from older formats (see the module
+    /// `adoption`).
     pub adoption: Adoption,
-    /// The directories from here on may have quotas of older formats that [`Directory::quotas`] does not count yet.
+    /// The progress of the migration that fills in [`Directory::quotas`]: the quotas of directories from this inode on
+    /// are not counted yet. `None` if nothing is left to count.
     pub uncounted_from: Option<InodeId>,
-    /// The latest [`Directory::horizon`].
+    /// The greatest [`Directory::horizon`] of all directories.
     pub latest_horizon: Stamp,
-    /// The sessions that have not ended. Without any, nobody can have a file open.
+    /// The number of sessions that have not ended. If it is 0, no mount can have a file open.
     pub sessions: u64,
     /// How many numbers of patched blocks are used or skipped.
     pub patched_blocks: u64,
-    /// `None`: no bucket has ever had object lock.
+    /// The clock that measures object lock retentions, or `None` if no bucket has ever had object lock.
     pub lock_clock: Option<LockClock>,
-    /// `None`: erasure coding is off.
+    /// The erasure coding setting, or `None` if erasure coding is off.
     pub erasure: Option<Erasure>,
-    /// No block from this number on has been coded.
+    /// An upper bound for erasure-coded blocks: no block with this number or a higher one has ever been erasure-coded.
     pub coded_below: u64,
     /// All servers must encrypt their data.
     pub encryption_required: bool,
-    /// When something was last deleted forever. The history has no trace of that.
+    /// The stamp of the last permanent deletion. It is stored here because such a deletion leaves no trace in the
+    /// history.
     pub last_erased: Stamp,
-    /// The real times of the stamps that were made while stamps were ahead of the clock.
+    /// The mapping to real times for stamps that were assigned while the stamps were ahead of the clock.
     pub corrections: Corrections,
 }
 

@@ -1,14 +1,15 @@
-//! What mounts add to the state: exact times, special files, sessions, locks, and the names of a file.
+//! Defines the records that mounts need: exact times, special files, sessions, locks, and the names of a hard-linked or
+//! open file.
 
 use minfs_proto::ids::{ID_LIMIT, InodeId};
 
 use super::Stamp;
 
-/// The directory of deleted files that a session may still have open, each under its inode number. It has no record, so no path
-/// leads into it, and it has no past.
+/// The pseudo-directory that holds deleted files which a session may still have open. Each file is named after its
+/// inode number. The directory has no record of its own, so no path leads into it, and it has no history.
 pub const HIDDEN: InodeId = InodeId(ID_LIMIT);
 
-/// A time in nanoseconds.
+/// A point in time with nanosecond precision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Time {
     /// Unix milliseconds, rounded down.
@@ -37,49 +38,54 @@ pub enum Special {
     BlockDevice(u64),
 }
 
-/// The number of a session. It is drawn like an inode number, so it never repeats.
+/// The id of a session. It comes from the same counter as inode numbers, so it is never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
 
-/// The session that has made an entry, and may amend it.
+/// The session that wrote an entry. That session may amend the entry, which means to replace it without a history
+/// entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Writer {
-    /// Its number.
+    /// The id of the session.
     pub session: SessionId,
-    /// It has created the file, and the past has no version of it.
+    /// Whether this session created the file, and the history contains no version of it yet.
     pub is_new: bool,
 }
 
-/// A client that holds locks and pins, and whose requests are numbered.
+/// The record of one mount. A session holds locks and pins, and numbers its requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
-    /// Its number.
+    /// The id of the session.
     pub id: SessionId,
-    /// Whose it is. Empty in an open cluster.
+    /// The name of the user who opened the session. It is empty in a cluster without authentication.
     pub user: String,
-    /// A digest of the limits that the user has shown. So a token with fewer rights cannot use the session.
+    /// A digest of the limits in the credential that opened the session. It keeps a token with fewer rights from using
+    /// the session.
     pub credential: u64,
-    /// It takes no requests, and its locks do not count. The record goes with its last [`Hold`].
+    /// Whether the session has ended. An ended session accepts no requests, and its locks are ignored. Its record is
+    /// removed after its last [`Hold`].
     pub has_ended: bool,
-    /// The number of its holds, and of the locks in them.
+    /// The number of files that the session has pinned, plus the number of its locks.
     pub holds: u64,
 }
 
-/// A session keeps a file reachable by its inode: it has pinned it. The key is the inode and the session.
+/// A session's pin on a file, with the session's locks on that file. A pinned file stays reachable by its inode. The
+/// key of the record is the inode and the session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hold {
-    /// Those of one owner and kind do not overlap.
+    /// The session's locks on the file. Locks of the same owner and kind never overlap.
     pub locks: Vec<Lock>,
-    /// Its locks were taken away, and the mount may not know it. So it may neither write nor lock the file.
+    /// Whether the session's locks on this file were revoked. The mount may not know that yet, so it may neither write
+    /// nor lock the file.
     pub is_revoked: bool,
 }
 
 /// An advisory lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lock {
-    /// Who has it, within the session.
+    /// The id of the lock's owner within the session.
     pub owner: u64,
-    /// It is one of `flock`, not of `fcntl`. The two kinds do not meet.
+    /// Whether the lock comes from `flock` rather than `fcntl`. Locks of different kinds never conflict.
     pub is_flock: bool,
     /// Nobody else may have a lock in the range.
     pub is_exclusive: bool,
@@ -87,33 +93,38 @@ pub struct Lock {
     pub start: u64,
     /// The last byte.
     pub end: u64,
-    /// The process, for whoever meets the lock.
+    /// The id of the process that holds the lock. It is reported to clients whose lock requests conflict with this
+    /// lock.
     pub pid: u32,
 }
 
-/// Where a file is. Its key is the inode. Only two kinds of files have this record: those with several names, and those that
-/// were renamed or deleted while a session may have had them open. For the latter it is a *forward*.
+/// The locations of a file, keyed by its inode. Only two kinds of files have this record: files with several hard
+/// links, and files that were renamed or deleted while a session may have had them open. For the second kind the record
+/// is called a *forward*.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
     /// A directory and a name, for each hard link. Each has an entry with the same attributes and content.
     pub places: Vec<(InodeId, String)>,
-    /// When they last changed, which is a ctime of the file.
+    /// When the set of names last changed. Such a change also counts for the file's ctime.
     pub changed: Time,
-    /// Its position among the forwards that wait for their end. `None`: it has several names, or is pinned.
+    /// The record's position in the queue of forwards that wait for removal. `None` if the file has several names or is
+    /// pinned.
     pub queued: Option<Stamp>,
-    /// It has no names, and is in [`HIDDEN`].
+    /// Set if the file has no names left and is stored in [`HIDDEN`].
     pub deleted: Option<Unlinked>,
 }
 
-/// What a deleted file keeps of its last place. The records of the directories may expire while it is open.
+/// The facts about the last location of a deleted but open file. They are copied here because the records of its
+/// directories may expire while the file is open.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unlinked {
-    /// Its last path, as far as a grant can name it.
+    /// The file's last path, for permission checks. It is truncated just beyond the longest path that a grant can have.
     pub path: String,
-    /// The directories with a quota above that.
+    /// The ancestor directories of that path that have a quota.
     pub quotas: Vec<InodeId>,
-    /// The bytes that it has reserved of these. It counts while it is pinned or written.
+    /// The bytes that the file reserves under those quotas. The file counts against them while it is pinned or being
+    /// written.
     pub reserved: u64,
-    /// It has never had a name, and may get one.
+    /// Whether the file was created without a name (`O_TMPFILE`), and so may still be linked into the tree.
     pub is_linkable: bool,
 }

@@ -1,38 +1,40 @@
-//! What records say about object lock. In formats before [`WITH_OBJECT_LOCK`](crate::domain::formats::WITH_OBJECT_LOCK) all of it has its default.
+//! Defines the records for S3 object lock. In formats before
+//! [`WITH_OBJECT_LOCK`](crate::domain::formats::WITH_OBJECT_LOCK), these fields always have their default values.
 
 use minfs_proto::limits::MAX_CLOCK_SKEW_MS;
 
 /// Who can end a retention early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetentionMode {
-    /// Whoever administers the place, and says so.
+    /// An administrator of the object's path can end the retention early, by asking explicitly to bypass it.
     Governance,
-    /// Nobody.
+    /// Nobody can end the retention early.
     Compliance,
 }
 
-/// A time by two clocks. It has come when both say so.
+/// A point in time according to both the wall clock and the lock clock. It is reached only when both clocks have
+/// reached it, so setting the wall clock forward cannot end a lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LockTime {
-    /// Unix milliseconds.
+    /// The wall-clock time in Unix milliseconds.
     pub date_ms: i64,
-    /// See [`LockClock::ms`].
+    /// The reading of the lock clock, [`LockClock::ms`].
     pub clock_ms: u64,
 }
 
 impl LockTime {
-    /// The end of a legal hold.
+    /// A time that is never reached. It serves as the end of a legal hold.
     pub const NEVER: LockTime = LockTime {
         date_ms: i64::MAX,
         clock_ms: 0,
     };
 
-    /// Whether it is still to come.
+    /// Returns whether this time is still in the future at `now`, according to at least one of the two clocks.
     pub fn is_after(self, now: LockTime) -> bool {
         self.date_ms > now.date_ms || self.clock_ms > now.clock_ms
     }
 
-    /// The first time at which both have come.
+    /// Returns the earliest time at which both `self` and `other` have been reached.
     pub fn or_later(self, other: LockTime) -> LockTime {
         LockTime {
             date_ms: self.date_ms.max(other.date_ms),
@@ -44,16 +46,18 @@ impl LockTime {
 /// What keeps a version of an object from being removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ObjectLock {
-    /// The mode and the end of its retention.
+    /// The mode and the end of the version's retention, if it has one.
     pub retention: Option<(RetentionMode, LockTime)>,
-    /// `None`: it never had one.
+    /// Whether a legal hold is on. `None` if no legal hold was ever set on this version.
     pub legal_hold: Option<bool>,
-    /// The retention is the bucket's default. Its length is right, but its date comes from one reading of a clock.
+    /// Whether the retention comes from the bucket's default. Its duration is then reliable, but its end date was
+    /// computed from a wall clock that may have been wrong.
     pub is_default: bool,
 }
 
 impl ObjectLock {
-    /// The lock as it counts `now`. A default retention whose date is far behind the end of its length ends with that.
+    /// Returns the lock that is in effect at `now`. If the end date of a default retention is much later than its
+    /// remaining duration implies, the date is corrected to match the duration.
     pub fn at(mut self, now: LockTime) -> ObjectLock {
         if let Some((_, end)) = self.retention.as_mut().filter(|_| self.is_default) {
             let left = end.clock_ms.wrapping_sub(now.clock_ms).cast_signed();
@@ -65,12 +69,12 @@ impl ObjectLock {
         self
     }
 
-    /// Whether it protects its version `now`.
+    /// Returns whether the lock still protects its version at `now`.
     pub fn holds(self, now: LockTime) -> bool {
         self.at(now).end().is_after(now)
     }
 
-    /// When it ends, if nobody changes it.
+    /// Returns when the protection ends, provided that nobody changes the lock.
     pub fn end(self) -> LockTime {
         match (self.legal_hold, self.retention) {
             (Some(true), _) => LockTime::NEVER,
@@ -83,9 +87,9 @@ impl ObjectLock {
 /// How long a default retention lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Period {
-    /// Of 24 hours each.
+    /// A number of days of 24 hours each.
     Days(u32),
-    /// Of the calendar.
+    /// A number of calendar years.
     Years(u32),
 }
 
@@ -99,18 +103,19 @@ pub struct BucketLock {
 /// For how long a leader has led, by its monotonic clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tenure {
-    /// The term of Raft.
+    /// The leader's Raft term.
     pub term: u64,
-    /// Since it began to lead in this term.
+    /// The milliseconds since the node became leader in this term.
     pub ms: u64,
 }
 
-/// A clock that nobody can set. It is never fast: it stands while there is no leader.
+/// A clock for object lock retentions that nobody can set. It adds up the time for which leaders have served. It stops
+/// while there is no leader, so it can be slow but never fast.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LockClock {
     /// For how long leaders have led since object lock was first enabled.
     pub ms: u64,
-    /// What the last command said.
+    /// The tenure in the last command that advanced the clock.
     pub read: Tenure,
 }
 
@@ -118,9 +123,9 @@ impl LockClock {
     /// The clock after a command with this tenure.
     pub fn at(self, tenure: Tenure) -> LockClock {
         let passed = match tenure.term.cmp(&self.read.term) {
-            // A command of an earlier leader. Others have counted its time.
+            // The command comes from an earlier leader. Ignore it, so that no time is counted twice.
             std::cmp::Ordering::Less => return self,
-            // A leader that restarts may go on in its term.
+            // A leader that restarts may continue in the same term, with its tenure starting from 0 again.
             std::cmp::Ordering::Equal => tenure.ms.checked_sub(self.read.ms).unwrap_or(tenure.ms),
             std::cmp::Ordering::Greater => tenure.ms,
         };

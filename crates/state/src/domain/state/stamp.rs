@@ -4,20 +4,22 @@ use std::fmt;
 
 use chrono::{DateTime, SecondsFormat};
 
-/// A position in the order of all changes, which is also a time: milliseconds since 1970 in the upper 48 bits, a number
-/// within the millisecond in the lower 16. Every change gets a later one than the change before, also when the leader's
-/// clock goes back. [`Corrections`](super::Corrections) then has the real times.
+/// A position in the order of all changes, which also encodes a time. The upper 48 bits are Unix milliseconds, and the
+/// lower 16 bits count within the millisecond.
+///
+/// Every change gets a greater stamp than the previous change, even if the leader's clock goes back. In that case
+/// [`Corrections`](super::Corrections) maps the stamps to their real times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// Later than every change.
+    /// A stamp that is later than every change. A read at this stamp sees the current state.
     pub const PRESENT: Stamp = Stamp(u64::MAX);
 
-    /// The stamps in a millisecond.
+    /// The number of stamps in one millisecond.
     const PER_MS: u64 = minfs_proto::clock::STAMPS_PER_MS;
 
-    /// Later clock readings count as this one (the year 6429), so that there are always later stamps.
+    /// Clock readings are capped at this value (the year 6429), so that later stamps always remain available.
     const MAX_MS: u64 = 1 << 47;
 
     /// The last stamp in a millisecond: what people mean by a time, because it includes every change of that
@@ -36,8 +38,8 @@ impl Stamp {
         self.plus(1).max(Stamp::start_of(now_ms))
     }
 
-    /// The clock reading for `count` changes after this one that belong together: it gives them stamps in one
-    /// millisecond. People name moments in milliseconds, so they see all of the changes or none.
+    /// Returns the millisecond in which the next `count` changes can all get their stamps. Point-in-time reads specify
+    /// milliseconds, so such a read sees either all of these changes or none.
     pub fn ms_for_group(self, now_ms: i64, count: u64) -> i64 {
         let first = self.next(now_ms);
         match first.plus(count).ms() == first.ms() {
@@ -60,10 +62,11 @@ impl Stamp {
         (self.0 / Stamp::PER_MS) as i64
     }
 
-    /// Whether the last stamp of a whole minute lies in `since..until`.
+    /// Returns whether a full minute, such as 12:01:00.000, lies within `since..until`. A full minute is represented by
+    /// the last stamp of that millisecond.
     pub fn minute_in(since: Stamp, until: Stamp) -> bool {
         const MINUTE: u64 = 60_000 * Stamp::PER_MS;
-        // The last stamps of minutes are `n * MINUTE + PER_MS - 1`.
+        // The stamps that represent full minutes are `n * MINUTE + PER_MS - 1`.
         let first = since.0.saturating_sub(Stamp::PER_MS - 1).div_ceil(MINUTE);
         first.saturating_mul(MINUTE).saturating_add(Stamp::PER_MS - 1) < until.0
     }
@@ -72,7 +75,8 @@ impl Stamp {
 impl fmt::Display for Stamp {
     /// The time in UTC, as in RFC 3339.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Requests name changes, so every number needs a text. The last one is in the year 10889.
+        // A request can contain any stamp, so formatting must work for every value. The greatest stamp is in the
+        // year 10889.
         let time = DateTime::from_timestamp_millis(self.ms()).expect("chrono knows 260,000 years");
         f.write_str(&time.to_rfc3339_opts(SecondsFormat::Millis, true))
     }

@@ -1,6 +1,7 @@
-//! How the blocks of a run are stored, and how its record encodes that.
+//! Defines the ways in which the blocks of a run can be stored, and how the run's record encodes them.
 //!
-//! Invariant: all other rules ask [`UsedRun::storage`]. They never conclude it from the fields of a record.
+//! Invariant: all other code calls [`UsedRun::storage`], and never infers the kind of storage from the fields of the
+//! record.
 
 use minfs_proto::admin::StoredBlocks;
 
@@ -9,21 +10,21 @@ use super::{BlockRun, Piece, UsedRun, WriteState};
 /// How the blocks of a run are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Storage {
-    /// Not yet: a client is writing the replicas.
+    /// The blocks are allocated, and a client is still writing them.
     Allocated,
     /// Only the MetaServers have the content. The leader delivers it to the DataServers of the run.
     Inline,
     /// DataServers have whole copies.
     Replicated {
-        /// When they got them, Unix milliseconds by the leader's clock.
+        /// When the DataServers received the blocks, in Unix milliseconds by the leader's clock.
         since_ms: i64,
     },
-    /// DataServers have shards, by the scheme of the run.
+    /// DataServers store erasure-coded shards, according to the run's scheme.
     Coded {
         /// When DataServers first got the blocks.
         since_ms: i64,
     },
-    /// On no disk: the bytes are extents of other blocks, and zeros.
+    /// The blocks are not stored themselves. They consist of extents (byte ranges) of other blocks, and of zeros.
     Patched,
 }
 
@@ -38,7 +39,7 @@ impl Storage {
 }
 
 impl UsedRun {
-    /// How its blocks are stored.
+    /// Returns how the blocks of this run are stored.
     pub fn storage(&self) -> Storage {
         match self.write {
             WriteState::Open(_) => Storage::Allocated,

@@ -6,12 +6,12 @@ use std::fmt;
 /// What a user may do at a path and at everything below it. Each right includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
-    /// See, read, and read the past.
+    /// Allows listing and reading entries, including their history.
     Read,
-    /// Change.
+    /// Allows creating, changing and deleting entries.
     Write,
-    /// Restore, delete for ever, set quotas, and give these rights to others. At the root also everything that operators
-    /// do.
+    /// Allows restoring, deleting permanently, setting quotas, and granting rights to other users. At the root, it also
+    /// allows all operator commands.
     Administer,
 }
 
@@ -25,25 +25,25 @@ impl fmt::Display for Right {
     }
 }
 
-/// A person or a program.
+/// The account of a person or a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// The name in its certificate. Also the key of the record.
+    /// The user's name, as it appears in certificates. It is also the key of the record.
     pub name: String,
-    /// The owner of what it creates.
+    /// The uid that owns the entries which this user creates.
     pub uid: u32,
-    /// Its groups. The first one is that of what it creates.
+    /// The user's group ids. Entries that the user creates get the first of these groups.
     pub groups: Vec<u32>,
-    /// Its rights by path.
+    /// The user's rights, keyed by the path at which they were granted.
     pub grants: BTreeMap<String, Right>,
-    /// What proves who it is, where it has no certificate.
+    /// The access keys with which the user can authenticate without a certificate.
     pub keys: Vec<Key>,
 }
 
 /// A secret that a user shares with the cluster.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
-    /// Its public name: the access key id of S3.
+    /// The public id of the key, which S3 calls the access key id.
     pub id: String,
     /// The secret, encrypted with a key that is not in the state.
     pub sealed: Vec<u8>,
@@ -52,7 +52,7 @@ pub struct Key {
 }
 
 impl fmt::Debug for Key {
-    /// Without the secret.
+    /// Formats only the key's id, never its secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Key({})", self.id)
     }

@@ -1,29 +1,32 @@
-//! What records say about versions. In formats before [`WITH_VERSIONS`](crate::domain::formats::WITH_VERSIONS) all of it has its default.
+//! Defines the version information in entries. In formats before
+//! [`WITH_VERSIONS`](crate::domain::formats::WITH_VERSIONS), these fields always have their default values.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::MARKED;
 
 use super::{Attributes, Change, Entry, EntryKind, ObjectLock, PastEntry, Stamp, Time, Writer};
 
-/// What an [`Entry`] has of the time before its `since`.
+/// The version information of an [`Entry`]: when and by whom its content was stored, and how it is protected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// When the name got this content, if that was before `since`. A change of attributes and a rewrite keep it.
+    /// The stamp at which the name got this content, if that was before `since`. A change of attributes or a rewrite
+    /// (defragmentation) preserves this stamp.
     pub stored: Option<Stamp>,
-    /// It was stored while versioning was enabled, so [`Entry::stored`] is its version id.
+    /// Whether the content was stored while versioning was enabled. If so, [`Entry::stored`] is its S3 version id.
     pub has_id: bool,
-    /// From here until `since` other versions stood, which were thinned out. Reads of that time get this one.
+    /// If set, the versions between this stamp and `since` were dropped from the history. Reads of that time span
+    /// return this entry instead.
     pub stands_in_from: Option<Stamp>,
-    /// When a mount made it, by that one's clock. `None`: at `since`.
+    /// The ctime by the clock of the mount that made the change. If it is `None`, the ctime is the time of `since`.
     pub ctime: Option<Time>,
     /// The session that has written this content.
     pub writer: Option<Writer>,
-    /// What protects this version.
+    /// The retention and the legal hold that protect this version.
     pub lock: ObjectLock,
 }
 
 impl Entry {
-    /// What the past entry of a delete marker has if there is no version.
+    /// Returns an empty placeholder entry, for a history record that holds only a delete marker and no version.
     pub fn nothing(since: Stamp) -> Entry {
         let kind = EntryKind::empty_file();
         Entry {
@@ -42,12 +45,14 @@ impl Entry {
         self.origin.stored.unwrap_or(self.since)
     }
 
-    /// The first moment at which a read gets this entry.
+    /// Returns the earliest stamp for which a point-in-time read returns this entry. It is before `since` if the entry
+    /// stands in for dropped versions.
     pub fn first(&self) -> Stamp {
         self.origin.stands_in_from.unwrap_or(self.since)
     }
 
-    /// The origin of an entry that follows this one, and is the same version of the same object.
+    /// Returns the `Origin` for a successor of this entry that remains the same S3 version, for example after a change
+    /// of attributes.
     pub fn continued(&self) -> Origin {
         Origin {
             stored: Some(self.stored()),
@@ -58,19 +63,20 @@ impl Entry {
     }
 }
 
-/// What the [`PastEntry`] of a file is among the versions of an object. By default it is a version, followed by a delete
-/// marker if the name then stood for nothing.
+/// How the [`PastEntry`] of a file appears in the S3 version list of its key. By default it is a version. If the file
+/// was deleted or renamed, the entry also represents the delete marker that follows that version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Role {
-    /// It ended in a bucket with versioning. It does not expire, and counts for quotas.
+    /// Whether the entry ended in a bucket with versioning. Such an entry does not expire, and counts against quotas.
     pub kept: bool,
-    /// The version was deleted, or lives on in a later entry.
+    /// Whether the entry is not listed as a version, because that version was deleted or continues in a later entry.
     pub no_version: bool,
-    /// The delete marker was deleted, or there never was one.
+    /// Whether the entry has no delete marker, because the marker was deleted or never existed.
     pub no_marker: bool,
     /// The delete marker was made while versioning was suspended, so its id is `null`.
     pub null_marker: bool,
-    /// A restore has replaced it. It is not thinned out, and thins out nothing: the restore can be repeated, and undone.
+    /// Whether a restore replaced this entry. Such an entry is never thinned out and causes no thinning of its
+    /// predecessor, so the restore can be repeated or undone.
     pub by_restore: bool,
 }
 
@@ -86,7 +92,7 @@ impl Role {
 }
 
 impl PastEntry {
-    /// Whether it is a version of an object.
+    /// Returns whether this history entry counts as a version of an S3 object.
     pub fn is_version(&self) -> bool {
         self.entry.is_file()
             && !self.role.no_version
@@ -94,19 +100,21 @@ impl PastEntry {
             && !self.is_marked()
     }
 
-    /// Whether its end is a delete marker.
+    /// Returns whether the end of this entry counts as an S3 delete marker.
     pub fn is_marker(&self) -> bool {
         self.entry.is_file()
             && !self.role.no_marker
             && matches!(self.ended_by, Change::Deleted | Change::Renamed)
     }
 
-    /// Whether it is only a step on the way to the next entry: a mount was still writing it, or it got other blocks.
+    /// Returns whether this entry is only an intermediate state: a mount was still saving the file, or the file was
+    /// merely defragmented afterwards.
     pub fn is_interim(&self) -> bool {
         self.role == Role::NONE && matches!(self.ended_by, Change::Replaced | Change::Modified)
     }
 
-    /// Whether it tells what a name stood for. Otherwise it is only a version or a delete marker.
+    /// Returns whether this entry was a real state of its name for some time. Otherwise it exists only as an S3 version
+    /// or delete marker.
     pub fn stood(&self) -> bool {
         self.entry.first() < self.until && !(self.role.kept && self.is_marked())
     }
@@ -116,17 +124,18 @@ impl PastEntry {
     }
 }
 
-/// The past entries that ended after `done` and up to `last`.
+/// The progress of the migration that assigns a `Role` to history entries from older formats. The entries that ended
+/// after `done` and at or before `last` are still to be migrated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Adoption {
-    /// Those up to here have their role.
+    /// All entries that ended at or before this stamp have been migrated.
     pub done: Stamp,
-    /// The last stamp of an older format.
+    /// The last stamp that was assigned under an older format.
     pub last: Stamp,
 }
 
 impl Adoption {
-    /// Whether some are left.
+    /// Returns whether some entries still need to be migrated.
     pub fn is_pending(self) -> bool {
         self.done < self.last
     }

@@ -1,6 +1,8 @@
-//! Buckets with versioning, as the rules see them: a directory with the extended attribute [`VERSIONING`].
+//! Finds out whether S3 versioning applies to a path. A bucket with versioning is a directory with the extended
+//! attribute [`VERSIONING`].
 //!
-//! It binds every client, not only the S3 gateway: whatever ends below such a directory stays as a noncurrent version.
+//! Versioning applies to every client, not only to the S3 gateway: any file that is replaced or deleted below such a
+//! directory stays as a noncurrent version.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT, LIFECYCLE, UPLOADS, VERSIONING, expires_versions};
@@ -10,17 +12,17 @@ use crate::domain::formats::WITH_VERSIONS;
 use crate::domain::state::{BucketLock, Directory, Entry, Stamp};
 use crate::domain::tables::ReadTables;
 
-/// The versioning of a bucket that has had it enabled.
+/// The versioning state of a bucket on which versioning has been enabled at some time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Versioning {
     /// Each new object is a version with an id.
     Enabled,
-    /// A new object is the version `null`, and takes the place of the one that was.
+    /// A new object gets the version id `null`, and replaces the previous version with that id.
     Suspended,
 }
 
 impl Versioning {
-    /// What a directory says about itself.
+    /// Reads the versioning state from a directory's own attributes, without looking at its ancestors.
     pub(crate) fn of(directory: &Entry) -> Option<Versioning> {
         match directory.attributes.extended.get(VERSIONING)?.as_slice() {
             b"Enabled" if directory.is_directory() => Some(Versioning::Enabled),
@@ -30,7 +32,8 @@ impl Versioning {
     }
 }
 
-/// Whether a change of a directory's extended attribute decides which versions stay. That needs the right to administer.
+/// Returns whether changing this extended attribute of a directory affects which object versions are kept. Such a
+/// change needs the right to administer.
 pub(crate) fn changes_setting(attribute: &str, old: Option<&[u8]>, new: Option<&[u8]>) -> bool {
     old != new
         && match attribute {
@@ -40,17 +43,17 @@ pub(crate) fn changes_setting(attribute: &str, old: Option<&[u8]>, new: Option<&
         }
 }
 
-/// The bucket with versioning that a name is in.
+/// The bucket with versioning that contains a given entry.
 pub(crate) struct Bucket {
     pub(crate) inode: InodeId,
     pub(crate) versioning: Versioning,
     pub(crate) object_lock: Option<BucketLock>,
-    /// The names from the bucket to that name.
+    /// The path components from the bucket down to the entry.
     pub(crate) names: Vec<String>,
 }
 
-/// The nearest bucket with versioning above `name` in `directory`. One with object lock goes before nearer ones without. The
-/// parts of uploads are in none.
+/// Returns the nearest bucket with versioning above `name` in `directory`. A bucket with object lock takes precedence
+/// over nearer buckets without it. The parts of multipart uploads belong to no bucket.
 pub(crate) fn bucket_of<T: ReadTables>(
     tables: &T,
     mut directory: InodeId,
@@ -93,7 +96,7 @@ pub(crate) fn versioning_at<T: ReadTables>(
     Ok(bucket_of(tables, directory, name)?.map(|bucket| bucket.versioning))
 }
 
-/// Whether it is a directory that is an object itself, with a slash at the end of its key.
+/// Returns whether `entry` is a directory that is itself an S3 object, whose key ends in a slash.
 pub(crate) fn is_folder(entry: &Entry) -> bool {
     entry.is_directory() && !entry.attributes.extended.contains_key(IMPLICIT)
 }
@@ -107,13 +110,14 @@ pub(crate) fn has_objects<T: ReadTables>(
     Ok(is_folder(entry) || has_objects_below(tables, entry.inode, record)?)
 }
 
-/// Whether a directory has an object or a version below it. A large one counts as such.
+/// Returns whether any object or noncurrent version exists below a directory. A directory with too many entries to
+/// search is assumed to contain objects.
 pub(crate) fn has_objects_below<T: ReadTables>(
     tables: &T,
     directory: InodeId,
     record: &Directory,
 ) -> Result<bool, T::Error> {
-    /// The most links and empty directories that are looked at.
+    /// The maximum number of entries that are searched for an object.
     const MAX_SEARCHED: u64 = 256;
     if record.versions.files > 0 || record.totals.bytes > 0 || record.totals.files > MAX_SEARCHED {
         return Ok(true);
@@ -145,12 +149,13 @@ pub(crate) fn is_null(entry: &Entry) -> bool {
     !entry.origin.has_id && id_of_gateway(entry).is_none()
 }
 
-/// When the keys in a directory came to their places, by the moves of that directory and of those above it.
+/// The stamps at which a directory or one of its ancestors was last moved. Such a move gives the objects in the
+/// directory new keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Arrival {
-    /// The last rename or restore. Directories in the root are buckets, and do not count.
+    /// The stamp of the last rename or restore. Directories directly in the root are buckets, and are ignored here.
     pub arrived: Stamp,
-    /// The last rename, also that of a bucket.
+    /// The stamp of the last rename, including a rename of the bucket.
     pub renamed: Stamp,
 }
 

@@ -1,8 +1,10 @@
-//! The limit of the tree's depth. A change costs as much as its place is deep.
+//! Limits the depth of the directory tree, because each change updates all ancestor directories.
 //!
-//! A rename moves a whole subtree in one step, so each directory knows its [`height`](Directory::height).
+//! A rename moves a whole subtree in one step. To check the limit without a search, each directory records its
+//! [`height`](Directory::height).
 //!
-//! Invariant: no directory that was created or moved in the format [`WITH_LIMITS`] lies more than its height below another one.
+//! Invariant: a directory's height is at least the depth of every descendant that was created or moved in the format
+//! [`WITH_LIMITS`] or later.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::limits::MAX_DEPTH;
@@ -16,15 +18,15 @@ use crate::domain::formats::{
 use crate::domain::state::{Directory, Entry, Origin, Stamp, Time};
 use crate::domain::tables::{ReadTables, Tables};
 
-/// The children that a search reads at once.
+/// The number of children that a search reads in one batch.
 const PAGE: usize = 64;
 
-/// No fewer than the levels of directories below this one.
+/// Returns an upper bound for the number of directory levels below this directory.
 fn height(record: &Directory) -> u64 {
     record.height.min(record.totals.files)
 }
 
-/// How many levels of directories may still be below `directory`. `None`: there is no limit in this format.
+/// Returns how many directory levels are allowed below `directory`, or `None` if the format has no depth limit.
 fn room_below<T: ReadTables>(tables: &T, directory: InodeId) -> Result<Option<u64>, T::Error> {
     if tables.counters()?.format < WITH_LIMITS {
         return Ok(None);
@@ -33,7 +35,7 @@ fn room_below<T: ReadTables>(tables: &T, directory: InodeId) -> Result<Option<u6
     Ok(Some((MAX_DEPTH + 1).saturating_sub(with_root)))
 }
 
-/// Checks that `directory` may get so many levels of new directories.
+/// Checks that `levels` nested directories may be created in `directory`.
 pub(crate) fn check_new<T: ReadTables>(
     tables: &T,
     directory: InodeId,
@@ -45,7 +47,8 @@ pub(crate) fn check_new<T: ReadTables>(
     })
 }
 
-/// Checks that `entry` may move into `directory`, with all that is below it. What is too deep already may move up.
+/// Checks that moving `entry` and its subtree into `directory` respects the depth limit. A subtree that is already too
+/// deep may still move, as long as it gets no deeper.
 pub(crate) fn check_move<T: ReadTables>(
     tables: &T,
     entry: &Entry,
@@ -63,7 +66,8 @@ pub(crate) fn check_move<T: ReadTables>(
     Ok(Ok(()))
 }
 
-/// Whether there really are so many levels below a directory. A height does not shrink when something is deleted.
+/// Returns whether at least `levels` directory levels really exist below `top`. This needs a search, because the
+/// recorded height does not shrink when directories are deleted.
 fn has_levels<T: ReadTables>(tables: &T, top: InodeId, levels: u64) -> Result<bool, T::Error> {
     let mut waiting = vec![(top, levels, String::new())];
     while let Some((directory, levels, from)) = waiting.pop() {
@@ -101,7 +105,7 @@ pub(crate) fn place_new_directory<T: Tables>(
     place_directory(tables, inode, &record)
 }
 
-/// Writes the record of a directory that is new at its place.
+/// Writes the record of a created or moved directory, and updates the heights of its ancestors.
 fn place_directory<T: Tables>(tables: &mut T, inode: InodeId, record: &Directory) -> Result<(), T::Error> {
     tables.put_directory(inode, record)?;
     if tables.counters()?.format < WITH_LIMITS {
@@ -118,7 +122,8 @@ fn place_directory<T: Tables>(tables: &mut T, inode: InodeId, record: &Directory
     Ok(())
 }
 
-/// Files a directory under another name. Its record says the same. The caller adds the totals.
+/// Stores the entry of a renamed or restored directory under its new name, and updates its `Directory` record to match.
+/// The caller updates the totals.
 pub(crate) fn put_in<T: Tables>(
     tables: &mut T,
     (stamp, ctime): (Stamp, Option<Time>),

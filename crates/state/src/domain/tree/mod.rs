@@ -1,11 +1,13 @@
-//! The directory tree: how it is walked, and what a directory records of everything below it.
+//! The directory tree: path resolution, and the totals and limits that apply to a whole subtree.
 //!
-//! - [`walk`]: follows a path, at any moment.
-//! - `depth`: the limit of the depth.
-//! - `totals`: the bytes and files that a directory counts.
-//! - `quotas`: their limits.
-//! - `buckets`: where versioning applies.
-//! - `object_lock`: which versions nobody may remove.
+//! The rules in `history`, `names`, `content` and `objects` call these modules, and so do reads. Begin with [`walk`].
+//!
+//! - [`walk`]: resolves a path, in the current tree or at an earlier moment.
+//! - `depth`: limits the depth of the tree.
+//! - `totals`: maintains the total bytes and files below each directory.
+//! - `quotas`: enforces the limits on those totals.
+//! - `buckets`: finds out whether S3 versioning applies to a path.
+//! - `object_lock`: protects locked versions from removal.
 
 pub mod buckets;
 pub(super) mod depth;

@@ -1,12 +1,15 @@
-//! Object lock: the checks that keep a version with a retention or a legal hold. Each rule that can remove a version asks here.
+//! Enforces S3 object lock, which protects versions that have a retention or a legal hold. Every rule that can remove a
+//! version calls these checks.
 //!
-//! A locked version is in a bucket with versioning, so an ordinary delete or overwrite keeps it, and it never expires.
+//! A locked version is always in a bucket with versioning. So an ordinary delete or overwrite keeps it as a noncurrent
+//! version, and it never expires.
 //!
 //! Invariants:
-//! - While a version is locked, it stays at its key, with its content and its metadata. So no directory above it is
-//!   moved, and its bucket is not deleted. A folder that is deleted keeps its versions.
-//! - [`Directory::locked_until`] is not earlier than the end of any lock below it.
-//! - A retention ends only when its date has passed, and the [`LockClock`] has run for its whole length.
+//!
+//! - While a version is locked, it keeps its key, content and metadata. So no ancestor directory can be moved, and its
+//!   bucket cannot be deleted. A folder inside the bucket can be deleted, because its versions stay.
+//! - [`Directory::locked_until`] is never earlier than the end of any lock below the directory.
+//! - A retention ends only when its date has passed and the [`LockClock`] has run for the retention's whole duration.
 
 use std::collections::BTreeMap;
 
@@ -25,10 +28,10 @@ use crate::domain::state::{
 };
 use crate::domain::tables::{ReadTables, Tables};
 
-/// The children that a search reads at once.
+/// The number of children that a search reads in one batch.
 const PAGE: usize = 64;
 
-/// Moves the clock on, if there is one.
+/// Advances the lock clock to the command's `tenure`, if that clock has been started.
 pub(crate) fn tick<T: Tables>(tables: &mut T, tenure: Option<Tenure>) -> Result<(), T::Error> {
     let counters = tables.counters()?;
     match counters.lock_clock.zip(tenure) {
@@ -40,7 +43,7 @@ pub(crate) fn tick<T: Tables>(tables: &mut T, tenure: Option<Tenure>) -> Result<
     }
 }
 
-/// Starts the clock, unless it runs.
+/// Starts the lock clock, unless it is already running.
 pub(crate) fn start_clock<T: Tables>(tables: &mut T, tenure: Option<Tenure>) -> Result<(), T::Error> {
     let mut counters = tables.counters()?;
     let read = tenure.unwrap_or_default();
@@ -48,7 +51,7 @@ pub(crate) fn start_clock<T: Tables>(tables: &mut T, tenure: Option<Tenure>) -> 
     tables.put_counters(counters)
 }
 
-/// The present. `date_ms`: the leader's clock, Unix milliseconds.
+/// Returns the current time by both clocks. `date_ms` is the leader's wall clock in Unix milliseconds.
 pub fn now<T: ReadTables>(tables: &T, date_ms: i64) -> Result<LockTime, T::Error> {
     Ok(LockTime {
         date_ms: date_ms.max(0),
@@ -56,7 +59,7 @@ pub fn now<T: ReadTables>(tables: &T, date_ms: i64) -> Result<LockTime, T::Error
     })
 }
 
-/// The end of a retention that begins `now`.
+/// Returns the end, by both clocks, of a retention that starts at `now` and lasts until the date `date_ms`.
 pub(crate) fn end_at(now: LockTime, date_ms: i64) -> LockTime {
     let length = u64::try_from(date_ms.saturating_sub(now.date_ms)).unwrap_or(0);
     LockTime {
@@ -84,14 +87,15 @@ pub(crate) fn default_lock(bucket: BucketLock, now: LockTime) -> ObjectLock {
     }
 }
 
-/// Tells the directories above a version about its lock.
+/// Raises `locked_until` in all ancestor directories of `entry` to at least the end of the entry's lock.
 pub(crate) fn note_lock<T: Tables>(
     tables: &mut T,
     mut directory: InodeId,
     entry: &Entry,
 ) -> Result<(), T::Error> {
     let end = entry.origin.lock.end();
-    // Up to the root: a directory that was moved here may know a later time than those above it.
+    // Always continue to the root. A directory that was moved here may have a later `locked_until` than its ancestors,
+    // so the loop cannot stop early.
     while end != LockTime::default()
         && let Some(record) = tables.directory(directory)?
     {
@@ -115,7 +119,7 @@ pub(crate) fn is_locked<T: ReadTables>(tables: &T, date_ms: i64, entry: &Entry) 
     Ok(entry.origin.lock.holds(now(tables, date_ms)?))
 }
 
-/// Checks that `entry` may be deleted or moved, if it is a directory.
+/// Refuses if `entry` is a directory that contains a locked version, and so must not be deleted or moved.
 pub(crate) fn check_none_below<T: ReadTables>(
     tables: &T,
     date_ms: i64,
@@ -131,8 +135,9 @@ pub(crate) fn check_none_below<T: ReadTables>(
     )
 }
 
-/// Checks that `entry` may move from the directory `from` to a name in another one. A move touches nothing below a directory, so
-/// it cannot give the files there the default retention of their new bucket. `from` is `None` if it is not known.
+/// Refuses to move a non-empty directory into a bucket that has a default retention. A move touches nothing below the
+/// directory, so its files would not get that retention. `from` is the old parent directory, or `None` if it is
+/// unknown.
 pub(crate) fn check_may_enter<T: ReadTables>(
     tables: &T,
     entry: &Entry,
@@ -159,8 +164,9 @@ pub(crate) fn check_may_enter<T: ReadTables>(
     Ok(Ok(()))
 }
 
-/// Checks that `entry` may be deleted, if it is a directory. In a bucket with object lock its versions stay, so only a further
-/// such bucket in it is in the way.
+/// Checks that object lock allows the deletion of `entry`, if it is a directory. Inside a bucket with object lock, a
+/// deleted directory keeps its versions. There, only a nested bucket with its own locked versions prevents the
+/// deletion.
 pub(crate) fn check_may_delete<T: ReadTables>(
     tables: &T,
     date_ms: i64,
@@ -198,7 +204,7 @@ pub(crate) fn check_may_delete<T: ReadTables>(
     Ok(Ok(()))
 }
 
-/// Checks that all that a name stands for, and has stood for, may be removed.
+/// Checks that object lock allows the permanent removal of a name's current file and of its whole history.
 pub(crate) fn check_may_forget<T: ReadTables>(
     tables: &T,
     date_ms: i64,
@@ -239,12 +245,14 @@ fn was_deleted_at<T: ReadTables>(tables: &T, directory: InodeId, until: Stamp) -
     Ok(record.is_some_and(|record| record.deleted == Some(until)))
 }
 
-/// Whether a version below a directory is locked. A search that needs too much work refuses the change, too.
+/// Returns whether any version below `top` is locked. If the search exceeds the work budget, the change is refused,
+/// too.
 fn has_locked<T: ReadTables>(tables: &T, now: LockTime, top: InodeId) -> Result<bool, T::Error> {
     any_locked(tables, now, top, |_| Ok(true))
 }
 
-/// Whether a locked version below the directory `top` `matches`. The search enters only directories that may have a lock.
+/// Returns whether `matches` accepts any locked version below the directory `top`. The search skips directories that
+/// cannot contain an active lock.
 ///
 /// # Errors
 /// The tables cannot be read, or `matches` fails.
@@ -287,12 +295,14 @@ pub fn any_locked<T: ReadTables>(
     Ok(false)
 }
 
-/// The fields of a value of [`ATTRIBUTES`], each with its bytes. `None`: it is no JSON object.
+/// Parses a value of the extended attribute [`ATTRIBUTES`] into its fields, each as raw JSON. Returns `None` if the
+/// value is not a JSON object.
 pub(crate) fn fields_of(json: Option<&Vec<u8>>) -> Option<BTreeMap<String, Box<RawValue>>> {
     json.map_or(Some(BTreeMap::new()), |json| serde_json::from_slice(json).ok())
 }
 
-/// Whether S3 shows the same metadata for both. Clients keep the keys of encrypted content there.
+/// Returns whether `old` and `new` have the same S3 metadata, ignoring the fields that may change under a lock. The
+/// metadata needs protection because clients store the keys of encrypted content there.
 pub(crate) fn has_same_metadata(old: &Attributes, new: &Attributes) -> bool {
     let stable = |attributes: &Attributes| {
         let fields = fields_of(attributes.extended.get(ATTRIBUTES))?.into_iter();

@@ -1,9 +1,12 @@
-//! Quotas: what may grow, what open writes reserve, and who may end a quota.
+//! Enforces quotas: checks whether directories may grow, reserves room for open writes, and checks who may remove a
+//! directory that has a quota.
 //!
 //! Invariants:
-//! - [`Directory::reserved`] is the sum of the reservations that name the directory: those of open writes, and of deleted files
-//!   that are still open. Whoever removes an open run calls [`release`].
-//! - [`Directory::quotas`] counts the quotas at and below a directory. Those of older formats are counted in small steps.
+//!
+//! - [`Directory::reserved`] is the sum of all reservations under that directory's quota. They come from open writes,
+//!   and from deleted files that are still open. Code that removes an open run must call [`release`].
+//! - [`Directory::quotas`] counts the quotas at and below a directory. Quotas from older formats are added to this
+//!   count gradually.
 
 use minfs_leases::Need;
 use minfs_proto::ids::InodeId;
@@ -19,32 +22,35 @@ use crate::domain::state::{
 };
 use crate::domain::tables::{Leases, ReadTables, Tables};
 
-/// Overwrites add nothing in the end, but take space meanwhile. All open writes together may have so many times the quota: a
-/// file that fills it can be written again while a failed attempt is still open.
+/// All open writes together may be at most this multiple of the quota. An overwrite needs such a limit because it uses
+/// extra space until it is finalized. With 2, a file that fills the quota can be overwritten while one failed attempt
+/// is still open.
 const OPEN_FACTOR: u64 = 2;
 
-/// The same with allocations that replace the unused ends of others. A writer makes one each time its DataServers fail.
+/// Replaces `OPEN_FACTOR` for an allocation that substitutes the unused end of an earlier allocation. A writer makes
+/// such an allocation each time its DataServers fail.
 const REPLACING_FACTOR: u64 = 5;
 
-/// So many open writes are possible under the smallest quota of files.
+/// The number of open writes that is allowed even under the smallest quota.
 const MIN_OPEN_WRITES: u64 = 1000;
 
-/// The directories that one step looks at, to count the quotas of older formats.
+/// The number of directories that one step examines while it counts the quotas from older formats.
 const COUNTED_AT_ONCE: usize = 64;
 
-/// Whether what others have reserved counts against a growth.
+/// How a quota check treats the room that open writes have reserved.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// It does.
+    /// The change needs new room, so reserved room counts as used.
     New,
-    /// It does not: the growth ends a write that has its own reservation, or uses booked room.
+    /// Reservations are ignored, because the change finalizes a write that has its own reservation, or uses room that
+    /// its mount has booked.
     Reserved,
-    /// No quota is asked yet: [`Quotas::check_since`] follows.
+    /// Quotas are not checked yet. The caller runs [`Quotas::check_since`] afterwards.
     Deferred,
 }
 
 impl Claim {
-    /// That of a change that ends these runs, if they are open.
+    /// Returns `Reserved` if any of the runs that a change finalizes has a quota reservation, and `New` otherwise.
     pub(crate) fn of<'r>(mut ended: impl Iterator<Item = &'r UsedRun>) -> Claim {
         match ended.any(|used| matches!(&used.write, WriteState::Open(open) if open.reservation.is_some())) {
             true => Claim::Reserved,
@@ -53,12 +59,12 @@ impl Claim {
     }
 }
 
-/// What counts for the quota of a directory.
+/// Returns the quota usage of a directory: its current entries plus its noncurrent versions.
 pub(crate) fn used(record: &Directory) -> Totals {
     record.totals.plus(record.versions)
 }
 
-/// The directories with a quota, from `directory` up.
+/// Returns the directories that have a quota among `directory` and its ancestors, nearest first.
 pub(crate) fn quotas_above<T: ReadTables>(
     tables: &T,
     mut directory: InodeId,
@@ -76,7 +82,8 @@ pub(crate) fn quotas_above<T: ReadTables>(
     Ok(found)
 }
 
-/// Checks that a directory and those above it may grow so much. Skips those in `except`, which do not grow.
+/// Checks that the quotas of `directory` and its ancestors allow `growth`. Skips the directories in `except`, which do
+/// not grow.
 pub(crate) fn check_quotas<T: ReadTables>(
     tables: &T,
     directory: InodeId,
@@ -86,7 +93,8 @@ pub(crate) fn check_quotas<T: ReadTables>(
     check_claim(tables, directory, growth, except, Claim::New)
 }
 
-/// The same for any claim.
+/// Checks that the quotas of `directory` and its ancestors allow `growth`, except for those in `except`. `claim`
+/// decides whether reservations count as used.
 pub(crate) fn check_claim<T: ReadTables>(
     tables: &T,
     directory: InodeId,
@@ -111,8 +119,11 @@ pub(crate) fn check_claim<T: ReadTables>(
     Ok(Ok(()))
 }
 
-/// Clients read the size of the root as a signed 64-bit number. Copies cost nothing, so one user could bring it to its end. To
-/// prevent that, a change may take only a tiny share of what is left of the upper half.
+/// Keeps the total size of all files below `i64::MAX`, because clients read the size of the root as a signed 64-bit
+/// number.
+///
+/// Copies use no disk space, so one user could exhaust that range and block all writes. Once the total passes half of
+/// the range, each change may therefore add only a tiny fraction of the remainder.
 pub(crate) fn check_all_bytes<T: ReadTables>(tables: &T, more: u64) -> Result<Result<(), Refusal>, T::Error> {
     const END: u64 = i64::MAX as u64;
     let all = tables
@@ -126,11 +137,11 @@ pub(crate) fn check_all_bytes<T: ReadTables>(tables: &T, more: u64) -> Result<Re
     })
 }
 
-/// A limit of a quota that is in the way.
+/// A quota limit that a change would exceed.
 struct Excess {
     limit: u64,
     unit: &'static str,
-    /// What open writes have of it, if there would be room without them.
+    /// The amount that open writes have reserved, if the change fails only because of those reservations.
     open: Option<u64>,
 }
 
@@ -147,12 +158,13 @@ impl Excess {
             .or_else(|| over(quota.files, "files", has.files, open.files, more.files))
     }
 
-    /// The limit that a new write of `size` bytes would pass, which adds `growth` in the end.
+    /// Returns the limit, if any, that a new write of `size` bytes would exceed. `growth` is the net growth once the
+    /// write is finalized.
     fn of_write(record: &Directory, size: u64, growth: Totals) -> Option<Excess> {
         Self::of(record, record.reserved.growth, growth).or_else(|| Self::of_open(record, size))
     }
 
-    /// The same for all open writes together, with one more of `size` bytes.
+    /// Returns the limit on all open writes together, if one more write of `size` bytes would exceed it.
     fn of_open(record: &Directory, size: u64) -> Option<Excess> {
         Self::of_open_beyond(record, size, OPEN_FACTOR)
     }
@@ -165,7 +177,7 @@ impl Excess {
             is_over.then_some(Excess { limit, unit, open })
         };
         let (quota, has, open) = (record.quota, used(record), record.reserved.all);
-        // An empty file needs an allocation of one byte.
+        // The minimum applies to bytes, too, because even an empty file needs an allocation of one byte.
         over(
             quota.bytes,
             "bytes",
@@ -185,7 +197,8 @@ impl Excess {
     }
 
     fn refusal<T: ReadTables>(self, tables: &T, directory: InodeId) -> Result<Refusal, T::Error> {
-        // A mount may have reported a deletion that is still in its queue.
+        // A mount may have queued a deletion that would free enough room. Ask for the queues to be flushed before the
+        // refusal becomes final.
         if tables.counters()?.format >= WITH_BOOKINGS {
             tables.claim(directory, Need::Flush);
         }
@@ -197,7 +210,7 @@ impl Excess {
     }
 }
 
-/// The quotas that an open write counts for.
+/// The quota directories that a write counts against, with their records.
 pub(crate) struct Quotas(Vec<(InodeId, Directory)>);
 
 /// The bytes of a directory's quota that are neither used nor reserved. `None` if it has no such quota.
@@ -207,7 +220,7 @@ fn room_of(record: &Directory) -> Option<u64> {
 }
 
 impl Quotas {
-    /// Those of a write in `directory`.
+    /// Loads the quotas that apply to a write in `directory`.
     pub(crate) fn at<T: ReadTables>(tables: &T, directory: InodeId) -> Result<Quotas, T::Error> {
         Ok(Quotas(
             match tables.counters()?.format >= WITH_QUOTA_RESERVATIONS {
@@ -217,7 +230,7 @@ impl Quotas {
         ))
     }
 
-    /// Those of these directories, as far as they still exist.
+    /// Loads the quotas of `directories`, and skips directories whose records are gone.
     pub(crate) fn of<T: ReadTables>(tables: &T, directories: &[InodeId]) -> Result<Quotas, T::Error> {
         let mut found = Vec::new();
         for &inode in directories {
@@ -240,7 +253,7 @@ impl Quotas {
         self.0.is_empty()
     }
 
-    /// The bytes that are neither used nor reserved.
+    /// Returns how many bytes are neither used nor reserved under the tightest of these quotas.
     pub(crate) fn room(&self) -> u64 {
         let rooms = self.0.iter().filter_map(|(_, record)| room_of(record));
         rooms.min().unwrap_or(u64::MAX)
@@ -258,7 +271,7 @@ impl Quotas {
         Ok(most)
     }
 
-    /// Checks that a write of `size` bytes may begin, which adds `growth` in the end.
+    /// Checks that a write of `size` bytes may start. `growth` is the net growth once the write is finalized.
     pub(crate) fn check<T: ReadTables>(
         &self,
         tables: &T,
@@ -268,13 +281,13 @@ impl Quotas {
         self.first(tables, |record| Excess::of_write(record, size, growth))
     }
 
-    /// Whether [`Self::check`] would pass. It makes no refusal, and so recalls no lease.
+    /// Returns whether [`Self::check`] would pass. Unlike a failed check, this never recalls a lease.
     pub(crate) fn allow(&self, size: u64, growth: Totals) -> bool {
         let mut records = self.0.iter();
         records.all(|(_, record)| Excess::of_write(record, size, growth).is_none())
     }
 
-    /// Checks what the directories have grown by since they were read.
+    /// Checks that the growth of the directories since `self` was loaded fits into their quotas.
     pub(crate) fn check_since<T: ReadTables>(&self, tables: &T) -> Result<Result<(), Refusal>, T::Error> {
         for (inode, before) in &self.0 {
             if let Some(now) = tables.directory(*inode)?
@@ -286,7 +299,7 @@ impl Quotas {
         Ok(Ok(()))
     }
 
-    /// Checks that all open writes together may have `size` bytes more.
+    /// Checks that one more write of `size` bytes stays within the limit on all open writes together.
     pub(crate) fn check_open<T: ReadTables>(
         &self,
         tables: &T,
@@ -295,7 +308,8 @@ impl Quotas {
         self.first(tables, |record| Excess::of_open(record, size))
     }
 
-    /// The same for an allocation that replaces the unused end of another one.
+    /// Checks the higher limit on open writes that applies when an allocation replaces the unused end of an earlier
+    /// allocation.
     pub(crate) fn check_replacing<T: ReadTables>(
         &self,
         tables: &T,
@@ -306,8 +320,9 @@ impl Quotas {
         })
     }
 
-    /// Checks an allocation that an old reader may have made by accident. No reader has seen a file that is larger than the
-    /// quota and than all files together.
+    /// Leniently checks a plain allocation, which an old client may make even though it only reads. A size above both
+    /// the quota and the total usage is refused, because no existing file can be that large. The limit on open writes
+    /// applies, too.
     pub(crate) fn check_possible<T: ReadTables>(
         &self,
         tables: &T,
@@ -336,7 +351,7 @@ impl Quotas {
         }
     }
 
-    /// Lets a write count. The caller stores it.
+    /// Reserves `growth` for `write` under these quotas. The caller must store the updated `write`.
     pub(crate) fn reserve<T: Tables>(
         self,
         tables: &mut T,
@@ -349,7 +364,7 @@ impl Quotas {
     }
 }
 
-/// Lets a deleted file reserve `bytes`, in place of what it had. The caller stores it.
+/// Sets the quota reservation of a deleted but open file to `bytes`. The caller must store the updated `file`.
 pub(crate) fn reserve_bytes<T: Tables>(
     tables: &mut T,
     file: &mut Unlinked,
@@ -366,7 +381,7 @@ pub(crate) fn reserve_bytes<T: Tables>(
     Ok(())
 }
 
-/// Gives back what a run has reserved, if it is open.
+/// Releases the quota reservation of an open run. Does nothing for a written run.
 pub(crate) fn release<T: Tables>(tables: &mut T, used: &UsedRun) -> Result<(), T::Error> {
     match &used.write {
         WriteState::Open(write) => book(tables, write, Totals::minus),
@@ -395,8 +410,8 @@ fn book<T: Tables>(
     Ok(())
 }
 
-/// Checks that `entry` may be deleted, replaced or moved. If that takes a quota away from its path, it needs the right to set
-/// one.
+/// Checks that the caller may delete, replace or move `entry`. A directory that has or contains a quota requires the
+/// right to administer, because the quota would disappear from its path.
 pub(crate) fn check_may_end<T: ReadTables>(
     tables: &T,
     access: &Access,
@@ -419,7 +434,7 @@ pub(crate) fn check_may_end<T: ReadTables>(
     Ok(Ok(()))
 }
 
-/// Records that a directory had the quota `old`, and has `new`.
+/// Updates the quota counts of `directory` and its ancestors after its quota has changed from `old` to `new`.
 pub(crate) fn count_change<T: Tables>(
     tables: &mut T,
     directory: InodeId,
@@ -440,7 +455,7 @@ pub(crate) fn count_change<T: Tables>(
     )
 }
 
-/// Counts some more of the quotas of older formats.
+/// Performs one step of the migration that counts the quotas from older formats, starting at the directory `from`.
 pub(crate) fn count_older<T: Tables>(tables: &mut T, from: InodeId) -> Result<(), T::Error> {
     let mut directories = tables.directories_from(from, COUNTED_AT_ONCE + 1)?.into_iter();
     for inode in directories.by_ref().take(COUNTED_AT_ONCE) {

@@ -1,28 +1,29 @@
-//! What the directories above a change record of it.
+//! Updates the total size and entry count of all ancestor directories after a change.
 //!
-//! Invariant: the totals of a directory are those of everything below it. A deleted directory keeps its own totals. Those
-//! above do not include it, unless it is retained: then all of it counts among their versions.
+//! Invariant: the totals of a directory cover everything below it. A deleted directory keeps its own totals, but its
+//! ancestors do not include them. The exception is a deleted directory that versioning retains: its ancestors count all
+//! its contents as noncurrent versions.
 
 use minfs_proto::ids::InodeId;
 
 use crate::domain::state::{Directory, Entry, Time, Totals};
 use crate::domain::tables::{ReadTables, Tables};
 
-/// A change of the [`Totals`] of a directory: of what is present below it, and of its versions.
+/// A signed change to the [`Totals`] of a directory, for both its current entries and its noncurrent versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Growth {
     bytes: i64,
     files: i64,
     version_bytes: i64,
     version_files: i64,
-    /// Directories with a quota.
+    /// The change in the number of directories that have a quota.
     quotas: i64,
-    /// Directories among the children. Only the nearest directory counts them.
+    /// The change in the number of direct subdirectories. It applies only to the parent, not to further ancestors.
     subdirectories: i64,
 }
 
 impl Growth {
-    /// An empty directory.
+    /// The growth from adding one empty directory.
     pub(crate) const NEW_DIRECTORY: Growth = Growth {
         bytes: 0,
         files: 1,
@@ -32,7 +33,7 @@ impl Growth {
         subdirectories: 1,
     };
 
-    /// More of what is present.
+    /// Returns a growth of the current entries by `bytes` and `files`.
     pub(crate) fn new(bytes: i64, files: i64) -> Growth {
         Growth {
             bytes,
@@ -41,7 +42,7 @@ impl Growth {
         }
     }
 
-    /// A directory with everything below it.
+    /// Returns the growth from adding a directory with everything below it.
     pub(crate) fn of_directory(record: &Directory) -> Growth {
         let of = |totals: Totals| Growth::new(totals.bytes as i64, totals.files as i64);
         let below = of(record.totals).plus(of(record.versions).as_versions());
@@ -50,7 +51,7 @@ impl Growth {
             .plus(Growth::of_quotas(record.quotas as i64))
     }
 
-    /// More directories with a quota.
+    /// Returns a growth that changes only the number of directories with a quota.
     pub(crate) fn of_quotas(quotas: i64) -> Growth {
         Growth {
             quotas,
@@ -58,7 +59,7 @@ impl Growth {
         }
     }
 
-    /// The same amount, all of it as versions.
+    /// Returns this growth with all its bytes and files counted as noncurrent versions.
     pub(crate) fn as_versions(self) -> Growth {
         Growth {
             version_bytes: self.all_bytes(),
@@ -93,7 +94,7 @@ impl Growth {
         self.plus(other.reversed())
     }
 
-    /// What counts more for a quota. What shrinks counts as 0.
+    /// Returns by how much the quota usage increases. A decrease counts as 0.
     pub(crate) fn increase(self) -> Totals {
         Totals {
             bytes: u64::try_from(self.all_bytes()).unwrap_or(0),
@@ -110,7 +111,7 @@ impl Growth {
     }
 }
 
-/// What the directory of `entry` has more because of it.
+/// Returns how much `entry`, including everything below it, contributes to the totals of its parent.
 pub(crate) fn weight<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Growth, T::Error> {
     let record = match entry.is_directory() {
         true => tables.directory(entry.inode)?,
@@ -121,8 +122,8 @@ pub(crate) fn weight<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Growth,
     }))
 }
 
-/// Adds `growth` to a directory and to those above it, up to the root or a deleted one that is not retained. Those are
-/// included. With `touched`, the list of the directory's children changed at that time.
+/// Adds `growth` to `directory` and its ancestors. Stops after the root, or after the first deleted directory that
+/// versioning does not retain. If `touched` is set, it becomes the mtime of `directory`.
 pub(crate) fn add_totals<T: Tables>(
     tables: &mut T,
     mut directory: InodeId,

@@ -1,6 +1,35 @@
-//! The shape of the tree: how a path is walked, at any moment.
+//! Resolves paths, in the current tree or as the tree was at an earlier moment. The rules that change the tree and the
+//! services that answer reads both use these functions.
 //!
-//! The rules in `namespace`, `finalize` and `past` use these functions, and gateways read with them.
+//! A point-in-time read must show the whole tree as it was, although directories may have been renamed or deleted
+//! since, and no copy of the old tree exists. This works because current entries and history entries are both keyed by
+//! the inode of their directory and their name, and each knows the range of stamps in which it was valid.
+//!
+//! [`entry_at`] looks up one name at a stamp. It returns the current entry if that is old enough. Otherwise it seeks
+//! the first history entry of the name that ended after the stamp, and returns it if it had already begun. [`place_of`]
+//! repeats this for each component of the path, always with the same stamp.
+//!
+//! For example:
+//!
+//! ```text
+//! stamp 10  /a (inode 7) contains f, version 1
+//! stamp 20  mv /a /b
+//! stamp 30  /b/f is overwritten with version 2
+//! stamp 40  mkdir /a (inode 9)
+//!
+//! read /a/f at stamp 15:
+//!   (root, a)  the current entry began at 40, so use the history entry that ended at 20: inode 7
+//!   (7, f)     the current entry began at 30, so use the history entry that ended at 30: version 1
+//! ```
+//!
+//! At stamp 25, `/a` does not exist, and `/b/f` leads to the same version 1.
+//!
+//! Invariant: the lifetimes of the entries of one name never overlap. So each component needs at most two entry
+//! lookups, however long the history is.
+//!
+//! There are three limits. A version that was thinned out is answered with a later version. `Directory` records have no
+//! history, so totals are available only for the current tree. And rights are checked at a directory's current path,
+//! not at its path at that moment.
 
 use std::borrow::Cow;
 
@@ -14,13 +43,13 @@ use crate::domain::formats::{WITH_RIGHTS_ON_THE_WAY, WITH_VERSIONS};
 use crate::domain::state::{Entry, EntryKind, ExpiryKey, Origin, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 
-/// The most symbolic links on one path, as on Linux.
+/// The maximum number of symbolic links that are followed in one path, as on Linux.
 const MAX_LINKS: usize = 40;
 
-/// The most past entries that are read to find the former place of a directory.
+/// The maximum number of history entries that are read to find the former name of a directory.
 const MAX_TRACED: usize = 10_000;
 
-/// The value of a rule's result. A refusal ends the calling function, which returns `Ok(Err(refusal))`.
+/// Works like `?` for refusals: unwraps `Ok(value)`, or makes the calling function return `Ok(Err(refusal))`.
 macro_rules! allowed {
     ($result:expr) => {
         match $result {
@@ -40,32 +69,32 @@ pub enum LastLink {
     Keep,
 }
 
-/// A name in a directory, and what it stands for.
+/// The result of resolving a path: a directory, a name in it, and the entry with that name if one exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dentry {
     /// The directory. [`InodeId::NONE`] for the root.
     pub directory: InodeId,
-    /// The name in it.
+    /// The name within `directory`.
     pub name: String,
-    /// What is there.
+    /// The entry with this name, or `None` if the name does not exist.
     pub entry: Option<Entry>,
 }
 
-/// Why a path cannot be walked to its end. Each names the part of the path that is in the way.
+/// The reason why a path cannot be resolved. The strings contain the path up to the component that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Missing {
-    /// There is nothing.
+    /// A directory on the path does not exist.
     NoSuchEntry(String),
-    /// There is something else than a directory.
+    /// A component before the last one is not a directory.
     NotADirectory(String),
     /// The path leads through too many symbolic links.
     TooManyLinks(String),
-    /// Whoever asks may not do this there, or the past has expired there.
+    /// The caller lacks the permission, or the history of the requested moment has expired in a directory on the path.
     Denied(Refusal),
 }
 
 impl Missing {
-    /// The refusal for something that must exist.
+    /// Converts this error to the refusal "not found" for `target`. A denial keeps its own refusal.
     pub fn or_not_found(self, target: &Target) -> Refusal {
         match self {
             Missing::Denied(refusal) => refusal,
@@ -87,8 +116,8 @@ impl From<Missing> for Refusal {
     }
 }
 
-/// Walks to `target` as the tree was at the moment `at`. The last name may stand for nothing. `demand` says what for, and
-/// for whom: the place that the path really leads to must allow it.
+/// Resolves `target` in the tree as it was at the moment `at`. The last component need not exist. The permission in
+/// `demand` is checked at the real location that the path leads to, after symbolic links.
 ///
 /// # Errors
 /// Those of the tables.
@@ -118,7 +147,7 @@ pub fn place_of<T: ReadTables>(
                 && !(walk.links > 0
                     && demand.evades_policy(tables, target, (*directory, name), entry.as_ref())?)
         }
-        // What is missing is told only to those who would see it.
+        // Reveal that a component is missing only to a caller who would be allowed to see it.
         Err(_) => demand
             .to_see()
             .is_met(tables, walk.directory(), &walk.name, None)?,
@@ -136,7 +165,8 @@ pub fn place_of<T: ReadTables>(
     Ok(found)
 }
 
-/// Checks that the children of a directory are still known as they were at `at`. They may have expired earlier than others.
+/// Checks that the history of a directory's children is still complete at `at`. When space is short, one directory's
+/// history can expire ahead of the rest.
 fn check_horizon<T: ReadTables>(
     tables: &T,
     directory: InodeId,
@@ -162,16 +192,16 @@ fn check_horizon<T: ReadTables>(
     })
 }
 
-/// A position on the way to a target.
+/// The state of a path resolution in progress.
 struct Walk<'t> {
     target: &'t Target,
-    /// The name that the walk has come to, in the last directory of `way`.
+    /// The name at which the resolution failed, within the last directory of `way`.
     name: String,
-    /// The directory where the way begins.
+    /// The directory from which `way` starts.
     start: InodeId,
-    /// The directories since then, each with its name.
+    /// The directories that have been entered since `start`, each with its name.
     way: Vec<(Cow<'t, str>, InodeId)>,
-    /// The rest of the path, the next name last.
+    /// The remaining path components, in reverse order.
     names: Vec<Cow<'t, str>>,
     /// The number of symbolic links that were followed.
     links: usize,
@@ -209,7 +239,8 @@ impl<'t> Walk<'t> {
         while let Some(name) = self.names.pop() {
             let directory = self.directory();
             if name == ".." {
-                // Else a link that goes in and out of a directory would tell that it exists.
+                // Leaving a directory requires the right to see it. Otherwise a link to `secret/..` would reveal that
+                // `secret` exists.
                 if !demand.is_unlimited()
                     && tables.counters()?.format >= WITH_RIGHTS_ON_THE_WAY
                     && !demand.to_see().is_met(tables, directory, "", None)?
@@ -234,7 +265,8 @@ impl<'t> Walk<'t> {
                 })
             );
             let follows = is_link && (!is_last || last_link == LastLink::Follow);
-            // The last place says nothing about a link on the way, nor about what a name stood for earlier.
+            // The check at the end of the path does not cover symbolic links on the way, or names at an earlier moment.
+            // So check those here.
             if (follows || at != Stamp::PRESENT)
                 && !demand.to_see().is_met(tables, directory, &name, entry.as_ref())?
             {
@@ -265,7 +297,8 @@ impl<'t> Walk<'t> {
                 }
             }
         }
-        // The path ends with a link to a directory on the way.
+        // No final name was looked up, so the path ends at a directory that the walk has already reached, for example
+        // through a link to `..`.
         let Some((name, _)) = self.way.pop() else {
             return place_of_directory(tables, self.start, at).map(Ok);
         };
@@ -277,7 +310,7 @@ impl<'t> Walk<'t> {
         }))
     }
 
-    /// Puts the path that a symbolic link points to before the rest.
+    /// Follows a symbolic link, by inserting its target `to` before the remaining path components.
     fn follow(&mut self, to: &str) -> Result<(), Missing> {
         self.links += 1;
         if self.links > MAX_LINKS {
@@ -296,7 +329,8 @@ impl<'t> Walk<'t> {
         Ok(())
     }
 
-    /// The part of the path that was walked. Behind a link nothing tells which part that was, so then it is all of it.
+    /// Returns the part of the path that has been resolved, for error messages. After a symbolic link that part is
+    /// unknown, so the whole path is returned.
     fn walked(&self) -> String {
         let mut part = self.target.clone();
         if self.links == 0 {
@@ -307,7 +341,7 @@ impl<'t> Walk<'t> {
     }
 }
 
-/// The place of a directory that was found by its inode.
+/// Returns the parent, the name and the entry of the directory with this inode.
 fn place_of_directory<T: ReadTables>(tables: &T, inode: InodeId, at: Stamp) -> Result<Dentry, T::Error> {
     let Some(record) = tables.directory(inode)? else {
         return Ok(Dentry {
@@ -320,15 +354,17 @@ fn place_of_directory<T: ReadTables>(tables: &T, inode: InodeId, at: Stamp) -> R
     Ok(Dentry {
         directory: record.parent,
         name: record.name,
-        // At another moment the directory may have had another place. Only its own entry says how it was.
+        // At the moment `at`, the directory may have had another name. So use the entry only if it has the right inode.
         entry: entry.filter(|entry| entry.inode == inode),
     })
 }
 
-/// The entry that a directory had at `at`, before it was renamed. Each entry begins at the stamp at which the one before it ended.
-/// `None`: it is younger, an entry in between has expired, or its former place may not be read.
+/// Returns the entry that a directory had at `at`, even if it has been renamed since. The search follows the
+/// directory's entries backward: each one began at the stamp at which the previous one ended. Returns `None` if the
+/// directory was created after `at`, if an entry in the chain has expired, or if the caller may not read the former
+/// path.
 ///
-/// Only for reads: what commands find is part of the format.
+/// Use this only for reads. Using it in a command would change that command's result, which is part of the format.
 ///
 /// # Errors
 /// Those of the tables.
@@ -370,8 +406,8 @@ pub fn entry_before_rename<T: ReadTables>(
     Ok(None)
 }
 
-/// The directory above `directory` at the moment `at`. `None`: nothing says where the directory was then, because it has
-/// another place now. The root is above itself.
+/// Returns the parent of `directory` at the moment `at`, or `None` if that is unknown because the directory has moved
+/// since. The root is its own parent.
 fn parent_at<T: ReadTables>(tables: &T, directory: InodeId, at: Stamp) -> Result<Option<InodeId>, T::Error> {
     if directory == InodeId::ROOT {
         return Ok(Some(InodeId::ROOT));
@@ -391,7 +427,8 @@ pub(crate) fn is_in_tree<T: ReadTables>(tables: &T, mut directory: InodeId) -> R
     Ok(true)
 }
 
-/// What `name` stood for at the moment `at`. If that was thinned out, it is a later version, whose `since` is after `at`.
+/// Returns the entry that `name` had in `directory` at the moment `at`. If that version was thinned out, returns the
+/// later version that stands in for it, whose `since` is after `at`.
 ///
 /// # Errors
 /// Those of the tables.
@@ -410,10 +447,12 @@ pub fn entry_at<T: ReadTables>(
     Ok(past.map(|(_, past)| past.entry))
 }
 
-/// The entry at `target`. A directory has its size and time in it.
+/// Returns the entry at `target`, or `None` if it does not exist. For a directory in the current tree, the entry's size
+/// and mtime are filled in from its `Directory` record.
 ///
 /// # Errors
-/// Those of the tables. Inside: the demand is not met.
+/// The outer error means that the tables cannot be read. The inner refusal means that the caller lacks the permission,
+/// or that the history of a directory on the path has expired.
 pub fn find<T: ReadTables>(
     tables: &T,
     demand: Demand<'_>,
@@ -431,7 +470,8 @@ pub fn find<T: ReadTables>(
     }
 }
 
-/// The entry with the size and the time that its directory record has.
+/// Fills in the total size and the mtime of a directory's entry from its `Directory` record. Other entries are returned
+/// unchanged.
 ///
 /// # Errors
 /// Those of the tables.
@@ -445,7 +485,7 @@ pub fn with_totals<T: ReadTables>(tables: &T, mut entry: Entry) -> Result<Entry,
     Ok(entry)
 }
 
-/// The present path of a directory. Only for messages and for operators: it may change at once.
+/// Returns the current path of a directory. Use it only for display, because a rename can change the path at any time.
 ///
 /// # Errors
 /// Those of the tables.
@@ -454,7 +494,7 @@ pub fn path_of<T: ReadTables>(tables: &T, directory: InodeId) -> Result<String, 
     Ok(path.unwrap_or_else(|| format!("directory {directory}")))
 }
 
-/// [`Entry::continued`], if the format of the state has origins.
+/// Returns [`Entry::continued`], or the default `Origin` in older formats that do not store origins.
 pub(crate) fn continued<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Origin, T::Error> {
     Ok(match tables.counters()?.format >= WITH_VERSIONS {
         true => entry.continued(),
@@ -462,7 +502,7 @@ pub(crate) fn continued<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Orig
     })
 }
 
-/// A directory and all those above it.
+/// Returns `directory` followed by all its ancestors.
 pub(crate) fn with_those_above<T: ReadTables>(
     tables: &T,
     mut directory: InodeId,

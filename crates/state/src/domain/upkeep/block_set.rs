@@ -1,10 +1,14 @@
-//! A set of block numbers that is small, and cheap to clone and to compare with an earlier self.
+//! Stores the block numbers that a DataServer reports, in a compact set that is cheap to clone and to compare with an
+//! earlier clone.
 //!
-//! It has a shared array of 16-bit offsets for each [`Region`]. A change copies the arrays of its regions, and no others.
+//! The set has one reference-counted array of 16-bit offsets for each [`Region`]. An edit copies only the arrays of the
+//! regions that it changes, so unchanged regions can be compared by pointer.
 //!
-//! A report has the numbers of shards, too. Those of one scheme and index are in a *lane*, in the order of their blocks.
+//! A report also contains the numbers of shards. A shard's number is its block's number plus a constant that depends on
+//! the scheme and the shard index. The number range for one such constant is called a *lane*. Lane 0 holds the
+//! replicas.
 //!
-//! Invariant: each array is ascending, and none is empty.
+//! Invariant: each array is sorted in ascending order and is not empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
@@ -17,7 +21,7 @@ use super::regions::{REGION_BLOCKS, Region};
 
 type Regions = BTreeMap<Region, Arc<[u16]>>;
 
-/// See the module.
+/// A compact, copy-on-write set of block numbers and shard numbers.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct BlockSet {
     regions: Arc<Regions>,
@@ -45,12 +49,12 @@ impl BlockSet {
         self.len
     }
 
-    /// Whether it has no block.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Whether it has this block.
+    /// Returns whether the set contains `block`.
     pub fn contains(&self, block: u64) -> bool {
         let offsets = self.regions.get(&Region::of(block));
         offsets.is_some_and(|offsets| offsets.binary_search(&offset(block)).is_ok())
@@ -93,13 +97,14 @@ impl BlockSet {
         blocks.rfind(|block| *block < end)
     }
 
-    /// The highest block below `end` of which it has a replica or a shard.
+    /// Returns the highest block below `end` for which the set contains a replica or a shard.
     pub fn last_whole_below(&self, end: u64) -> Option<u64> {
         let last = |(lane, numbers): (u64, Range<u64>)| self.last_below(numbers.end)?.checked_sub(lane);
         self.lanes(0..end).filter_map(last).max()
     }
 
-    /// Where it may have `blocks`, as replicas and as shards: what a lane adds to the number of a block, and the numbers there.
+    /// Iterates over the lanes (number ranges) in which the set may contain replicas or shards of `blocks`. Each item
+    /// is the offset that the lane adds to a block number, and `blocks` shifted by that offset.
     pub fn lanes(&self, blocks: Range<u64>) -> impl Iterator<Item = (u64, Range<u64>)> {
         let next = |lane: &u64| {
             let from = lane.checked_add(CODED_BELOW)?.max(ID_LIMIT);
@@ -112,14 +117,15 @@ impl BlockSet {
         })
     }
 
-    /// How many replicas and shards of `blocks` it has.
+    /// Counts the replicas and shards of `blocks` in the set.
     pub fn count_of(&self, blocks: Range<u64>) -> usize {
         self.lanes(blocks)
             .map(|(_, numbers)| self.count_in(numbers))
             .sum()
     }
 
-    /// For each lane, the regions of those `blocks` of which it has a replica or a shard.
+    /// Iterates, for each lane, over the regions within `blocks` for which the set contains a replica or a shard. Shard
+    /// numbers are mapped to the regions of their blocks.
     pub fn whole_regions(&self, blocks: Range<u64>) -> impl Iterator<Item = impl Iterator<Item = Region>> {
         let lanes = self.lanes(blocks).filter(|(_, numbers)| !numbers.is_empty());
         lanes.map(|(_, it)| {
@@ -128,7 +134,7 @@ impl BlockSet {
         })
     }
 
-    /// Without the shards of the blocks below `end`.
+    /// Returns the set without the shards of all blocks below `end`.
     pub fn without_shards_below(mut self, end: u64) -> BlockSet {
         let lanes = self
             .lanes(0..end)
@@ -140,18 +146,18 @@ impl BlockSet {
         self
     }
 
-    /// From the lowest block to the highest.
+    /// Returns the range from the lowest to the highest number in the set, or `None` if the set is empty.
     pub fn span(&self) -> Option<RangeInclusive<u64>> {
         let (last, offsets) = self.regions.last_key_value()?;
         Some(self.iter().next()?..=numbers(*last, offsets).next_back()?)
     }
 
-    /// The regions that have blocks, among these.
+    /// Iterates over the non-empty regions in the range `within`.
     pub fn regions(&self, within: impl RangeBounds<Region>) -> impl Iterator<Item = Region> {
         self.regions.range(within).map(|(region, _)| *region)
     }
 
-    /// The blocks from `first` on.
+    /// Returns a copy of the set with only the numbers that are at least `first`.
     pub fn starting_at(&self, first: u64) -> BlockSet {
         let mut rest = self.clone();
         if self.iter().next().is_some_and(|lowest| lowest < first) {
@@ -164,7 +170,8 @@ impl BlockSet {
         rest
     }
 
-    /// The regions in which two sets differ. It is cheap if one was made from the other.
+    /// Iterates over the regions in which the two sets differ. This is cheap if one set is an edited clone of the
+    /// other.
     pub fn differing<'s>(&'s self, other: &'s BlockSet) -> impl Iterator<Item = Region> {
         let is_same = Arc::ptr_eq(&self.regions, &other.regions);
         let (mut own, mut others) = (self.regions.iter().peekable(), other.regions.iter().peekable());
@@ -182,8 +189,8 @@ impl BlockSet {
         std::iter::from_fn(next).take(if is_same { 0 } else { usize::MAX })
     }
 
-    /// Removes the blocks in `cleared` and in `removed`, and then adds `added`. Both lists are ascending. `changed` gets each block
-    /// that has come (`true`) or gone, in order.
+    /// Removes the blocks in `cleared` and in `removed`, and then adds `added`. Both lists must be sorted. Calls
+    /// `changed`, in block order, for each block that was really added (`true`) or removed (`false`).
     pub fn edit(
         &mut self,
         cleared: Option<RangeInclusive<u64>>,
@@ -261,11 +268,11 @@ impl<const N: usize> From<[u64; N]> for BlockSet {
     }
 }
 
-/// The rest of a [`BlockSet::range`].
+/// The iterator that [`BlockSet::range`] returns.
 pub struct Blocks<'s> {
     regions: &'s Regions,
     region: Region,
-    /// What is left of `region`.
+    /// The offsets in `region` that have not been returned yet.
     offsets: &'s [u16],
     end: u64,
 }

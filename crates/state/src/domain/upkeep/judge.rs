@@ -1,14 +1,39 @@
-//! Judges a block: whether it can be read, which losses it bears, what must be copied, and what may be removed.
+//! Determines the health of one block: whether it is readable, which failures it would survive, which replicas must be
+//! created, and which may be removed.
 //!
-//! Repair, rebalancing, garbage collection and every answer to an operator come from [`judge`].
+//! There are two sources of information, and they often disagree. The *record* lists the DataServers that should hold
+//! the block, and readers ask only those. The *reports* show what each DataServer really holds, but they arrive late.
+//! If repair, rebalancing, garbage collection and the status commands each interpreted them separately, one might
+//! delete a replica that another relies on. So all of them call [`judge`].
+//!
+//! The judge first assigns a [`ReplicaState`] to each DataServer in the record. It then counts the *sources*: the
+//! replicas that are reported good, or are too new to appear in a report. That count determines the block's [`Health`].
+//! For example, with three replicas and the record `A B C`:
+//!
+//! ```text
+//! reported by  situation                health           consequence
+//! A B C                                 Healthy          nothing
+//! A B          just written             Unreported       wait for the next report of C
+//! A B          C is silent              UnderReplicated  wait until C returns or is down
+//! A B          C is down                UnderReplicated  C is a gap: copy the block
+//! A B D        C is down                UnderReplicated  D is a spare: record it in place of C
+//! A B C D                               OverReplicated   the replica on D is removable
+//! D            A, B and C are down      Missing          record D, so that readers find it
+//! ```
+//!
+//! In the fifth row three copies exist, but readers find only two, so nothing may be removed. In doubt the judge waits
+//! and keeps data, even a damaged replica. That costs some space and time.
+//!
+//! For an erasure-coded block, read "shard" for "replica" in this file. Such a block is `Missing` if it has fewer
+//! sources than data shards.
 //!
 //! Invariants:
-//! - Readers ask only the DataServers of the record. So a replica counts only if the record names it and its DataServer runs.
-//! - A replica may be removed only while the record names enough others, and each of them is reported good.
-//! - Another form of a coded block may be removed only while all recorded shards are reported good, and are spread.
-//! - Any replica, or enough shards of any scheme, can bring a block back, whatever its record says.
 //!
-//! Of a coded block, "replica" means "shard" here.
+//! - A replica counts only if the record lists it and its DataServer is running.
+//! - A replica may be removed only while the record lists enough other replicas, and all of them are reported good.
+//! - The old replicas of an erasure-coded block, or its shards of another scheme, may be removed only while all
+//!   recorded shards are reported good and are spread over the failure domains.
+//! - Any replica, or enough shards of any scheme, can recover a block, regardless of its record.
 
 use std::cmp::Reverse;
 
@@ -22,65 +47,68 @@ use crate::domain::blocks::pieces::runs_of;
 use crate::domain::state::{Entry, ServerStatus, Storage};
 use crate::domain::tables::ReadTables;
 
-/// A new block is in the next report if it was written at least this long before the report, in milliseconds.
+/// A report is expected to contain a new block only if it arrives more than this many milliseconds after the block was
+/// written.
 const REPORT_DELAY_MS: i64 = 5_000;
 
-/// If a block was written this long after the last report of a live DataServer, a clock was wrong. In milliseconds.
+/// If a block's write time is more than this many milliseconds after the last report of a live DataServer, a clock must
+/// have been wrong. The judge then does not wait for a later report.
 const WRONG_CLOCK_MS: i64 = 3_600_000;
 
 /// The health of a block, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
-    /// Readers find as many good replicas as it should have.
+    /// Readers find as many good replicas as the block should have.
     Healthy,
-    /// There are further good replicas.
+    /// The block has all its recorded replicas, and surplus good replicas in addition.
     OverReplicated,
     /// No replica is known to be missing, but one is not reported yet.
     Unreported,
-    /// It can be read, but readers find too few good replicas.
+    /// The block is readable, but readers find too few good replicas.
     UnderReplicated,
-    /// It cannot be read.
+    /// The block cannot be read from the DataServers in its record.
     Missing,
 }
 
 /// The state of a replica that the record names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
-    /// A running DataServer reports it.
+    /// A running DataServer reports the replica as good.
     Good,
-    /// Its DataServer has not reported since the block was written.
+    /// The DataServer has not sent a report since the block was written.
     Unreported,
-    /// Its DataServer has stopped or sends no heartbeats, but is not yet down.
+    /// The DataServer has stopped or sends no heartbeats, but does not yet count as down.
     Silent,
-    /// Its DataServer is permanently down.
+    /// The DataServer is permanently down.
     Down,
-    /// It is damaged.
+    /// The DataServer reports the replica as damaged.
     Damaged,
-    /// Its DataServer does not have it.
+    /// The DataServer is running, but does not have the replica.
     Lost,
 }
 
-/// What [`judge`] says of a block.
+/// The result of [`judge`] for one block.
 #[derive(Clone, Copy, Debug)]
 pub struct Judgement<'j> {
-    /// The block.
+    /// The block's recorded and reported replicas.
     pub view: BlockView<'j>,
-    /// Its health.
+    /// The overall health of the block.
     pub health: Health,
-    /// Whether a replica may still be on its way. Then nothing is copied or removed.
+    /// Whether a replica may still be in transit or not yet reported. If so, nothing is copied or removed.
     pub is_pending: bool,
     replica_map: &'j ReplicaMap,
     written_ms: Option<i64>,
-    /// Whether its bytes are only on DataServers, or will be when its write ends.
+    /// Whether the block depends on DataServers for its bytes. This is `false` for inline content, patched blocks and
+    /// garbage.
     needs_replica: bool,
 }
 
-/// Judges a block that is stored as `storage` says.
+/// Determines the health of the block in `view`. `storage` tells how the block's run is stored.
 pub fn judge<'j>(replica_map: &'j ReplicaMap, mut view: BlockView<'j>, storage: Storage) -> Judgement<'j> {
     let (written_ms, is_pending) = match storage {
         Storage::Replicated { since_ms } | Storage::Coded { since_ms } => (Some(since_ms), false),
         Storage::Allocated | Storage::Inline => (None, true),
-        // The blocks of its extents are judged instead.
+        // A patched block needs no replicas. The stored blocks that its extents refer to are judged separately.
         Storage::Patched => {
             view.wanted = 0;
             (None, false)
@@ -117,7 +145,7 @@ impl ReplicaState {
 }
 
 impl<'j> Judgement<'j> {
-    /// The replicas that the record names.
+    /// Iterates over the DataServers in the block's record, each with the state of its replica.
     pub fn recorded(self) -> impl Iterator<Item = (ServerId, ReplicaState)> + Clone + 'j {
         let expected = self.view.expected.iter().enumerate();
         expected.map(move |(index, &server)| (server, self.state(index, server)))
@@ -127,7 +155,7 @@ impl<'j> Judgement<'j> {
         let Some(reported) = self.replica_map.server(server) else {
             return match server {
                 ServerId::NONE => ReplicaState::Lost,
-                // It registered after the map was made.
+                // The DataServer registered after the replica map was built.
                 _ => ReplicaState::Unreported,
             };
         };
@@ -137,7 +165,8 @@ impl<'j> Judgement<'j> {
             _ if self.view.reports(server, index, true) => ReplicaState::Good,
             _ if self.view.reports(server, index, false) => ReplicaState::Damaged,
             (None, _) | (_, None) => ReplicaState::Unreported,
-            // The replication was raised after the write, so no client has sent this one.
+            // The replication factor was raised after the write. No client has sent this replica, so there is no report
+            // to wait for.
             _ if self
                 .replica_map
                 .written_replicas
@@ -172,7 +201,7 @@ impl<'j> Judgement<'j> {
             .filter_map(|(server, state)| state.is_source().then_some(server))
     }
 
-    /// What running DataServers report as good, in any form.
+    /// Iterates over the good replicas and shards, of any scheme, on running DataServers.
     fn usable(self) -> impl Iterator<Item = Fragment> + Clone + 'j {
         let runs = move |server| self.replica_map.server(server).is_some_and(ReportedServer::runs);
         self.view
@@ -195,8 +224,9 @@ impl<'j> Judgement<'j> {
             .map(|it| it.server)
     }
 
-    /// The running DataServers that have the block in a form, as far as `accepts` takes them, and `preferred` ones first. With a
-    /// scheme there is one for each shard, or [`ServerId::NONE`].
+    /// Returns the running DataServers that hold the block in the form `scheme` and pass the filter `accepts`.
+    /// DataServers in `preferred` take priority. For shards, the result has one DataServer per shard index, with
+    /// [`ServerId::NONE`] for a missing shard.
     pub fn find(
         self,
         scheme: Option<Scheme>,
@@ -219,8 +249,9 @@ impl<'j> Judgement<'j> {
         found
     }
 
-    /// A form in which running DataServers can deliver the block, the recorded one first, and these DataServers. `None`: the cluster
-    /// cannot repair the block.
+    /// Finds a storage form (replicas, or shards of some scheme) in which running DataServers can deliver the block,
+    /// and returns it with those DataServers. The recorded form is tried first. Returns `None` if the cluster cannot
+    /// repair the block.
     pub fn readable_form(self) -> Option<(Option<Scheme>, Vec<ServerId>)> {
         let mut forms = Vec::from_iter(
             [self.view.scheme]
@@ -235,7 +266,8 @@ impl<'j> Judgement<'j> {
         })
     }
 
-    /// The holders that the record does not name, and may name. One that is drained will do only if nothing else can be read.
+    /// Iterates over the DataServers outside the record that have a good replica, and so could be added to it. A
+    /// draining DataServer qualifies only if no recorded replica is good.
     pub fn spares(self) -> impl Iterator<Item = ServerId> + 'j {
         let is_stranded = self.with(ReplicaState::Good).next().is_none();
         self.holders().filter(move |server| {
@@ -243,15 +275,17 @@ impl<'j> Judgement<'j> {
         })
     }
 
-    /// How many replicas are left when these DataServers stop; the shards that a reader needs count as one.
-    /// `None`: the block does not depend on them.
+    /// Returns how many replicas would remain if the DataServers selected by `stops` stopped. For an erasure-coded
+    /// block, the minimum set of shards counts as one replica, and each further shard as one more. Returns `None` if
+    /// the block does not depend on those DataServers.
     pub fn left_without(self, stops: impl Fn(ServerId) -> bool) -> Option<usize> {
         let count = |servers: &mut dyn Iterator<Item = ServerId>| {
             servers.fold((0, 0), |(all, left), server| {
                 (all + 1, left + usize::from(!stops(server)))
             })
         };
-        // A replica that is less certain counts only if there is no better one.
+        // Count only confirmed replicas if they suffice to read the block. Otherwise fall back to unreported replicas,
+        // and then to replicas outside the record.
         let counts = [
             count(&mut self.with(ReplicaState::Good)),
             count(&mut self.sources()),
@@ -261,8 +295,9 @@ impl<'j> Judgement<'j> {
         (self.needs_replica && left < all).then_some((left + 1).saturating_sub(self.view.needed()))
     }
 
-    /// The order that the record needs before it is cut to so many replicas: sources first, in different zones and hosts, and
-    /// reported ones before others. `None`: it has that order.
+    /// Reorders the recorded DataServers so that the best come first, before the replication factor is lowered to
+    /// `replicas`. It prefers readable replicas, then distinct zones and hosts, then reported replicas. Returns `None`
+    /// if the record already starts with the best DataServers.
     pub fn order_to_keep(self, replicas: usize) -> Option<Vec<ServerId>> {
         let (mut rest, mut order) = (Vec::from_iter(self.recorded()), Vec::new());
         while let Some(best) = (0..rest.len()).min_by_key(|&at| {
@@ -278,7 +313,8 @@ impl<'j> Judgement<'j> {
         (!has_order).then_some(order)
     }
 
-    /// The replicas to make, the most urgent first. Each names the DataServer that it replaces; `None`: the record has too few.
+    /// Returns one item for each replica that must be created, most urgent first. An item is the DataServer whose
+    /// replica must be replaced, or `None` if the record lists too few DataServers.
     pub fn gaps(self) -> Vec<Option<ServerId>> {
         if self.is_pending || self.is_settled() {
             return Vec::new();
@@ -294,7 +330,8 @@ impl<'j> Judgement<'j> {
         gaps
     }
 
-    /// Whether the record has enough good replicas, and all of them stay where they are.
+    /// Returns whether the block needs no repair: all recorded replicas are good, there are enough of them, and none
+    /// has to move.
     pub fn is_settled(self) -> bool {
         let is_drained = |server: &ServerId| self.replica_map.is_draining(*server);
         let has_twice =
@@ -302,12 +339,13 @@ impl<'j> Judgement<'j> {
         self.health <= Health::OverReplicated && !self.view.expected.iter().any(is_drained) && !has_twice
     }
 
-    /// Whether the DataServer of the shard `index` has an earlier shard, too.
+    /// Returns whether the record assigns shard `index` to a DataServer that also has an earlier shard of this block.
     pub fn is_second(self, index: usize) -> bool {
         self.view.expected[..index].contains(&self.view.expected[index])
     }
 
-    /// The replicas that may be removed. Even a damaged one stays until the block is settled: it may be the last to rescue.
+    /// Iterates over the replicas and shards outside the record that may be removed. Nothing is removable while the
+    /// block needs repair, because even a damaged replica may be the last chance to rescue the data.
     pub fn removable(self) -> impl Iterator<Item = Fragment> + 'j {
         let BlockView { scheme, expected, .. } = self.view;
         let is_spread = move || scheme.is_none_or(|scheme| self.replica_map.is_spread(scheme, expected));
@@ -317,11 +355,13 @@ impl<'j> Judgement<'j> {
     }
 }
 
-/// Judges the stored blocks that have the bytes of a file. `visit` also gets the block's index in the file, and the number of
-/// blocks that it stands for. Returns the replication of the file.
+/// Judges all stored blocks that hold the bytes of `file`, and returns the file's highest replication factor.
+///
+/// `visit` receives each judgement, the block's index in the file, and the number of blocks that the judgement
+/// represents. That number exceeds 1 when a long range of unreported blocks is sampled.
 ///
 /// # Errors
-/// Those of the tables and of `visit`.
+/// Fails if the tables cannot be read or `visit` returns an error.
 pub fn judge_file<T: ReadTables>(
     tables: &T,
     replica_map: &ReplicaMap,

@@ -1,15 +1,18 @@
-//! What the leader concludes from the records and the block reports. Nothing here changes the state.
+//! Plans the leader's background work by comparing the block records with the reports of the DataServers.
 //!
-//! - [`regions`]: where something has changed.
-//! - [`block_set`]: the blocks of one DataServer.
-//! - [`replica_map`]: the records next to the reports.
-//! - [`judge`]: the one answer to whether a block is safe.
-//! - [`tolerance`]: which losses the cluster survives.
-//! - [`slices`]: reads the records in parts.
+//! Nothing here changes the state: the scheduler calls these modules and carries out their plans. Begin with [`judge`],
+//! and continue with [`fsck`].
+//!
+//! - [`regions`]: tracks which ranges of block numbers have changed.
+//! - [`block_set`]: stores the block numbers that one DataServer reports.
+//! - [`replica_map`]: combines the reports of all DataServers with the records.
+//! - [`judge`]: determines the health of one block, for all other modules.
+//! - [`tolerance`]: computes which failures the cluster would survive.
+//! - [`slices`]: reads the block records in small batches.
 //! - [`open_writes`]: finds abandoned writes.
-//! - [`balance`]: plans which replicas move.
+//! - [`balance`]: plans moves of replicas between DataServers.
 //! - [`fsck`]: plans repairs.
-//! - [`gc`]: plans deletions.
+//! - [`gc`]: plans the deletion of unused blocks.
 
 pub mod balance;
 pub mod block_set;

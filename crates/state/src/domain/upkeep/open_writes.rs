@@ -1,10 +1,11 @@
-//! Finds abandoned writes: allocated, not finalized, and without progress for the time of a lease.
+//! Finds abandoned writes: writes that are not finalized and have made no progress for the time
+//! `scheduler.write_lease`.
 //!
-//! A write makes progress when DataServers report more replicas of its blocks than in the pass before. The clients' protocol has
-//! no other sign. FSCK reports every open run in each pass.
+//! A write makes progress when the DataServers report more replicas of its blocks than in the previous pass. The client
+//! protocol offers no other sign of life. FSCK passes every open run to this module in each pass.
 //!
-//! Invariant: the lease of a write begins when this leader first observes the write, and a monotonic clock measures
-//! it. So neither a new leader nor a change of the system time ends a lease early.
+//! Invariant: the timeout starts when the current leader first observes the write, and a monotonic clock measures it.
+//! So neither a new leader nor a change of the system time abandons a write early.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -23,13 +24,13 @@ pub struct OpenWrites {
 
 #[derive(Debug)]
 struct OpenRun {
-    /// The replicas of its blocks that were reported in the last complete pass.
+    /// The number of replicas of the write's blocks that were reported in the last complete pass.
     replicas: u64,
-    /// When they last became more.
+    /// When the number of reported replicas last increased.
     since: Instant,
-    /// The last pass in which it was open.
+    /// The last pass that found the write open.
     pass: u64,
-    /// The replicas that were reported in that pass.
+    /// The number of replicas that were reported in the pass `pass`.
     reported: u64,
 }
 
@@ -66,7 +67,8 @@ impl OpenWrites {
         self.writes.retain(|_, write| write.pass == pass);
         let mut abandoned = Vec::new();
         for (&first, write) in &mut self.writes {
-            // Fewer replicas than before mean that a DataServer is silent. They must not hide later progress.
+            // Store the count even if it has dropped because a DataServer is silent. Keeping the old, higher count
+            // would hide later progress.
             if write.reported > std::mem::replace(&mut write.replicas, write.reported) {
                 write.since = now;
             } else if now.saturating_duration_since(write.since) >= lease {

@@ -1,17 +1,20 @@
-//! Regions of block numbers: the unit in which the leader keeps reports, notices changes, and checks blocks again.
+//! Divides block numbers into *regions*: the unit in which the leader stores reports, tracks changes and checks blocks
+//! again.
 //!
-//! Invariant: [`RecordChanges::since`] names each region whose records have changed, or says that it does not know them.
+//! Invariant: [`RecordChanges::since`] either lists every region whose records have changed, or reports that any region
+//! may have changed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use minfs_proto::ids::BlockId;
 
-/// The blocks of a region. A check of so many takes some milliseconds, and what is kept of a region costs under a byte for
-/// each replica.
+/// The number of blocks in a region. Checking a region of this size takes a few milliseconds, and its remembered
+/// results take less than one byte per replica.
 pub const REGION_BLOCKS: u64 = 1 << 14;
 
-/// So many regions are checked in each pass although nothing has changed there. That finds what a notice has missed.
+/// The number of regions that each pass checks in rotation although they seem unchanged. This catches changes that the
+/// tracking has missed.
 pub const SWEPT: usize = 2;
 
 /// The most regions whose last change is remembered.
@@ -27,45 +30,47 @@ impl Region {
         Region(block / REGION_BLOCKS)
     }
 
-    /// The region of the blocks whose shards have their numbers in this one. Of any other region, the region itself.
+    /// Maps a region of shard numbers to the region of the blocks that those shards belong to. Any other region is
+    /// returned unchanged.
     pub fn whole(self) -> Region {
         Region::of(BlockId(self.blocks().start).whole().0)
     }
 
-    /// The regions of some blocks.
+    /// Iterates over the regions that overlap `blocks`.
     pub fn covering(blocks: &Range<u64>) -> impl Iterator<Item = Region> + use<> {
         (blocks.start / REGION_BLOCKS..blocks.end.div_ceil(REGION_BLOCKS)).map(Region)
     }
 
-    /// Its blocks, except the highest number of all.
+    /// Returns the block numbers in this region. The range of the very last region omits `u64::MAX`.
     pub fn blocks(self) -> Range<u64> {
         let first = self.0 * REGION_BLOCKS;
         first..first.saturating_add(REGION_BLOCKS)
     }
 }
 
-/// Where the records of blocks have changed. Each node counts for itself.
+/// Tracks the regions in which block records have changed. The change numbers are local to each node, and are not
+/// replicated.
 #[derive(Clone, Debug, Default)]
 pub struct RecordChanges {
     /// The number of the last change.
     number: u64,
-    /// Changes up to this number may be forgotten.
+    /// Changes with this number or a lower one may have been dropped from `last`.
     floor: u64,
     /// The number of the last change in each region.
     last: BTreeMap<Region, u64>,
 }
 
-/// What [`RecordChanges::since`] knows.
+/// The result of [`RecordChanges::since`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangedRecords {
-    /// For the next question.
+    /// The number of the latest change. Pass it to the next call of `since`.
     pub number: u64,
-    /// `None`: any region may have changed.
+    /// The changed regions, or `None` if they are unknown, so that any region may have changed.
     pub regions: Option<Vec<Region>>,
 }
 
 impl RecordChanges {
-    /// The records of these blocks have changed, and readers see that.
+    /// Notes that the records of these blocks have changed. Call it after the change has become visible to readers.
     pub fn add(&mut self, changed: &[Range<u64>]) {
         self.number += 1;
         for blocks in changed {
@@ -84,13 +89,14 @@ impl RecordChanges {
         }
     }
 
-    /// Any record may have changed.
+    /// Discards all tracked changes, so that the next call of `since` reports that any region may have changed.
     pub fn forget(&mut self) {
         self.number += 1;
         (self.floor, self.last) = (self.number, BTreeMap::new());
     }
 
-    /// The changes after an earlier answer. Ask before the records are read.
+    /// Returns the regions that have changed after the change `number`, which comes from an earlier result. Call it
+    /// before reading the records, so that no change is missed.
     pub fn since(&self, number: Option<u64>) -> ChangedRecords {
         let after = |number: u64| {
             let changed = self.last.iter().filter(|(_, last)| **last > number);

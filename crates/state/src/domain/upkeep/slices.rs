@@ -43,9 +43,9 @@ pub struct RunPart {
 /// A slice of the files' runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunSlice {
-    /// In the order of their blocks.
+    /// The parts of runs in this slice, in block order.
     pub parts: Vec<RunPart>,
-    /// The blocks among them with moved replicas, in order.
+    /// The blocks in this slice whose replicas were moved, in block order.
     pub moved: Moved,
     /// The beginning of the next slice; `None`: this is the last one.
     pub next: Option<BlockId>,
@@ -59,12 +59,12 @@ impl RunSlice {
     }
 }
 
-/// Consecutive blocks that one record names.
+/// A range of consecutive blocks that belongs to one run or one garbage record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Named {
     /// The blocks.
     pub blocks: Range<u64>,
-    /// The garbage record that names them; `None`: a file owns them.
+    /// The garbage record that contains the blocks, or `None` if a file uses them.
     pub garbage: Option<GarbagePart>,
 }
 
@@ -77,10 +77,10 @@ pub struct GarbagePart {
     pub moved: Moved,
 }
 
-/// A slice of all blocks that records name: those of files and garbage.
+/// A slice of all block records: both the runs of files and the garbage records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedSlice {
-    /// In the order of their blocks. No record names a block between two of them.
+    /// The recorded ranges, in block order. No record refers to a block in the gaps between them.
     pub named: Vec<Named>,
     /// The next block number to allocate.
     pub next_block: u64,
@@ -123,7 +123,8 @@ pub fn read_runs<T: ReadTables>(
         if span <= bounds.blocks.saturating_mul(4) {
             slice.moved = tables.moved_in(BlockId(first.start), span)?;
         } else {
-            // The gaps between the parts are large, and garbage in them may have very many moved blocks.
+            // Query each part separately. The gaps between the parts are large, and garbage in those gaps may have very
+            // many moved blocks.
             for part in &slice.parts {
                 let count = part.blocks.end - part.blocks.start;
                 slice
@@ -135,7 +136,8 @@ pub fn read_runs<T: ReadTables>(
     Ok(slice)
 }
 
-/// Reads a slice of all records that name blocks, from the beginning of `within` on. Without `has_runs`, only garbage.
+/// Reads a slice of the runs and garbage records, starting at the beginning of `within`. If `has_runs` is `false`,
+/// reads only garbage records.
 ///
 /// # Errors
 /// Those of the tables.
@@ -200,7 +202,8 @@ pub fn read_named<T: ReadTables>(
     })
 }
 
-/// The blocks of `run` that are `within` a range, up to `room` of them, and whether these are all.
+/// Takes up to `room` blocks of `run` that lie in `within`, and subtracts them from `room`. Returns their range and
+/// whether they all fit, or `None` if `room` is 0.
 fn take(run: &BlockRun, within: &Range<u64>, room: &mut u64) -> Option<(Range<u64>, bool)> {
     if *room == 0 {
         return None;

@@ -1,13 +1,41 @@
-//! The past: what a name stood for until it was deleted, replaced or renamed.
+//! Stores the history: the entries that names referred to before they were deleted, replaced or renamed.
 //!
-//! `namespace`, `finalize` and `restore` move entries to the past with the functions here. `expiry` removes them again.
+//! A wrong `rm` should not be final, even if nobody took a snapshot. So MinFS keeps recent states of the whole tree
+//! readable, without copying the tree or any data.
+//!
+//! Every change gets a *stamp*, a number that orders all changes and also encodes their time. A current entry records
+//! the stamp `since` which it has been valid. When a change ends an entry, the entry moves to the table of *past
+//! entries*, under the key `(directory inode, name, until)`. It answers reads for the stamps in `since..until`.
+//!
+//! For example, `/docs/a` is written at stamp 10, overwritten at 20, and renamed to `/docs/b` at 30:
+//!
+//! ```text
+//! table    key             content  valid for
+//! past     (docs, a, 20)   v1       10..20
+//! past     (docs, a, 30)   v2       20..30
+//! current  (docs, b)       v2       30..
+//! ```
+//!
+//! A read of `a` at stamp 25 seeks the first past entry of that name that ended after 25, and finds v2. `tree::walk`
+//! repeats this for each name of a path. The two entries with v2 share the same blocks.
+//!
+//! The key contains the directory's inode and not its path. So deleting or renaming `/docs` writes one past entry, for
+//! `docs` itself, and touches nothing below it. A snapshot is just a name for a stamp, which keeps the entries that
+//! were valid at that stamp from expiring.
+//!
+//! The cost is space: deleted data stays on disk until its entry expires. Also, the history is indexed by name only, so
+//! it cannot list the former names of a file.
+//!
+//! `namespace`, `finalize` and `restore` move entries to the history with the functions here, and `expiry` removes
+//! them.
 //!
 //! Invariants:
-//! - A past entry keeps its content: each has a reference on its run of blocks.
-//! - Everything that stood at the end of a whole minute, or at the moment of a snapshot, stays until it expires. `thinning`
-//!   says which other versions go earlier.
-//! - The totals of directories count the entries that are kept as versions of objects. So every change of a past entry goes
-//!   through `file_past` or `remove_past`.
+//!
+//! - Each past entry holds references to its blocks, so its content stays readable.
+//! - Every entry that was valid at a full minute, or at the moment of a snapshot, stays until it expires. `thinning`
+//!   decides which other versions are dropped earlier.
+//! - The totals of directories include the past entries that are kept as S3 object versions. So every change to a past
+//!   entry goes through `file_past` or `remove_past`, which update the totals.
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
@@ -28,36 +56,37 @@ use crate::domain::tree::walk::{Dentry, LastLink, Missing, place_of};
 
 mod older_formats;
 
-/// When a change happens, and who asked for it.
+/// The context of one change: its stamp and time, and the identity and rights of its caller.
 #[derive(Clone, Copy)]
 pub(crate) struct Cause<'c> {
-    /// Its position in the order of all changes.
+    /// The position of this change in the order of all changes.
     pub(crate) stamp: Stamp,
-    /// The last stamp before its command.
+    /// The last stamp that was assigned before the current command began.
     pub(crate) began: Stamp,
-    /// The leader's clock, Unix milliseconds. After the clock went back, it is behind `stamp`.
+    /// The leader's clock, in Unix milliseconds. If the clock has gone back, this is earlier than the time in `stamp`.
     pub(crate) now_ms: i64,
-    /// The time that files and directories show for it: by the client's clock in a session, and otherwise `now_ms`.
+    /// The time to store as the mtime and ctime. It comes from the mount's clock for a change in a session, and equals
+    /// `now_ms` otherwise.
     pub(crate) time: Time,
-    /// That of the state.
+    /// The format version of the state.
     pub(crate) format: u32,
     pub(crate) session: Option<SessionId>,
-    /// The reserved number of what it creates.
+    /// The inode number that the mount has reserved for the entry that this change creates, if any.
     pub(crate) inode: Option<InodeId>,
-    /// Whether what open writes have reserved of a quota counts against it.
+    /// How quotas are checked for this change, in particular whether the reservations of open writes count as used.
     pub(crate) claim: crate::domain::tree::quotas::Claim,
     pub(crate) caller: &'c str,
-    /// What whoever asked for it may do.
+    /// The rights of the caller.
     pub(crate) access: &'c Access,
 }
 
 impl<'c> Cause<'c> {
-    /// To change something.
+    /// Returns a check that the caller has the right to write.
     pub(crate) fn to_write(self) -> Demand<'c> {
         self.access.to(Right::Write)
     }
 
-    /// Where `target` leads at present, if it may be changed.
+    /// Resolves `target` in the current tree, and checks that the caller may write there.
     pub(crate) fn place_to_write<T: ReadTables>(
         self,
         tables: &T,
@@ -67,17 +96,18 @@ impl<'c> Cause<'c> {
         place_of(tables, self.to_write(), target, Stamp::PRESENT, last_link)
     }
 
-    /// [`Origin::ctime`](crate::domain::state::Origin::ctime) of what it changes.
+    /// Returns the [`Origin::ctime`](crate::domain::state::Origin::ctime) for the entries that this change modifies.
     pub(crate) fn ctime(self) -> Option<Time> {
         self.session.map(|_| self.time)
     }
 
-    /// [`Attributes::created`] of what it creates.
+    /// Returns the creation time ([`Attributes::created`]) for the entries that this change creates.
     pub(crate) fn created(self) -> Option<Time> {
         (self.format >= WITH_CREATION_TIMES).then_some(self.time)
     }
 
-    /// The attributes of what it creates, before those that were asked for.
+    /// Returns the default attributes for an entry that this change creates. The attributes in the request are applied
+    /// afterwards.
     pub(crate) fn new_attributes(self, kind: &EntryKind) -> Attributes {
         Attributes {
             created: self.created(),
@@ -85,7 +115,7 @@ impl<'c> Cause<'c> {
         }
     }
 
-    /// The past entry of what this change ends.
+    /// Builds the history entry for `entry`, which ends with this change.
     pub(crate) fn past(self, entry: Entry, ended_by: Change, role: Role) -> PastEntry {
         PastEntry {
             entry: entry.without_open_writes(),
@@ -97,8 +127,8 @@ impl<'c> Cause<'c> {
     }
 }
 
-/// Moves an entry to the past, which takes over its reference on the content. The caller removes or replaces the present
-/// entry.
+/// Moves an entry to the history. The history entry takes over the references to the blocks. The caller removes or
+/// replaces the current entry.
 pub(crate) fn retire<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -116,7 +146,8 @@ pub(crate) fn retire<T: Tables>(
     )
 }
 
-/// The same with a role that the caller has chosen. In a bucket with versioning, versions and delete markers are kept.
+/// Adds `past` to the history, with the role that the caller has set. In a bucket with versioning, versions and delete
+/// markers are protected from expiry. Elsewhere, short-lived predecessors are thinned out.
 pub(crate) fn retire_as<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -129,7 +160,8 @@ pub(crate) fn retire_as<T: Tables>(
         past.role.null_marker = past.is_marker() && versioning == Versioning::Suspended;
         retain(tables, &past)?;
     } else if has_versions(tables)? {
-        // At most the same content with other attributes, and the content before it.
+        // At most two predecessors can be thinned out: the same content with older attributes, and the content before
+        // that.
         for _ in 0..2 {
             let Some(before) = unseen_before(tables, now, (directory, name), &past)? else {
                 break;
@@ -141,12 +173,12 @@ pub(crate) fn retire_as<T: Tables>(
     file_past(tables, directory, name, None, &past)
 }
 
-/// Whether the state has the format [`WITH_VERSIONS`].
+/// Returns whether the format of the state is at least [`WITH_VERSIONS`].
 pub(crate) fn has_versions<T: ReadTables>(tables: &T) -> Result<bool, T::Error> {
     Ok(tables.counters()?.format >= WITH_VERSIONS)
 }
 
-/// Retires an entry that gives way to another one, with its open writes.
+/// Moves an entry that is being replaced to the history, and abandons its open writes.
 pub(crate) fn replace<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -161,7 +193,8 @@ pub(crate) fn replace<T: Tables>(
     }
 }
 
-/// Retires an entry that lives on, under another name or with other attributes.
+/// Copies an entry to the history before it is renamed or gets other attributes. The entry continues to exist, so the
+/// copy takes its own references to the blocks.
 pub(crate) fn keep_as_it_was<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -182,7 +215,8 @@ pub(crate) fn keep_as_it_was<T: Tables>(
     )
 }
 
-/// What the directories above count for a past entry.
+/// Returns how much a history entry adds to the totals of its ancestor directories. Only kept S3 versions and delete
+/// markers count.
 fn weight_of(past: &PastEntry) -> Growth {
     let bytes = if past.is_version() {
         past.entry.size as i64
@@ -195,7 +229,8 @@ fn weight_of(past: &PastEntry) -> Growth {
     }
 }
 
-/// Writes a past entry, in place of `old`. The caller sees to the references on their contents.
+/// Writes a history entry, replacing `old` if given, and updates the directory totals. The caller must update the
+/// reference counts of the blocks.
 pub(crate) fn file_past<T: Tables>(
     tables: &mut T,
     directory: InodeId,
@@ -211,7 +246,7 @@ pub(crate) fn file_past<T: Tables>(
     add_totals(tables, directory, growth, None)
 }
 
-/// Removes a past entry, with its reference on the content.
+/// Removes a history entry, releases its references to blocks, and updates the directory totals.
 pub(crate) fn remove_past<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -224,7 +259,8 @@ pub(crate) fn remove_past<T: Tables>(
     add_totals(tables, directory, weight_of(past).reversed(), None)
 }
 
-/// If `past` is the deletion of a directory that is an object or has any, these stay as versions.
+/// If `past` records the deletion of a directory that is an S3 object or contains objects, marks the directory as
+/// retained. Its objects then stay as noncurrent versions.
 pub(crate) fn retain<T: Tables>(tables: &mut T, past: &PastEntry) -> Result<(), T::Error> {
     if past.entry.is_directory()
         && let Some(record) = tables.directory(past.entry.inode)?
@@ -236,7 +272,7 @@ pub(crate) fn retain<T: Tables>(tables: &mut T, past: &PastEntry) -> Result<(), 
     Ok(())
 }
 
-/// A deleted directory is ordinary past again.
+/// Clears the `retained` flag of a deleted directory, so that it can expire like ordinary history.
 pub(crate) fn release<T: Tables>(tables: &mut T, directory: InodeId) -> Result<(), T::Error> {
     match tables.directory(directory)? {
         Some(record) => set_retained(tables, directory, record, false),
@@ -263,7 +299,8 @@ fn set_retained<T: Tables>(
     tables.put_directory(directory, &Directory { retained, ..record })
 }
 
-/// The last past entry of a name that ended at `until` or before, and tells what the name stood for.
+/// Returns the latest history entry of a name that ended at or before `until`. Skips entries that were never visible in
+/// the tree, such as bare delete markers.
 ///
 /// # Errors
 /// Those of the tables.
@@ -273,7 +310,7 @@ pub fn last_that_stood<T: ReadTables>(
     name: &str,
     mut until: Stamp,
 ) -> Result<Option<PastEntry>, T::Error> {
-    /// The most delete markers in a row that are skipped.
+    /// The maximum number of consecutive delete markers that are skipped.
     const MAX_SKIPPED: usize = 1000;
     for _ in 0..MAX_SKIPPED {
         match tables.past_before(directory, name, until)? {
@@ -284,10 +321,11 @@ pub fn last_that_stood<T: ReadTables>(
     Ok(None)
 }
 
-/// Checks that a moment can be read.
+/// Checks that the moment `at` is still readable: it is not before the horizon, or a snapshot preserves it.
 ///
 /// # Errors
-/// Those of the tables. Inside: the past has expired at that moment.
+/// The outer error means that the tables cannot be read. The inner refusal means that the history of that moment has
+/// expired.
 pub fn check_readable<T: ReadTables>(tables: &T, at: Stamp) -> Result<Result<(), Refusal>, T::Error> {
     let counters = tables.counters()?;
     if at >= counters.horizon || tables.snapshot_in(at, Stamp(at.0.saturating_add(1)))? {
@@ -297,17 +335,17 @@ pub fn check_readable<T: ReadTables>(tables: &T, at: Stamp) -> Result<Result<(),
     Ok(Err(refusals::past_expired(horizon, at).into()))
 }
 
-/// A part of a directory's children.
+/// One page of a directory listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// In the byte order of their names.
+    /// The children, in the byte order of their names.
     pub children: Vec<(String, Entry)>,
-    /// The first name that was not looked at; `None`: this is the last page.
+    /// The name at which the next page starts, or `None` if this is the last page.
     pub next: Option<String>,
 }
 
-/// The children of a directory at the moment `at`, from the name `from` on. Looks at no more than about `limit` names (at
-/// least 1), of which few or none may have stood at that moment.
+/// Lists the children that `directory` had at the moment `at`, starting with the name `from`. Examines about `limit`
+/// names (at least 1). Few or none of them may have existed at that moment, so even an empty page can have a next page.
 ///
 /// # Errors
 /// Those of the tables.
@@ -330,7 +368,7 @@ pub fn children_at<T: ReadTables>(
     }
     present.retain(|(_, entry)| entry.first() <= at);
     let mut past = Vec::new();
-    // The first entry of each name that ended after `at` is the one that may have stood then.
+    // For each name, only the first history entry that ended after `at` can have been valid at `at`.
     let mut found = tables.next_past(directory, from, at)?;
     for seen in 0.. {
         let Some((name, entry)) = found else {
@@ -344,7 +382,8 @@ pub fn children_at<T: ReadTables>(
             break;
         }
         found = if entry.until <= at {
-            // A name that was reached from the one before: its first entries may have ended earlier.
+            // The scan has arrived at the oldest entry of the next name, which ended too early. Seek forward within
+            // this name.
             tables.next_past(directory, &name, at)?
         } else {
             let found = tables.next_past(directory, &name, Stamp::PRESENT)?;

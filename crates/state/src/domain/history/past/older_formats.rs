@@ -1,5 +1,7 @@
-//! How formats before [`WITH_VERSIONS`](crate::domain::formats::WITH_VERSIONS) thin out the past. They drop names that a rename
-//! left, and do not say that a version stands in for another. The same log must give the same bytes, so never change this.
+//! Thins out the history in formats before [`WITH_VERSIONS`](crate::domain::formats::WITH_VERSIONS).
+//!
+//! Unlike the current rules, these rules also drop the short-lived old name of a renamed entry, and do not record that
+//! one version stands in for another. The same log must always produce the same bytes, so never change this code.
 
 use minfs_proto::ids::InodeId;
 
@@ -9,8 +11,8 @@ use crate::domain::history::thinning::is_unseen;
 use crate::domain::state::{Change, Entry, EntryKind, PastEntry, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 
-/// Retires an entry that gives way to another one. The version before it goes, if nobody was
-/// promised to see that.
+/// Moves an entry that is being replaced to the history. Drops the version before it, unless the history guarantees to
+/// keep that version.
 pub(super) fn replace<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -39,7 +41,8 @@ pub(super) fn replace<T: Tables>(
     retire(tables, cause, directory, name, entry, Change::Replaced)
 }
 
-/// The same for an entry that lives on, under another name or with other attributes.
+/// Copies an entry to the history before it is renamed or gets other attributes, unless the entry was short-lived
+/// enough to be thinned out.
 pub(super) fn keep_as_it_was<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -55,8 +58,8 @@ pub(super) fn keep_as_it_was<T: Tables>(
     retire(tables, cause, directory, name, entry.clone(), ended_by)
 }
 
-/// The past version that ended when another one took its place, at `since`. Not a directory that was deleted or moved:
-/// the stamp of its past entry says when, and stays as it is.
+/// Returns the history entry that ended exactly at `since`. Ignores a deleted or moved directory, because the end stamp
+/// of its history entry identifies that event and must not change.
 fn version_before<T: ReadTables>(
     tables: &T,
     directory: InodeId,
@@ -69,8 +72,8 @@ fn version_before<T: ReadTables>(
     }))
 }
 
-/// Lets the version before `since` stand until now, because the one that stood in between is not kept. So a file that was
-/// there all the time is there at each moment. `ended_by` is the change that ended the one in between.
+/// Extends the version that ended at `since` up to the current change, because the version in between is not kept. So a
+/// file that existed all the time is found at every moment. `ended_by` is the change that ended the dropped version.
 fn close_gap<T: Tables>(
     tables: &mut T,
     cause: Cause<'_>,
@@ -85,7 +88,8 @@ fn close_gap<T: Tables>(
     tables.remove_past(directory, name, since)?;
     before.until = cause.stamp;
     if before.ended_by == Change::Modified {
-        // Both were the same thing.
+        // The two versions differed only in their attributes, so the change that ended the dropped version also ends
+        // this one.
         (before.ended_by, before.caller) = (ended_by, cause.caller.to_owned());
     }
     tables.put_past(directory, name, &before)

@@ -1,4 +1,4 @@
-//! One directory of a list of objects: its names in the order of their keys, each with what it stands or stood for.
+//! Lists one directory for an S3 listing: yields its names in key order, each with its current or earlier entries.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -13,16 +13,18 @@ use crate::domain::state::{Entry, EntryKind, Right, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::walk::entry_at;
 
-/// Names of a directory that are read in its first step, and at most. Often the first one is enough for a common prefix.
+/// The number of names in the first batch that is read from a directory, and the maximum batch size. Batches start
+/// small, because one name is often enough to produce a common prefix.
 const NAMES: (usize, usize) = (4, 256);
 
-/// Names of a directory that cannot be read in the order of their keys, and are sorted in memory.
+/// The maximum number of names per directory that are sorted in memory because their stored order differs from their
+/// key order.
 const MAX_SORTED: usize = 10_000;
 
-/// The most versions of one name. Older ones are not listed.
+/// The maximum number of versions that are listed for one name. Older versions are omitted.
 const MAX_VERSIONS: usize = 10_000;
 
-/// A directory that had a path in `since..until`.
+/// A directory, and the time span `since..until` during which it was at the listed path.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DirectorySpan {
     pub(super) directory: InodeId,
@@ -35,52 +37,55 @@ pub(super) enum Next {
     Object(String, Vec<Version>),
     /// A directory. The key ends with a slash.
     Directory(String, Vec<Version>),
-    /// There is more than could be sorted.
+    /// Too many names had to be sorted in memory, so the page ends here.
     Unsorted,
     End,
 }
 
-/// What a name with another position than its own stands for.
+/// An item that was set aside, because its key sorts at a different position than its stored name.
 pub(super) enum Waiting {
     Object(Vec<Version>),
     Directory(Vec<Version>),
-    /// Directories may have had the name of a file. Only all its versions can tell, so they are read when this is reached.
+    /// A file's name that deleted directories may have had, too. Finding out requires reading all versions of the name,
+    /// which is put off until the listing reaches this position.
     Unread,
     Unsorted,
 }
 
 /// A directory that is being listed.
 pub(super) struct Level {
-    /// Its key, with a slash at the end. Empty for the first one.
+    /// The key prefix of this directory, ending in a slash. It is empty for the bucket itself.
     pub(super) key: String,
-    /// Several, if versions are asked for and the path had several directories.
+    /// The directories at this path. There can be several if versions are requested and different directories had this
+    /// path over time.
     places: Vec<DirectorySpan>,
-    /// Names that were read.
+    /// The names that have been read but not yet listed.
     names: VecDeque<(String, Vec<Version>)>,
-    /// The next name to read. `None`: all were read.
+    /// The next name to read, or `None` if all names have been read.
     from: Option<String>,
     /// How many names are read in the next step.
     step: usize,
-    /// By their position behind `key`.
+    /// The items that were set aside, sorted by the rest of their key after the prefix `key`.
     pub(super) waiting: BTreeMap<String, Waiting>,
 }
 
-/// The longest beginning of a text that can be a name.
+/// Truncates `text` to the maximum length of a name, at a character boundary.
 fn as_name(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_NAME_BYTES)]
 }
 
-/// What is behind `key`, if `text` begins so.
+/// Returns the rest of `text` after the prefix `key`, or an empty string if `text` does not start with `key`.
 fn behind<'t>(text: &'t str, key: &str) -> &'t str {
     text.strip_prefix(key).unwrap_or_default()
 }
 
-/// The places of these versions of a directory, the newest first.
+/// Converts the versions of a directory entry to time spans, newest first. Consecutive versions of the same directory
+/// are merged.
 pub(super) fn places_of(directories: &[Version]) -> Vec<DirectorySpan> {
     let mut places: Vec<DirectorySpan> = Vec::new();
     for version in directories {
         match places.last_mut() {
-            // Only its attributes were changed.
+            // This is the same directory, and only its attributes changed.
             Some(newer) if newer.directory == version.entry.inode && newer.since == version.until => {
                 newer.since = version.since;
             }
@@ -94,7 +99,7 @@ pub(super) fn places_of(directories: &[Version]) -> Vec<DirectorySpan> {
     places
 }
 
-/// Leaves out directories that have since moved to where the asker may not read.
+/// Filters out directories that have since moved to a path that the caller may not read.
 fn readable<T: ReadTables>(
     tables: &T,
     question: &Question,
@@ -125,7 +130,8 @@ impl Level {
         records: &mut usize,
     ) -> Result<Self, T::Error> {
         let (prefix, after) = (behind(&question.prefix, &key), behind(&question.after.key, &key));
-        // The next name to read is behind the directory on the way to the position, which is put aside.
+        // If the start position lies inside a subdirectory, reading continues after that subdirectory's name. The loop
+        // below sets the subdirectory itself aside.
         let way = after.find('/').unwrap_or(after.len());
         let from = prefix.max(&after[..after.len().min(way + 1)]);
         let mut level = Level {
@@ -136,7 +142,8 @@ impl Level {
             step: NAMES.0,
             waiting: BTreeMap::new(),
         };
-        // `a/b` is behind `a-1`, though `a` is before it.
+        // Set aside directories whose names sort before the start position but whose keys sort after it. For example,
+        // `a` is before `a-1`, but `a/b` is after it.
         let ends = after.char_indices().skip(1);
         for (end, next) in ends.take_while(|(end, _)| *end <= way.min(MAX_NAME_BYTES)) {
             let name = &after[..end];
@@ -150,7 +157,7 @@ impl Level {
         Ok(level)
     }
 
-    /// Keeps the directories of a name until their position.
+    /// Sets the directories called `name` aside until the listing reaches the key `name/`.
     fn put_aside(&mut self, name: &str, directories: Vec<Version>) {
         if !directories.is_empty() {
             self.waiting
@@ -158,7 +165,7 @@ impl Level {
         }
     }
 
-    /// Reads the names that have another position than their own.
+    /// Reads the escaped names, which start with `%`, and sets them aside under the keys that they encode.
     fn sort_reserved<T: ReadTables>(
         &mut self,
         tables: &T,
@@ -174,7 +181,8 @@ impl Level {
             self.sort(tables, question, name[1..].to_owned(), versions)?;
         }
         let places = self.places.clone();
-        // Where they are, what their names begin with, and how the part of the key begins.
+        // Each item holds the directories to search, the prefix of the names to read, and the beginning of the key
+        // component that is decoded so far.
         let mut all = vec![
             (places.clone(), "%%", String::new()),
             (places, "%~", String::new()),
@@ -193,7 +201,8 @@ impl Level {
                         }
                         Meaning::Part(part) if !beginning.is_empty() => {
                             let part = format!("{beginning}{part}");
-                            // Nothing else can have been put there for a key.
+                            // Only long components are split over several names, so a shorter result cannot belong to a
+                            // key.
                             if part.len() >= MAX_NAME_BYTES {
                                 self.sort(tables, question, part, versions)?;
                             }
@@ -209,7 +218,7 @@ impl Level {
         Ok(())
     }
 
-    /// Puts a part aside, if the question is about it.
+    /// Sets the decoded key component `part` aside, if it matches the prefix and is not before the start position.
     fn sort<T: ReadTables>(
         &mut self,
         tables: &T,
@@ -218,7 +227,7 @@ impl Level {
         versions: Vec<Version>,
     ) -> Result<(), T::Error> {
         let after = behind(&question.after.key, &self.key);
-        // What comes after the position may be in this directory.
+        // Even if `part` is before the start position, keys inside the directory `part/` may come after it.
         let directory = format!("{part}/");
         let is_before = *directory < *after && !after.starts_with(&directory);
         if is_before || !part.starts_with(behind(&question.prefix, &self.key)) {
@@ -240,7 +249,7 @@ impl Level {
         Ok(())
     }
 
-    /// What has the next position.
+    /// Returns the next item of this directory in key order.
     pub(super) fn next<T: ReadTables>(
         &mut self,
         tables: &T,
@@ -307,7 +316,7 @@ impl Level {
         }
     }
 
-    /// Leaves out everything that begins with `prefix`, seen from here.
+    /// Skips all keys that start with `prefix`, which is relative to this directory.
     pub(super) fn pass(&mut self, prefix: &str) {
         self.waiting.retain(|part, _| !part.starts_with(prefix));
         while self
@@ -333,8 +342,8 @@ fn directories_of(mut versions: Vec<Version>) -> Vec<Version> {
     versions
 }
 
-/// What a name stands for as the end of a key, and the directories with this name. They may have an object in them that has
-/// their key without a slash.
+/// Splits the versions of a name into objects and directories. The objects include the files `%self` inside those
+/// directories, because such a file has the directory's key without the final slash.
 fn split<T: ReadTables>(
     tables: &T,
     question: &Question,
@@ -357,8 +366,8 @@ fn split<T: ReadTables>(
 /// Names with their versions, and the first name that was not read.
 type Names = (Vec<(String, Vec<Version>)>, Option<String>);
 
-/// The next names in these directories, from `from` on, perhaps beyond those with `prefix`. See [`View::leads`](crate::domain::history::read_versions::View::leads) for
-/// `needs_all`.
+/// Reads the next names in the directories `places`, starting at `from`. The result may include names that do not start
+/// with `prefix`. [`View::leads`](crate::domain::history::read_versions::View::leads) explains `needs_all`.
 fn names_from<T: ReadTables>(
     tables: &T,
     question: &Question,
@@ -397,7 +406,7 @@ fn names_from<T: ReadTables>(
             return Ok((names, None));
         };
         from = format!("{name}\u{1}");
-        // It is no key, and has a past entry for each upload.
+        // Skip the directory of multipart uploads. It is not a key, and it has a history entry for each upload.
         if name == UPLOADS {
             continue;
         }
@@ -410,7 +419,8 @@ fn names_from<T: ReadTables>(
     Ok((names, Some(from)))
 }
 
-/// What a name in these directories stands for, and, if versions are asked for, stood for: the newest first.
+/// Returns the entry called `name` in the directories `places`. If versions are requested, returns the earlier entries
+/// too, newest first.
 pub(super) fn versions_of<T: ReadTables>(
     tables: &T,
     question: &Question,

@@ -1,11 +1,13 @@
-//! What an object store would list: everything below a directory in the byte order of whole keys.
+//! Lists everything below a directory as S3 does: in the byte order of the complete keys. The MetaServer's services
+//! call [`list`], which is the place to begin reading.
 //!
-//! An object store has no directories. `a.txt` comes before `a/b`, though the directory `a` comes before the file `a.txt`. So
-//! the walk puts what comes later aside, in `Level::waiting`. [`object_keys`](minfs_proto::object_keys) has the paths of
-//! keys.
+//! That order differs from a depth-first walk. The key `a.txt` sorts before `a/b`, because `.` is less than `/`, but
+//! the directory `a` sorts before the file `a.txt`. So when the walk reads a directory's name, it sets the directory
+//! aside in `Level::waiting` until the position `a/` is reached. [`object_keys`](minfs_proto::object_keys) defines how
+//! keys map to paths.
 //!
-//! Invariants: the walk reads only what is behind the position where it begins, and stops when it has found or read enough.
-//! Each key comes once, with all its versions if those are asked for.
+//! Invariants: the walk starts reading at the requested position, and stops when it has found enough keys or read
+//! enough records. Each key is listed once, with all its versions if they are requested.
 
 use std::ops::ControlFlow;
 
@@ -21,38 +23,39 @@ use crate::domain::tree::buckets::is_folder;
 
 mod level;
 
-/// The most bytes of attributes in an answer.
+/// The maximum size of the keys and attributes in one page, in bytes.
 const MAX_BYTES: usize = 1 << 20;
 
-/// Which objects are listed.
+/// The parameters of a listing.
 #[derive(Clone, Debug)]
 pub struct Question {
-    /// Who asks. It must have the right to read the last directory of the prefix.
+    /// The caller's rights. The caller must be allowed to read the deepest directory in `prefix`.
     pub access: Access,
-    /// The moment; `None`: all that the keys ever stood for.
+    /// The moment to list, or `None` to list the whole history of each key.
     pub at: Option<Stamp>,
-    /// Without a moment: the versions and delete markers of S3 instead. The walk then only finds the keys.
+    /// If this is set and `at` is `None`, S3 versions and delete markers are listed instead of the history. The walk
+    /// then only finds the keys, and their versions are read separately.
     pub view: Option<View>,
-    /// Only keys that begin so.
+    /// Only keys that start with this prefix are listed.
     pub prefix: String,
-    /// What ends a common prefix. Empty: there are none.
+    /// The S3 delimiter, which groups keys into common prefixes. If it is empty, keys are not grouped.
     pub delimiter: String,
-    /// Only what is behind this.
+    /// The listing starts after this position.
     pub after: Position,
-    /// The most objects and common prefixes.
+    /// The maximum number of objects and common prefixes in the page.
     pub limit: usize,
-    /// About how many records may be read.
+    /// The approximate maximum number of records to read for one page.
     pub records: usize,
 }
 
 /// A position in the list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// Behind this key.
+    /// The listing continues after this key.
     pub key: String,
-    /// Also behind all keys that begin with it.
+    /// Whether all keys that start with `key` are skipped, too.
     pub whole_prefix: bool,
-    /// Within the versions of this key: behind those that stood at this stamp or later.
+    /// If set, the listing continues within the versions of `key`, with those that began before this stamp.
     pub version: Option<Stamp>,
 }
 
@@ -61,23 +64,23 @@ pub struct Position {
 pub struct Found {
     /// The key or the prefix.
     pub key: String,
-    /// What it is.
+    /// The kind of the item, with its details.
     pub what: What,
 }
 
-/// What a list has found.
+/// The kinds of items in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
     /// A common prefix.
     Prefix,
-    /// What the key stands for, or stood for.
+    /// A current or earlier entry of the key.
     Stood(Box<Version>),
-    /// With [`Question::view`]: a version or a delete marker.
+    /// An S3 version or delete marker. It is returned only if [`Question::view`] is set.
     Listed(Box<read_versions::Version>),
 }
 
 impl What {
-    /// Its position among those of its key, and its entry.
+    /// Returns the stamp that orders this item among the versions of its key, and its entry if it has one.
     fn parts(&self) -> (Stamp, Option<&Entry>) {
         match self {
             What::Prefix => (Stamp::default(), None),
@@ -87,29 +90,29 @@ impl What {
     }
 }
 
-/// What a key stands for, or stood for.
+/// A current or earlier entry of a key, with the time span in which it was valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
     /// The file, or the directory.
     pub entry: Entry,
-    /// The directory that it is in.
+    /// The directory that contains the entry.
     pub directory: InodeId,
-    /// The first moment.
+    /// The first stamp at which the entry was valid.
     pub since: Stamp,
-    /// The first moment at which it was not there any more.
+    /// The stamp at which the entry stopped being valid (exclusive end).
     pub until: Stamp,
 }
 
 /// A page of the list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// In the order of the keys; versions of one key, the newest first.
+    /// The items in key order. The versions of one key are listed newest first.
     pub found: Vec<Found>,
-    /// Where the next page begins. `None`: this is the last one.
+    /// The position at which the next page starts, or `None` if this is the last page.
     pub next: Option<Position>,
 }
 
-/// Lists what is below `directory`.
+/// Returns one page of the keys below `directory`.
 ///
 /// # Errors
 /// Those of the tables.
@@ -138,7 +141,8 @@ pub fn list<T: ReadTables>(tables: &T, directory: InodeId, question: &Question) 
     Ok(walk.page)
 }
 
-/// Adds the times in which a folder was an object without one of these files. All are in order, the newest first.
+/// Adds to `files` the time spans in which the folder itself represented the object, because none of the files did.
+/// Both lists are sorted newest first.
 fn add_between(files: &mut Vec<Version>, folders: &[Version]) {
     let mut between = Vec::new();
     for folder in folders {
@@ -165,7 +169,7 @@ struct Walk<'w, T> {
     tables: &'w T,
     question: &'w Question,
     bucket: InodeId,
-    /// The directories on the way to the present position.
+    /// The stack of directories that lead to the current position.
     levels: Vec<Level>,
     page: Page,
     /// The last position that was looked at.
@@ -175,7 +179,7 @@ struct Walk<'w, T> {
 }
 
 impl<T: ReadTables> Walk<'_, T> {
-    /// Goes to the last directory on the way to the prefix.
+    /// Descends to the deepest directory in the prefix, where the listing starts.
     fn begin(&mut self, directory: InodeId) -> Result<(), T::Error> {
         let root = DirectorySpan {
             directory,
@@ -202,7 +206,7 @@ impl<T: ReadTables> Walk<'_, T> {
         Ok(())
     }
 
-    /// Begins to list a directory. `versions`: those of the directory itself.
+    /// Starts to list a directory. `versions` contains the versions of the directory's own entry.
     fn enter(
         &mut self,
         key: String,
@@ -221,7 +225,7 @@ impl<T: ReadTables> Walk<'_, T> {
             .filter(|version| is_folder(&version.entry))
             .collect();
         if !marked.is_empty() {
-            // If an object with this key has content, that is a file in the directory.
+            // If the object with the directory's key has content, a file inside the directory represents it.
             let is_history = self.question.at.is_none() && self.question.view.is_none();
             match level.waiting.get_mut("") {
                 Some(Waiting::Object(files)) if is_history => add_between(files, &marked),
@@ -259,7 +263,7 @@ impl<T: ReadTables> Walk<'_, T> {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Adds what a key has behind the position.
+    /// Adds the versions of `key` that come after the start position to the page.
     fn object(&mut self, key: String, mut versions: Vec<Version>) -> Result<ControlFlow<()>, T::Error> {
         let Question { prefix, after, .. } = self.question;
         let seen = after.version.filter(|_| key == after.key);
@@ -271,7 +275,7 @@ impl<T: ReadTables> Walk<'_, T> {
         }
         let all: Vec<What> = match self.question.view {
             Some(view) => {
-                // One more than fits shows that the page is full.
+                // Ask for one more version than fits, to find out whether another page is needed.
                 let most = self.question.limit - self.page.found.len() + 1;
                 let page = Versions::of_key(self.bucket, &key, view).page(self.tables, seen, most)?;
                 self.records += page.len();
@@ -340,7 +344,7 @@ impl<T: ReadTables> Walk<'_, T> {
         ControlFlow::Continue(())
     }
 
-    /// Leaves out everything that begins with `prefix`.
+    /// Skips all keys that start with `prefix`.
     fn pass(&mut self, prefix: &str) {
         while self
             .levels
@@ -357,7 +361,7 @@ impl<T: ReadTables> Walk<'_, T> {
     }
 }
 
-/// The bytes that an entry takes in an answer, about.
+/// Estimates how many bytes an entry takes in the response.
 fn weight(entry: &Entry) -> usize {
     let extended = entry.attributes.extended.iter();
     100 + extended

@@ -1,15 +1,16 @@
-//! Balance: plans which replicas move to other DataServers.
+//! Plans rebalancing: the moves of replicas to other DataServers. The FSCK ledger calls it after a pass. Begin with
+//! [`Balance`].
 //!
-//! A replica moves for one of two reasons. The replicas of its block lie in fewer failure domains than there are, or the
-//! DataServer that has it is fuller than others. How full a DataServer is: the size of the replicas that the records place
-//! there, as a share of the space that it has for blocks. So disks of different size, and disks with other data on them, are
-//! full at the same time.
+//! A replica moves for one of two reasons: the replicas of its block cover fewer failure domains than they could, or
+//! its DataServer is fuller than others. Fullness (the *share*) is the size of the replicas that the records place on a
+//! DataServer, divided by the space that it has for blocks. So disks of different sizes, and disks that also hold other
+//! data, fill up at the same time.
 //!
-//! A plan is only about copies. [`super::fsck`] corrects the record when the copy exists, and then removes the old replica.
-//! So a block never has fewer replicas than before.
+//! The plan only creates copies. [`super::fsck`] updates the record once a copy exists, and then removes the old
+//! replica. So a block never has fewer replicas during a move.
 //!
-//! Invariant: a relocation improves the spread of its block, or it keeps the spread and brings the shares of two DataServers
-//! closer together. So no plan takes back what an earlier one did, and balancing comes to an end.
+//! Invariant: each move either improves the spread of its block, or keeps the spread and brings the fullness of two
+//! DataServers closer together. So no plan undoes an earlier plan, and rebalancing terminates.
 
 use std::collections::BTreeMap;
 
@@ -24,31 +25,32 @@ use crate::domain::state::ServerStatus;
 #[cfg(test)]
 mod tests;
 
-/// Nothing moves between two DataServers when the emptier one has at least this share of what the fuller one has. With
-/// it, all shares are within 5 % of each other.
+/// Two DataServers count as balanced when the fullness of the emptier one is at least this fraction of the other's
+/// fullness. This keeps all DataServers within 5 % of each other.
 const EVEN_ENOUGH: f64 = 0.96;
 
-/// What a pass of FSCK found on one DataServer, or about it.
+/// The statistics that an FSCK pass collects for one DataServer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ServerUse {
-    /// The size of the replicas that it reports, in bytes.
+    /// The size of the replicas that the DataServer reports, in bytes.
     pub held_bytes: u64,
-    /// The size of the replicas that the records place there, in bytes.
+    /// The size of the replicas that the records assign to the DataServer, in bytes.
     pub placed_bytes: u64,
-    /// The blocks that the records place there, without those that are being written.
+    /// The number of blocks that the records assign to the DataServer, excluding blocks of open writes.
     pub placed_blocks: u64,
-    /// While it is drained: blocks that are being written and that the records place there.
+    /// The number of blocks of open writes that are assigned to the DataServer. They are counted only while it is being
+    /// drained.
     pub open_blocks: u64,
-    /// Blocks that cannot be read, and of which it may have the last replica.
+    /// The number of unreadable blocks whose last replica may be on this DataServer.
     pub missing: u64,
-    /// Whether it was down.
+    /// Whether the DataServer was down during the pass.
     pub down: bool,
-    /// Whether it was being drained.
+    /// Whether the DataServer was being drained during the pass.
     pub draining: bool,
 }
 
 impl ServerUse {
-    /// Nothing was counted yet.
+    /// Creates statistics for a DataServer, with all counts at zero.
     pub fn new(reported: &ReportedServer) -> Self {
         ServerUse {
             down: reported.status == ServerStatus::Down,
@@ -66,21 +68,21 @@ pub type Relocations = BTreeMap<BlockId, Relocation>;
 pub struct Relocation {
     /// The DataServer that gives the replica away.
     pub from: ServerId,
-    /// The DataServer that gets it.
+    /// The DataServer that receives the replica.
     pub to: ServerId,
     /// The number of the block, or of the shard that moves.
     pub fragment: BlockId,
-    /// Its size.
+    /// The size of the replica or shard, in bytes.
     pub bytes: u64,
     /// The DataServers that have a good replica; the copy can be made from each of them.
     pub holders: Vec<ServerId>,
 }
 
-/// The space of one DataServer, with all planned moves.
+/// The space usage of one DataServer, assuming that all planned moves are done.
 #[derive(Clone, Copy, Debug)]
 struct Space {
     placed: u64,
-    /// For blocks: what blocks use now, and what is free.
+    /// The capacity for blocks in bytes: the space that blocks use plus the free space.
     total: u64,
 }
 
@@ -90,25 +92,26 @@ impl Space {
     }
 }
 
-/// Makes one plan.
+/// The builder of one rebalancing plan.
 pub struct Balance<'c> {
     replica_map: &'c ReplicaMap,
     sweep: Sweep<'c>,
-    /// By position in the replica map. `None`: the DataServer is not alive, or does not say how much space it has.
+    /// The space of each DataServer, indexed like the replica map. `None` if the DataServer is not alive or does not
+    /// report its free space.
     space: Vec<Option<Space>>,
     /// The DataServers that take replicas, as positions in the replica map. The emptiest comes first.
     targets: Vec<usize>,
-    /// The spread of one replica on each live DataServer.
+    /// The number of zones and hosts that have a live DataServer.
     all: Spread,
-    /// Whether the replicas of a block can have a better or a worse spread.
+    /// Whether the choice of DataServers can affect how many failure domains a block covers.
     has_domains: bool,
     limit: usize,
     planned: Relocations,
 }
 
 impl<'c> Balance<'c> {
-    /// Begins a plan of at most `limit` relocations, those in `pending` included. `servers` is what FSCK found with the same
-    /// replica map.
+    /// Starts a plan with at most `limit` moves, including the unfinished moves in `pending`. `servers` contains the
+    /// statistics that FSCK collected with the same replica map.
     pub fn new(
         replica_map: &'c ReplicaMap,
         servers: &[ServerUse],
@@ -126,7 +129,8 @@ impl<'c> Balance<'c> {
         let space: Vec<_> = space.collect();
         let takes = |at: &usize| space[*at].is_some() && replica_map.servers()[*at].takes_blocks;
         let targets: Vec<usize> = (0..space.len()).filter(takes).collect();
-        // Replicas may also share a host whose DataServers take no more.
+        // Count all live DataServers, not only the targets: two replicas may also share a host whose DataServers accept
+        // no new blocks.
         let alive = replica_map.servers().iter().filter(|reported| reported.alive);
         let all = spread(alive.clone().map(|reported| reported.place));
         let has_domains = all.zones > 1 || all.hosts > 1 && all.hosts < alive.count();
@@ -161,13 +165,13 @@ impl<'c> Balance<'c> {
         self.planned.len()
     }
 
-    /// Checks the next slice. Slices come in the order of their blocks.
+    /// Plans moves for the blocks in `slice`. Slices must be passed in block order.
     pub fn check(&mut self, slice: &RunSlice) {
         for part in &slice.parts {
             if !part.used.storage().is_stored() {
                 continue;
             }
-            // The views borrow the sweep, and `consider` borrows everything.
+            // Take the sweep out of `self`, because `views` borrows it while `consider` needs `&mut self`.
             let mut sweep = std::mem::take(&mut self.sweep);
             let moved = slice.moved_from(part.blocks.start);
             let mut views = Views::new(&mut sweep, &part.used.run, part.blocks.clone(), moved);
@@ -181,13 +185,13 @@ impl<'c> Balance<'c> {
         }
     }
 
-    /// Ends the plan.
+    /// Returns the planned moves.
     pub fn finish(self) -> Relocations {
         self.planned
     }
 
-    /// Plans to move a replica of a block that has exactly the replicas that it should have. FSCK moves those of DataServers that
-    /// are drained.
+    /// Plans to move one replica of a healthy block, if that improves the spread or the balance. Replicas on draining
+    /// DataServers are moved by FSCK instead.
     fn consider(&mut self, view: &BlockView<'_>, bytes: u64) {
         if self.planned.len() >= self.limit || self.planned.contains_key(&view.block) {
             return;
@@ -230,12 +234,13 @@ impl<'c> Balance<'c> {
         });
         let moves = moves.map(|(from, at)| (self.spread_after(view, from, at), from, at));
         let better = moves.filter(|(spread, ..)| *spread > now);
-        // The emptiest target is the first one, and of equal moves the first one counts.
+        // Keep the first of equally good moves. The targets are sorted, so that move has the emptiest target.
         let best = better.reduce(|best, other| if other.0 > best.0 { other } else { best });
         best.map(|(_, from, at)| (from, self.replica_map.servers()[at].server))
     }
 
-    /// The move from the fullest DataServer that brings two shares closer together and keeps the spread.
+    /// Finds a move to an emptier DataServer that does not worsen the block's spread. The fullest holder is tried
+    /// first.
     fn to_emptier_server(
         &self,
         view: &BlockView<'_>,
@@ -267,7 +272,7 @@ impl<'c> Balance<'c> {
             && !view.expected.contains(&target.server)
     }
 
-    /// The spread of a block whose replica has moved.
+    /// Returns the spread that a block would have after its replica moves from `from` to `to`.
     fn spread_after(&self, view: &BlockView<'_>, from: ServerId, to: usize) -> Spread {
         let stay = view.expected.iter().copied().filter(|server| *server != from);
         let to = self.replica_map.servers()[to].place;
@@ -293,7 +298,8 @@ impl<'c> Balance<'c> {
     }
 }
 
-/// Whether two shares are not even, and come closer together when `bytes` move.
+/// Returns whether `from` is significantly fuller than `to`, and would still be at least as full after `bytes` have
+/// moved.
 fn closer(from: Space, to: Space, bytes: u64) -> bool {
     let after = |space: Space, placed| Space { placed, ..space }.share();
     to.share() < from.share() * EVEN_ENOUGH

@@ -1,13 +1,14 @@
-//! Changes the form of blocks: from replicas to shards, back, or to another scheme. `docs/decisions/0043-erasure-coding.md` has
-//! the reasons.
+//! Converts blocks to another storage *form*: from replicas to erasure-coded shards, back to replicas, or to another
+//! scheme. `docs/decisions/0043-erasure-coding.md` gives the reasons for this design.
 //!
-//! 1. The plan orders what a block lacks of its next form.
-//! 2. When the reports show all of it, the record is switched.
-//! 3. The former form is surplus, by the rules of the judge.
+//! 1. The plan orders the shards or replicas of the new form that do not exist yet.
+//! 2. When the block reports show all of them, the record is switched to the new form.
+//! 3. The old form is then surplus, and is removed when the judge allows it.
 //!
-//! A block that cannot be read in its recorded form is switched to any form that can be read.
+//! A block that is unreadable in its recorded form is switched to any form that is readable.
 //!
-//! Invariant: only the reports say how far a conversion is. So it goes on after any restart, failover or restore.
+//! Invariant: the progress of a conversion is derived from the block reports alone. So a conversion continues after any
+//! restart, failover or restore.
 
 use std::collections::BTreeMap;
 
@@ -20,19 +21,21 @@ use crate::domain::state::{BlockRun, Erasure, Storage, UsedRun};
 use crate::domain::upkeep::judge::{Health, Judgement};
 use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer, number_of};
 
-/// So many consecutive block numbers get the same DataServers, and a run is switched in such parts. With fewer, a copy of the
-/// largest file would take more work than a command may. It divides a region.
+/// The number of consecutive blocks that get the same DataServers and are switched together. Smaller groups would split
+/// the largest file into so many runs that copying it would exceed the work budget. `REGION_BLOCKS` is a multiple of
+/// this value.
 const GROUP: u64 = 256;
 
-/// The most blocks that a plan converts. They have both forms meanwhile.
+/// The maximum number of blocks that one plan converts. During the conversion they use space for both forms.
 pub(super) const MAX_CONVERSIONS: usize = 4 * GROUP as usize;
 
 /// Which blocks are erasure-coded.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
-    /// What the operator has set.
+    /// The erasure coding setting that the operator has chosen, or `None` if erasure coding is off.
     pub erasure: Option<Erasure>,
-    /// `cluster.default_replication`. Files with this factor are coded, and so are those with the factor in `erasure`.
+    /// The setting `cluster.default_replication`. A file is erasure-coded if its replication factor equals this value
+    /// or the factor in `erasure`.
     pub replication: u32,
     /// The leader's clock, Unix milliseconds.
     pub now_ms: i64,
@@ -41,7 +44,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// None are.
+    /// The policy under which no block is erasure-coded.
     pub const OFF: Policy = Policy {
         erasure: None,
         replication: 0,
@@ -50,38 +53,39 @@ impl Policy {
     };
 }
 
-/// How far erasure coding is, in bytes of content unless a field says otherwise.
+/// The progress of erasure coding, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CodingCounts {
-    /// In coded blocks.
+    /// The bytes of file content in erasure-coded blocks.
     pub coded: u64,
-    /// What their shards take.
+    /// The disk space that the shards of the erasure-coded blocks use.
     pub shards: u64,
-    /// What their replicas would take.
+    /// The disk space that the erasure-coded blocks would use as replicas.
     pub replaced: u64,
-    /// In blocks that should have another form.
+    /// The bytes of file content in blocks that still need to be converted.
     pub waiting: u64,
-    /// In those of them that lack DataServers, space or a source.
+    /// The part of `waiting` that cannot be converted for lack of DataServers, space or a readable source.
     pub blocked: u64,
 }
 
-/// The last choice of DataServers, and what it was for. The next block usually has the same.
+/// A cache for the chosen target DataServers, keyed by scheme, replication factor and group. The next block usually
+/// needs the same targets.
 #[derive(Default)]
 pub(super) struct Choice(Option<(Option<Scheme>, u32, u64)>, Option<Vec<ServerId>>);
 
 /// The conversion of one run.
 pub(super) struct Conversion {
-    /// The next form.
+    /// The target scheme, or `None` for a conversion to replicas.
     pub scheme: Option<Scheme>,
     is_due: bool,
     /// The blocks of the present group whose new shards or replicas are all reported.
     ready: Vec<BlockRun>,
-    /// Whether others of the group are under way.
+    /// Whether other blocks of the current group are still being converted.
     is_busy: bool,
 }
 
 impl Conversion {
-    /// `None`: the run has the form that it should have.
+    /// Returns the conversion that `policy` requires for a run, or `None` if the run stays as it is.
     pub fn of(used: &UsedRun, policy: Policy) -> Option<Conversion> {
         let run = &used.run;
         let wanted = policy
@@ -97,7 +101,8 @@ impl Conversion {
                 let blocks = run.first.0..run.first.0 + run.count;
                 let fits = blocks.end <= CODED_BELOW && used.bytes_of(run.first) <= MAX_CODED_BYTES;
                 (fits && used.bytes_in(blocks) >= MIN_CODED_BYTES).then_some(())?;
-                // A time in the future is that of a wrong clock.
+                // Use the absolute difference: a write time far in the future comes from a wrong clock, and must not
+                // delay the conversion.
                 policy.now_ms.abs_diff(since_ms) >= policy.delay_ms
             }
             Storage::Allocated | Storage::Inline | Storage::Patched => return None,
@@ -111,7 +116,8 @@ impl Conversion {
     }
 }
 
-/// Adds a block of `run` with its new form to `runs`. It continues the last one if that places it so.
+/// Appends `block` with its new scheme and DataServers to `runs`. Extends the last run if that run's placement rule
+/// already yields these DataServers.
 fn extend(
     runs: &mut Vec<BlockRun>,
     run: &BlockRun,
@@ -137,8 +143,8 @@ fn extend(
 }
 
 impl FsckPlan {
-    /// Keeps the first conversion, and further ones while their DataServers have the space. Otherwise the shards of many blocks
-    /// could fill the disks before those of any block are complete.
+    /// Drops the planned conversions whose target DataServers lack the space, but always keeps the first. Otherwise the
+    /// shards of many blocks could fill the disks before any block is complete and frees its replicas.
     pub fn fit_conversions(&mut self, replica_map: &ReplicaMap) {
         let (mut taken, mut is_first) = (BTreeMap::<ServerId, u64>::new(), true);
         self.conversions.retain(|_, copies| {
@@ -156,7 +162,7 @@ impl FsckPlan {
 }
 
 impl RunCheck<'_> {
-    /// Plans the next step towards the form that a block should have.
+    /// Plans the next step in converting a block between replicas and shards, if it needs a conversion.
     pub(super) fn convert(&mut self, judged: Judgement<'_>) {
         let (view, run, bytes) = (judged.view, &self.used.run, self.used.bytes_of(judged.view.block));
         if view.block.0.is_multiple_of(GROUP) {
@@ -187,7 +193,8 @@ impl RunCheck<'_> {
         }
     }
 
-    /// Returns whether the block has its next form, or can get it.
+    /// Marks a block as ready if its new form is complete, and otherwise plans the missing copies. Returns `false` if
+    /// the conversion is blocked.
     fn advance(&mut self, conversion: &mut Conversion, judged: Judgement<'_>) -> bool {
         let (block, run, scheme) = (judged.view.block, &self.used.run, conversion.scheme);
         let group = block.0 - block.0 % GROUP;
@@ -211,7 +218,8 @@ impl RunCheck<'_> {
             extend(&mut conversion.ready, run, block, scheme, found);
             return true;
         }
-        // A client can overwrite a block that only old DataServers have. Then its shards would be of different contents.
+        // Require a source on a DataServer of a newer release. Old DataServers let clients overwrite a block, so shards
+        // computed from them could mix different contents.
         let is_new = |server| {
             self.replica_map
                 .server(server)
@@ -222,12 +230,14 @@ impl RunCheck<'_> {
             None => judged.missing().next().is_none() && judged.sources().any(is_new),
         };
         if targets.is_empty() || !has_source {
-            // One that is being repaired comes soon, and should not split its run.
+            // A block under repair will be convertible soon. Let its group wait, so that the run is not split around
+            // it.
             conversion.is_busy |=
                 !targets.is_empty() && matches!(judged.health, Health::Unreported | Health::UnderReplicated);
             return false;
         }
-        // On DataServers with little space, a block must give its replicas back before the next one can be coded.
+        // If the targets are short of space, do not wait for the whole group: each block must free its replicas before
+        // the next block can be erasure-coded.
         let servers = || {
             targets
                 .iter()
@@ -257,7 +267,8 @@ impl RunCheck<'_> {
         !waits_for_space
     }
 
-    /// Switches the blocks of a group, unless others of it are under way.
+    /// Plans to switch the records of the group's ready blocks, unless other blocks of the group are still being
+    /// converted.
     pub(super) fn end_group(&mut self) {
         let Some(conversion) = &mut self.conversion else {
             return;

@@ -1,4 +1,4 @@
-//! Distributes the copies of a plan over the DataServers.
+//! Chooses the target and the sources for each copy in a repair plan.
 
 use std::cmp::Reverse;
 
@@ -8,7 +8,7 @@ use super::Repair;
 use crate::domain::blocks::failure_domains::{FailureDomains, spread_of};
 use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
 
-/// Distributes the copies over the DataServers.
+/// Counts the planned copies of each DataServer, so that the repair traffic is spread evenly.
 pub(super) struct Copies<'c> {
     pub replica_map: &'c ReplicaMap,
     /// The DataServers that take new replicas, as positions in the replica map.
@@ -60,7 +60,8 @@ impl Copies<'_> {
         Some(servers[at].server)
     }
 
-    /// The DataServers with a good replica: first those in the zone of the `target`, and of these the source of the fewest copies.
+    /// Sorts the DataServers in `good` by their suitability as a source. Those in the zone of `target` come first, and
+    /// ties go to the DataServer with the fewest planned outgoing copies.
     pub fn sources(&mut self, good: &[ServerId], target: ServerId) -> Vec<ServerId> {
         let place_of = |server| self.replica_map.server(server).map(|server| server.place);
         // The link between two zones may be slow.

@@ -1,15 +1,18 @@
-//! Remembers what FSCK found in each region, so that a pass reads only the regions that need it.
+//! Remembers what FSCK found in each *region* (a fixed range of block numbers), so that a pass reads only the regions
+//! that need a check.
 //!
-//! | a region is checked again | when |
+//! | condition of a region | when it is checked again |
 //! |---|---|
-//! | if its records or the reports of its blocks have changed, or its result depends on the time | in the next pass |
-//! | if it is *outdated*: one of its DataServers has another state, or this leader has not seen it | in the next passes, those with the fewest replicas first |
-//! | if it has something to copy, correct or remove | while the plan has room for that |
-//! | in any case | in its turn, [`SWEPT`] in each pass |
+//! | its records or block reports have changed, or its result depends on the time | in the next pass |
+//! | it is *outdated*: one of its DataServers has changed state, or this leader has never checked it | over the next passes, starting with the regions that have the fewest replicas |
+//! | it still needs copies, corrections or removals | whenever the plan has room for that work |
+//! | none of these | in rotation, [`SWEPT`] regions per pass |
 //!
 //! Invariants:
-//! - Every order comes from a check of the present pass. What is remembered only chooses regions, and makes totals.
-//! - Without outdated regions, the plan and the totals are those of a pass over all blocks.
+//!
+//! - Every planned copy or removal comes from a check in the current pass. Remembered results are used only to choose
+//!   regions and to compute totals.
+//! - If no region is outdated, the plan and the totals equal those of a pass over all blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -26,30 +29,32 @@ use crate::domain::upkeep::regions::{ChangedRecords, Region, SWEPT};
 use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
 use crate::domain::upkeep::slices::{RunPart, RunSlice, SLICE, SliceBounds};
 
-/// A pass checks so many outdated regions, about a second of work. So the first copies do not wait for all of them.
+/// The number of outdated regions that one pass checks, which takes about a second. The limit lets the first repairs
+/// start before all regions are checked.
 const OUTDATED_PER_PASS: usize = 256;
 
 /// Reads a slice of the runs in a range of blocks.
 pub type Read<'r, E> = &'r mut dyn FnMut(Range<u64>, SliceBounds) -> Result<RunSlice, E>;
 
-/// See the module. It belongs to one leadership. After an error it must be dropped.
+/// The remembered FSCK results for each region of block numbers. Drop the ledger when the node stops being leader, and
+/// after any error.
 #[derive(Default)]
 pub struct Ledger {
     /// The regions that have runs.
     regions: BTreeMap<Region, Found>,
     outdated: BTreeSet<Region>,
-    /// The regions in which a replica may find a better place.
+    /// The regions that rebalancing still has to examine.
     unbalanced: BTreeSet<Region>,
     /// The sums of `regions`.
     totals: Totals,
-    /// The reports, the rules, and the number of the record changes that the last pass had.
+    /// The inputs of the last pass: its block reports, its rules, and the number of the last record change that it saw.
     seen: Option<(ReplicaMap, Rules, u64)>,
-    /// The last region that had its turn.
+    /// The region that the routine rotation checked last.
     swept: Region,
     pass: u64,
-    /// `None`: [`OUTDATED_PER_PASS`].
+    /// The number of outdated regions to check per pass, or `None` for [`OUTDATED_PER_PASS`].
     regions_per_pass: Option<usize>,
-    /// The open writes. Each pass observes all that are known.
+    /// The progress of the open writes. Each pass checks all known open writes again.
     pub open_writes: OpenWrites,
 }
 
@@ -61,10 +66,10 @@ type Rules = (BlockId, Option<Erasure>);
 struct Found {
     counts: FsckCounts,
     bytes: u64,
-    /// Only the DataServers that have something to do with it.
+    /// The statistics of those DataServers that hold, or should hold, blocks of this region.
     servers: Box<[(ServerId, ServerUse)]>,
     unfinished: Unfinished,
-    /// 0: it was never checked.
+    /// The number of the pass that last checked the region, or 0 if it was never checked.
     pass: u64,
 }
 
@@ -77,20 +82,22 @@ struct Totals {
 
 /// The result of a pass.
 pub struct Checked {
-    /// Its totals are those of all regions.
+    /// The plan of this pass. Its totals cover all regions, including those that this pass skipped.
     pub plan: FsckPlan,
     /// The size of the content of all blocks, in bytes.
     pub bytes: u64,
     /// Whether each region was checked at some time. Until then the totals are too low.
     pub has_all: bool,
-    /// Whether no region was outdated before. Otherwise the next pass is much shorter, or goes on with this work.
+    /// Whether no region was outdated when the pass began. If some were, the pass did extra work, and the next pass
+    /// either continues that work or is much shorter.
     pub was_current: bool,
-    /// Whether no region is outdated. Only then do the totals say that a DataServer is drained, or can be forgotten.
+    /// Whether no region is outdated after the pass. Only then can the totals prove that a DataServer is drained or can
+    /// be forgotten.
     pub is_current: bool,
 }
 
 impl Totals {
-    /// `with` adds or subtracts.
+    /// Adds the results of one region to the totals, or subtracts them, depending on the operator `with`.
     fn change(&mut self, found: &Found, with: fn(u64, u64) -> u64) {
         let change = |sum: &mut u64, part: u64| *sum = with(*sum, part);
         let (sums, counts) = (&mut self.counts, &found.counts);
@@ -119,13 +126,13 @@ impl Totals {
 }
 
 impl Found {
-    /// Whether it matters here which DataServers take copies.
+    /// Returns whether the region's result depends on which DataServers accept new copies.
     fn needs_targets(&self) -> bool {
         self.unfinished.copy.is_some() || self.counts.unplaceable > 0 || self.counts.coding.waiting > 0
     }
 }
 
-/// What the judge knows of a DataServer beside its report.
+/// Returns the properties of a DataServer, other than its block report, that affect the health of its blocks.
 fn state_of(server: &ReportedServer) -> impl PartialEq + use<> {
     let runs = (server.status, server.alive, server.has_left);
     (
@@ -137,7 +144,8 @@ fn state_of(server: &ReportedServer) -> impl PartialEq + use<> {
     )
 }
 
-/// The size of a run's content, counted at its first part. 0 for an open write.
+/// Returns the size of the whole run if `part` is its first part, so that each run is counted once. Returns 0 for later
+/// parts and for open writes.
 fn content_bytes(part: &RunPart) -> u64 {
     match part.used.write {
         WriteState::Written { size, .. } if part.blocks.start == part.used.run.first.0 => size,
@@ -158,7 +166,8 @@ fn each_slice<E>(read: Read<'_, E>, region: Region, mut visit: impl FnMut(&RunSl
 }
 
 impl Ledger {
-    /// A ledger whose passes check only so many regions. With it, a simulation of a small cluster reaches that limit.
+    /// Creates a ledger that checks only `regions` outdated regions per pass. Simulations use it to reach that limit
+    /// with a small cluster.
     pub fn with_regions_per_pass(regions: usize) -> Ledger {
         Ledger {
             regions_per_pass: Some(regions),
@@ -170,26 +179,27 @@ impl Ledger {
         self.regions_per_pass.unwrap_or(OUTDATED_PER_PASS)
     }
 
-    /// The number for [`RecordChanges::since`](crate::domain::upkeep::regions::RecordChanges::since).
+    /// Returns the number of the last record change that the previous pass saw. Pass it to
+    /// [`RecordChanges::since`](crate::domain::upkeep::regions::RecordChanges::since).
     pub fn seen_records(&self) -> Option<u64> {
         self.seen.as_ref().map(|(.., number)| *number)
     }
 
-    /// Whether the last pass had this setting.
+    /// Returns whether the last pass used this erasure coding setting. Also returns `true` before the first pass.
     pub fn knows_erasure(&self, erasure: Option<Erasure>) -> bool {
         self.seen
             .as_ref()
             .is_none_or(|(_, (_, seen), _)| *seen == erasure)
     }
 
-    /// Whether the last pass had each of these DataServers in the same state.
+    /// Returns whether every DataServer in `replica_map` is in the same state as during the last pass.
     pub fn knows_states(&self, replica_map: &ReplicaMap) -> bool {
         let last = |server| self.seen.as_ref()?.0.server(server);
         let mut servers = replica_map.servers().iter();
         servers.all(|server| last(server.server).is_some_and(|last| state_of(last) == state_of(server)))
     }
 
-    /// Runs a pass. `relocations` are those of the last plan.
+    /// Runs one FSCK pass. `relocations` contains the unfinished rebalancing moves from the previous plan.
     ///
     /// # Errors
     /// Those of `read`.
@@ -249,7 +259,8 @@ impl Ledger {
         })
     }
 
-    /// Adds relocations to the plan of a pass that is current. It looks where something has changed since it last found none.
+    /// Adds rebalancing moves to `plan`, which must come from a pass that left no region outdated. Skips regions in
+    /// which an earlier call found nothing to move, unless something has changed since.
     ///
     /// # Errors
     /// Those of `read`.
@@ -275,7 +286,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Marks what is outdated. Returns the regions with changed records or reports.
+    /// Compares the inputs with those of the last pass. Marks the regions that changed DataServers or settings make
+    /// outdated, and returns the regions whose records or reports have changed.
     fn note_changes<E>(
         &mut self,
         replica_map: &ReplicaMap,
@@ -326,7 +338,7 @@ impl Ledger {
         Ok(changed)
     }
 
-    /// Marks all regions as outdated. It reads one run of each.
+    /// Finds all regions that contain runs, and marks them as outdated. Reads only one run per region.
     fn find_regions<E>(&mut self, read: Read<'_, E>) -> Result<(), E> {
         let (mut from, records, blocks) = (0, 1, 1);
         while let Some(part) = read(from..u64::MAX, SliceBounds { records, blocks })?
@@ -344,7 +356,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// The regions whose turn it is.
+    /// Returns the next regions of the routine rotation, which are checked even if nothing has changed.
     fn next_turns(&mut self) -> Vec<Region> {
         let later = self
             .regions
@@ -355,7 +367,8 @@ impl Ledger {
     }
 
     fn most_urgent_outdated(&self, settings: FsckSettings) -> Vec<Region> {
-        // Regions with few copies are all read in each pass. To read as many others keeps the sum of the passes linear.
+        // Each pass reads again all regions whose pending copies fit into the plan. Checking at least as many outdated
+        // regions keeps the total work of all passes linear in the number of regions.
         let copies = self
             .regions
             .values()
@@ -421,7 +434,7 @@ impl Ledger {
 }
 
 impl Fsck<'_> {
-    /// Whether the plan would take some of this work.
+    /// Returns whether any of `work` would fit into the plan, or displace less urgent work in it.
     fn has_room_for(&self, work: Unfinished) -> bool {
         let least_urgent = self.repairs.keys().next_back();
         let least_urgent = least_urgent.filter(|_| self.repairs.len() >= self.settings.max_copies);

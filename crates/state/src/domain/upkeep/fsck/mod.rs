@@ -1,25 +1,42 @@
-//! FSCK: compares the records with what DataServers report, and plans repairs.
+//! Plans repairs (FSCK), by comparing the block records with what the DataServers report.
 //!
-//! For each pass the [`Ledger`] creates an [`Fsck`] and gives it the runs that need a check, slice by slice. The scheduler carries
-//! out the [`FsckPlan`]. Each block is [judged](super::judge) separately:
+//! For each pass, the [`Ledger`] creates an [`Fsck`] and feeds it the runs that need a check, in slices. The scheduler
+//! carries out the resulting [`FsckPlan`]. Begin with [`Fsck::check`].
 //!
-//! | an expected DataServer | counts as | the plan |
+//! A repair takes several steps, and any server can fail between them. So FSCK does not track repairs in progress. Each
+//! pass [judges](super::judge) each block again, and plans only its next step. A replica that must be replaced is
+//! called a *gap*:
+//!
+//! | a DataServer in the record | its replica counts as | the plan |
 //! |---|---|---|
 //! | reports the block | healthy | |
-//! | reports it damaged, or does not report it | a gap | copy it there again; if its disk is full, to another |
-//! | is permanently down | a gap | copy it to another |
+//! | reports it damaged, or does not report it | a gap | copy the block to it again; if its disk is full, copy elsewhere |
+//! | is permanently down | a gap | copy elsewhere |
 //! | is silent, but not yet down | missing | wait |
-//! | has not reported since the block was written | not known | check the block in a later pass |
-//! | does not exist: too few could take the block when it was written | a gap | copy it to another |
-//! | is drained | a gap, after all others | copy it to another |
+//! | has not reported since the block was written | unknown | check the block in a later pass |
+//! | is absent, because too few DataServers were available for the write | a gap | copy elsewhere |
+//! | is being drained | a gap, with the lowest priority | copy elsewhere |
 //!
-//! If a DataServer that the record does not name has a good replica, it fills a gap: the record is corrected and
-//! nothing is copied. A copy to a new DataServer ends in the same way: it is ordered, the new DataServer reports the
-//! block, and the next pass corrects the record. The replicas that [`super::balance`] moves end in the same way.
-//! A record from before the epoch is also corrected for a DataServer that is silent or has not reported, because a restored state
-//! lacks the moves since its backup. So is the record of a block that readers do not find.
+//! If a DataServer outside the record already has a good replica, that replica fills the gap: the record is corrected
+//! and nothing is copied. Every copy to a new DataServer is completed in this way, including the moves that
+//! [`super::balance`] plans. For example:
 //!
-//! `shards` does the same for the shards of a coded block, and `conversion` changes the form of blocks.
+//! ```text
+//! pass  record   reported by               plan
+//! 1     A B C    A B      (C is down)      copy the block from A to D
+//! 2     A B C    A B D                     correct the record: replace C with D
+//! 3     A B D    A B C D  (C is back)      remove the surplus replica from C
+//! ```
+//!
+//! This costs several passes, but a record changes only after a report has confirmed the copy, and a new leader needs
+//! no handover. A plan has a limited size, so the blocks that are closest to being lost are copied first.
+//!
+//! In two cases a record is corrected without waiting for a silent or unreported DataServer. One is a block that
+//! readers cannot find. The other is a block from before the last restore or recovery, because the restored state lacks
+//! the moves since its backup.
+//!
+//! `shards` repairs erasure-coded blocks by the same rules, `copies` chooses sources and targets, and `conversion`
+//! converts between replicas and shards.
 //!
 //! Invariant: the plan depends only on the replica map, the records and the settings.
 
@@ -52,11 +69,11 @@ pub use self::ledger::{Checked, Ledger};
 /// The limits of a plan.
 #[derive(Clone, Copy, Debug)]
 pub struct FsckSettings {
-    /// The most copies in one plan. The most urgent ones are planned.
+    /// The maximum number of copies in one plan. The most urgent copies are chosen.
     pub max_copies: usize,
-    /// The most corrections of records in one plan.
+    /// The maximum number of record corrections in one plan.
     pub max_moves: usize,
-    /// The most removals in one plan.
+    /// The maximum number of surplus replicas that one plan removes.
     pub max_surplus: usize,
     /// The first block of the present [`epoch`](crate::domain::blocks::epoch).
     pub epoch_from: BlockId,
@@ -71,9 +88,10 @@ pub struct Copy {
     pub block: BlockId,
     /// The DataServer that gets the replica.
     pub to: ServerId,
-    /// The DataServers that have a good replica, best source first. None: it is made of the block's recorded form.
+    /// The DataServers that have a good replica, best source first. If the list is empty, the target computes the data
+    /// from the replicas or shards in the block's record.
     pub from: Vec<ServerId>,
-    /// The bytes that must be read for it.
+    /// The number of bytes that must be read to create the copy.
     pub bytes: u64,
 }
 
@@ -91,7 +109,7 @@ pub struct Move {
 /// A replica to remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Replica {
-    /// The DataServer that has it.
+    /// The DataServer that holds the replica.
     pub server: ServerId,
     /// The block, or the shard.
     pub block: BlockId,
@@ -100,7 +118,7 @@ pub struct Replica {
 /// The totals of a pass. Only blocks of finalized files are counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FsckCounts {
-    /// All blocks.
+    /// The total number of blocks.
     pub blocks: u64,
     /// Blocks with too few good replicas, but at least one.
     pub under_replicated: u64,
@@ -114,7 +132,7 @@ pub struct FsckCounts {
     pub unplaceable: u64,
     /// Runs that are allocated and not finalized.
     pub open_writes: u64,
-    /// How far erasure coding is.
+    /// The progress of erasure coding.
     pub coding: CodingCounts,
 }
 
@@ -123,48 +141,53 @@ pub struct FsckCounts {
 pub struct FsckPlan {
     /// The replicas to create. Blocks with the fewest good replicas come first.
     pub copies: Vec<Copy>,
-    /// What gives each of these blocks its other form. It has time.
+    /// For each block that is being converted between replicas and shards, the copies that it still needs. They are
+    /// less urgent than repairs.
     pub conversions: BTreeMap<BlockId, Vec<Copy>>,
-    /// The blocks whose records get another form.
+    /// The blocks whose records switch to another storage form (replicas or shards), with their new placement.
     pub switches: Vec<BlockRun>,
     /// The records to correct.
     pub moves: Vec<Move>,
     /// The replicas to remove. Every expected DataServer reports a good replica of their blocks.
     pub surplus: Vec<Replica>,
-    /// What stays of the blocks of `surplus`: the DataServers of each block or shard.
+    /// For each block in `surplus`, the DataServers that keep its replicas or shards. The key is the number of the
+    /// block or shard.
     pub keepers: BTreeMap<BlockId, Vec<ServerId>>,
     /// The moves of replicas that still wait for their copies.
     pub relocations: Relocations,
-    /// Each DataServer, in the order of the replica map.
+    /// The statistics of each DataServer, in the order of the replica map.
     pub servers: Vec<ServerUse>,
     /// The totals.
     pub counts: FsckCounts,
 }
 
-/// The most urgent repair comes first: the number of good replicas, then the block. Blocks with enough good replicas come last.
+/// The sort key of a repair, lowest first: the number of good replicas, then the block number. Blocks that have enough
+/// good replicas come last.
 type Urgency = (usize, BlockId);
 
-/// Why checked blocks need another look although nothing changes. It includes what has no room in the plan.
+/// The pending work for which a set of checked blocks must be checked again, even if their records and reports do not
+/// change. It includes work that did not fit into the plan.
 #[derive(Clone, Copy, Debug, Default)]
 struct Unfinished {
     /// The most urgent copy.
     copy: Option<Urgency>,
-    /// The first block that lacks a part of its next form.
+    /// The first block that still needs copies for its conversion between replicas and shards.
     conversion: Option<BlockId>,
     has_moves: bool,
     has_surplus: bool,
-    /// Their result depends on the time: a write is open, or a report is awaited.
+    /// Whether the result can change merely because time passes: a write is open, or a report is awaited.
     is_timed: bool,
-    /// The fewest good replicas of a block that has too few, also if it is too early for a copy.
+    /// The lowest number of good replicas among the under-replicated blocks, including blocks for which no copy is
+    /// planned yet.
     fewest: Option<usize>,
 }
 
-/// The smaller one.
+/// Returns the minimum of `known` and `new`, or `new` if nothing is known yet.
 fn lowest<T: Ord + std::marker::Copy>(known: Option<T>, new: T) -> Option<T> {
     Some(known.map_or(new, |known| known.min(new)))
 }
 
-/// One pass.
+/// The state of one FSCK pass, which checks slices of runs and builds a plan.
 pub struct Fsck<'c> {
     replica_map: &'c ReplicaMap,
     settings: FsckSettings,
@@ -186,12 +209,13 @@ struct Repair {
     good: Vec<ServerId>,
     corrupt: Vec<ServerId>,
     expected: Vec<ServerId>,
-    /// Expected DataServers that get the block again.
+    /// The DataServers in the record that get a fresh copy of the block.
     in_place: Vec<ServerId>,
     /// How many other DataServers get the block.
     elsewhere: usize,
     scheme: Option<Scheme>,
-    /// With a scheme: the shard for each of these DataServers, and those that have it.
+    /// For an erasure-coded block: the shard that each target gets, with the DataServers that still hold that shard.
+    /// The targets in `in_place` come first.
     shards: Vec<(BlockId, Vec<ServerId>)>,
 }
 
@@ -343,7 +367,7 @@ struct RunCheck<'j> {
     relocations: &'j Relocations,
     candidates: &'j [usize],
     used: &'j UsedRun,
-    /// `None`: the run has the form that it should have.
+    /// The state of the run's conversion between replicas and shards, or `None` if it needs no conversion.
     conversion: Option<Conversion>,
     choice: &'j mut Choice,
 }
@@ -385,7 +409,8 @@ impl RunCheck<'_> {
         }
     }
 
-    /// Plans to remove what the record does not name, except the parts of the block's next form.
+    /// Plans to remove the replicas and shards that the record does not list, except those that a running conversion
+    /// has created.
     fn remove_surplus(&mut self, judged: Judgement<'_>) {
         let (view, next) = (
             judged.view,
@@ -409,7 +434,8 @@ impl RunCheck<'_> {
     }
 
     fn note_unfinished(&mut self, judged: Judgement<'_>) {
-        // The first report of a DataServer is a change, and so is the delivery of inline content.
+        // No timed check is needed while waiting for a DataServer's first report or for the delivery of inline content.
+        // Both events trigger a new check anyway.
         let awaits = |server| {
             self.replica_map
                 .server(server)
@@ -426,7 +452,8 @@ impl RunCheck<'_> {
         }
     }
 
-    /// Corrects a record without a wait for DataServers that may be gone. Returns whether it does.
+    /// Points the record at spare replicas without waiting for silent DataServers, if the block is unreadable or
+    /// predates the last recovery. Returns whether the record needs such a correction.
     fn follow_replicas(&mut self, judged: Judgement<'_>) -> bool {
         let block = judged.view.block;
         if block >= self.settings.epoch_from && judged.health != Health::Missing {
@@ -443,7 +470,7 @@ impl RunCheck<'_> {
         moves
     }
 
-    /// Returns whether the plan has room for it.
+    /// Adds a record correction to the plan. Returns `false` if the plan is full.
     fn add_move(&mut self, block: BlockId, from: Option<ServerId>, to: ServerId) -> bool {
         self.unfinished.has_moves = true;
         let has_room = self.plan.moves.len() < self.settings.max_moves;
@@ -453,7 +480,7 @@ impl RunCheck<'_> {
         has_room
     }
 
-    /// Counts what the replicas of a block use.
+    /// Adds the replicas and shards of a block to the space statistics of their DataServers.
     fn count_use(&mut self, view: &BlockView<'_>) {
         let bytes = self.used.bytes_of(view.block);
         self.count(view.good, |server| server.held_bytes += bytes);
@@ -477,8 +504,8 @@ impl RunCheck<'_> {
         }
     }
 
-    /// Goes on with the planned move of a replica, while all expected replicas exist. Returns whether the new replica exists:
-    /// then the record is corrected, and the old replica is surplus in the next pass.
+    /// Continues the rebalancing move that is planned for a healthy block, if any. Returns whether the new replica has
+    /// arrived. In that case the record is corrected, and the next pass finds the old replica to be surplus.
     fn relocate(&mut self, view: &BlockView<'_>) -> bool {
         let Some(planned) = self.relocations.get(&view.block) else {
             return false;
@@ -508,7 +535,7 @@ impl RunCheck<'_> {
         arrived
     }
 
-    /// Plans one correction or one copy for each gap.
+    /// Plans to replace each replica in `gaps`: with a spare replica that already exists, or otherwise with a new copy.
     fn fill_gaps(&mut self, judged: Judgement<'_>, gaps: &[Option<ServerId>]) {
         let BlockView {
             block,
@@ -539,7 +566,7 @@ impl RunCheck<'_> {
                 Some(reported) if reported.alive && reported.takes_blocks => {
                     repair.in_place.push(reported.server);
                 }
-                // It has just come back. The leader will record it as healthy soon.
+                // The DataServer has just come back. Wait, because the leader will soon record it as healthy.
                 Some(reported) if reported.alive && reported.status != ServerStatus::Healthy => {}
                 Some(_) | None => repair.elsewhere += 1,
             }

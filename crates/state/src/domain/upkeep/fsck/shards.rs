@@ -1,8 +1,10 @@
-//! Repairs the shards of a coded block, by the rules for replicas.
+//! Plans repairs for the shards of an erasure-coded block, by the same rules as for replicas.
 //!
-//! A shard that exists is copied. One that is lost is made of the others, by the DataServer that gets it.
+//! A shard that still exists somewhere is copied. A lost shard is reconstructed from the other shards by the DataServer
+//! that receives it.
 //!
-//! Invariant: a repair gives no DataServer a second shard of a block. A host may get more shards than there is parity.
+//! Invariant: a repair never copies a second shard of a block to the same DataServer. But one host may end up with more
+//! shards than the scheme has parity shards.
 
 use minfs_proto::ids::ServerId;
 
@@ -16,7 +18,8 @@ impl RunCheck<'_> {
             return;
         }
         let (view, is_missing) = (judged.view, judged.health == Health::Missing);
-        // A restored state lacks the moves since its backup, so it waits for no DataServer.
+        // Do not wait for silent DataServers if the block is unreadable or predates the last restore. A restored state
+        // lacks the moves since its backup.
         let is_hurried = is_missing || view.block < self.settings.epoch_from;
         let mut repair = Repair {
             block: view.block,
@@ -40,7 +43,7 @@ impl RunCheck<'_> {
             let is_free =
                 |other: &ServerId| !repair.expected.contains(other) && !self.replica_map.is_draining(*other);
             let mut spares = judged.holders_of(index).filter(|other| *other != server);
-            // Any place is better than a block that cannot be read.
+            // If the block is unreadable, accept any holder, even one that is draining or already has another shard.
             let spare = spares
                 .clone()
                 .find(is_free)
@@ -57,12 +60,13 @@ impl RunCheck<'_> {
                     repair.in_place.push(server);
                     repair.shards.push(shard());
                 }
-                // It has just come back. The leader will record it as healthy soon.
+                // The DataServer has just come back. Wait, because the leader will soon record it as healthy.
                 Some(it) if it.status != ServerStatus::Healthy => {}
                 Some(_) | None => elsewhere.push((state == ReplicaState::Good, shard())),
             }
         }
-        // There may be too few places for all, and the lost ones need them most.
+        // There may be too few target DataServers for all shards, so lost shards come before shards that only need to
+        // move.
         elsewhere.sort_by_key(|(exists, _)| *exists);
         repair.elsewhere = elsewhere.len();
         repair

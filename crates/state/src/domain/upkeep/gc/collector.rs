@@ -1,9 +1,11 @@
-//! Chooses what a pass of garbage collection reads: all garbage records, and the runs only where orphans may be.
+//! Chooses which records a garbage collection pass reads. Each pass reads all garbage records, but reads the runs of
+//! files only in regions that may contain orphans.
 //!
-//! That is where records or reports have changed, where the last pass found some, and in [`SWEPT`] further regions.
+//! Those are the regions whose records or reports have changed, the regions in which the last pass found orphans, and
+//! [`SWEPT`] further regions in rotation.
 //!
-//! Invariant: orphans become garbage only in a pass that has looked at every reported block. So the rule against mass deletes
-//! does not rest on notices of changes.
+//! Invariant: orphans become garbage only in a pass that has examined every reported block. So the protection against
+//! mass deletion does not depend on the tracking of changes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,19 +20,22 @@ use crate::domain::upkeep::slices::NamedSlice;
 /// Reads a slice of the records in a range of blocks: with the runs of files, or only garbage.
 pub type Read<'r, E> = &'r mut dyn FnMut((Range<u64>, bool)) -> Result<NamedSlice, E>;
 
-/// See the module. It belongs to one leadership. After an error it must be dropped.
+/// The state that garbage collection keeps between passes. Drop it when the node stops being leader, and after any
+/// error.
 #[derive(Default)]
 pub struct Collector {
-    /// The orphans so far.
+    /// The orphans that earlier passes have found.
     pub orphans: KnownOrphans,
-    /// The reports, the next block, and the number of the record changes that the last pass had. `None`: the next one reads all.
+    /// The inputs of the last pass: its block reports, the next free block number, and the number of the last record
+    /// change. If this is `None`, the next pass reads all records.
     seen: Option<(ReplicaMap, u64, u64)>,
-    /// The last region that had its turn.
+    /// The region that the routine rotation checked last.
     swept: Region,
 }
 
 impl Collector {
-    /// The number for [`RecordChanges::since`](crate::domain::upkeep::regions::RecordChanges::since).
+    /// Returns the number of the last record change that the previous pass saw. Pass it to
+    /// [`RecordChanges::since`](crate::domain::upkeep::regions::RecordChanges::since).
     pub fn seen_records(&self) -> Option<u64> {
         self.seen.as_ref().map(|(.., number)| *number)
     }
@@ -40,7 +45,8 @@ impl Collector {
         self.seen.is_none()
     }
 
-    /// Runs a pass. `next_block` is the next number to allocate; an operator has `allowed` some deletes.
+    /// Runs one garbage collection pass. `next_block` is the next block number to allocate. `allowed` contains the
+    /// held-back blocks whose deletion an operator has permitted.
     ///
     /// # Errors
     /// Those of `read`.
@@ -75,7 +81,8 @@ impl Collector {
             Ok(())
         };
         let mut from = 1;
-        // The blocks above the next one are foreign, and only counted.
+        // Blocks from `next_block` on were never allocated by this cluster, so they cannot be orphans. They are only
+        // counted.
         let regions = due.iter().flat_map(|due| due.range(..=Region::of(next_block)));
         for blocks in regions.map(|region| region.blocks()) {
             stretch(from..blocks.start, false)?;
@@ -84,13 +91,15 @@ impl Collector {
         }
         stretch(from..u64::MAX, due.is_none())?;
         let mut plan = gc.finish();
+        // A partial pass may not have counted all orphans. Discard nothing yet, and let the next pass read everything.
         if due.is_some() && !plan.orphans.is_empty() {
             (plan.orphans, self.seen) = (Vec::new(), None);
         }
         Ok(plan)
     }
 
-    /// The regions in which orphans may be. `allocated`: the numbers that were taken since the `last` reports.
+    /// Returns the regions that may contain orphans. `allocated` contains the block numbers that were allocated since
+    /// the reports in `last`.
     fn due(
         &mut self,
         replica_map: &ReplicaMap,

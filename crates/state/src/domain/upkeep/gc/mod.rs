@@ -1,20 +1,23 @@
-//! Garbage collection: finds the replicas to delete, the garbage records to remove, and the orphans.
+//! Plans garbage collection: finds the replicas to delete, the garbage records to remove, and the orphans.
 //!
-//! For each pass the [`Collector`] creates a [`Gc`] and gives it records that name blocks, slice by slice. The scheduler carries out
-//! the [`GcPlan`]. `docs/decisions/0005-deleting-blocks.md` has the reasons for these rules:
+//! For each pass, the [`Collector`] creates a [`Gc`] and feeds it the block records in slices. The scheduler carries
+//! out the resulting [`GcPlan`]. Begin with [`Gc::check`]. `docs/decisions/0005-deleting-blocks.md` gives the reasons
+//! for these rules:
 //!
-//! - Garbage that a DataServer reports is deleted there. A garbage record is released when no DataServer reports any of
-//!   its blocks, and every DataServer that may hold one has reported since the blocks became garbage.
-//! - The blocks of abandoned writes do not wait for a pass: see [`DueGarbage`].
-//! - An *orphan* is a block that is reported and that no record names. After a grace time, a replicated command turns
-//!   it into garbage.
-//! - A *foreign* block has a number that this cluster never allocated. It may belong to another cluster. It is never
+//! - A block in a garbage record is deleted on every DataServer that reports it. The record is removed (*released*)
+//!   when no DataServer reports any of its blocks, and every DataServer that may hold one has reported since the blocks
+//!   became garbage.
+//! - The blocks of abandoned writes are deleted without waiting for a pass: see [`DueGarbage`].
+//! - An *orphan* is a reported block that no record refers to. After a grace period, a replicated command turns it into
+//!   garbage.
+//! - A *foreign* block has a number that this cluster never allocated. It may belong to another cluster, so it is never
 //!   deleted.
-//! - If more than a share of a DataServer's blocks are orphans, or an orphan is older than the present epoch, the state
-//!   may have lost records. Then they are *held back* until an operator allows their deletion. So are the blocks of a write that
-//!   began before the epoch and was abandoned: the state may have lost its end.
+//! - Orphans can also mean that the state has lost records. So they are *held back*, until an operator allows their
+//!   deletion, if they exceed a set fraction of a DataServer's blocks or predate the last recovery or restore. The
+//!   blocks of an abandoned write from before that recovery are held back, too, because the state may have lost the
+//!   command that finalized the write.
 //!
-//! Invariant: no block is deleted without a replicated record that says so.
+//! Invariant: garbage collection deletes no block without a replicated garbage record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -35,26 +38,27 @@ mod tests;
 
 pub use self::collector::Collector;
 
-/// Up to this number, the orphans of a DataServer are never held back.
+/// A DataServer with at most this many orphans never triggers the protection against mass deletion.
 pub const MASS_DELETE_MIN: u64 = 64;
 
 /// How long a garbage record waits for a DataServer that does not report. If that DataServer comes back later, the
 /// blocks that it still holds are orphans.
 const MAX_WAIT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The most orphans that are tracked at a time. The others are found again later.
+/// The maximum number of orphans that are tracked at a time. A later pass finds the others again.
 const MAX_TRACKED: usize = 1_000_000;
 
 /// The rules of a pass and the limits of its plan.
 #[derive(Clone, Copy, Debug)]
 pub struct GcSettings {
-    /// A report proves that a DataServer has no block of a garbage record only if it came so long after the blocks
-    /// became garbage. Blocks that were being written at that moment have arrived by then, and no ticket to write one is valid
-    /// any more. So a client cannot make orphans.
+    /// How long after blocks became garbage a report must arrive to prove that a DataServer has none of them. By then,
+    /// transfers that were in progress have finished and all write tickets have expired. So a late client cannot create
+    /// orphans.
     pub report_margin: Duration,
     /// How long a block must be an orphan before it becomes garbage.
     pub orphan_grace: Duration,
-    /// If a larger share of a DataServer's blocks are orphans, they are held back.
+    /// If more than this fraction of a DataServer's blocks are orphans, they are deleted only with an operator's
+    /// permission.
     pub mass_delete_share: f64,
     /// The first block of the present [`epoch`](crate::domain::blocks::epoch). Older orphans are held back: they may belong to files that a
     /// recovered state lacks.
@@ -67,7 +71,8 @@ pub struct GcSettings {
     pub max_orphans: usize,
 }
 
-/// Whether garbage is of a write from before the epoch, which may have been finalized in the part that the state lacks.
+/// Returns whether `garbage` comes from an abandoned write that predates the last recovery. A command that the recovery
+/// lost may have finalized that write.
 fn may_be_a_lost_file(garbage: &Garbage, epoch_from: BlockId) -> bool {
     garbage.reason == GarbageReason::Abandoned && garbage.run.first < epoch_from
 }
@@ -122,7 +127,7 @@ pub struct UnrecordedBlocks {
 /// What to do after a pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GcPlan {
-    /// The replicas of garbage that DataServers report.
+    /// The replicas to delete: those of garbage blocks that DataServers still report.
     pub removals: Vec<Replica>,
     /// The garbage records to release, by their first blocks.
     pub releases: Vec<BlockId>,
@@ -140,7 +145,7 @@ pub struct GcPlan {
 #[derive(Debug, Default)]
 pub struct KnownOrphans {
     found: BTreeMap<BlockId, Found>,
-    /// The regions in which the last pass found any.
+    /// The regions in which the last pass found orphans.
     regions: BTreeSet<Region>,
     /// The number of the present pass.
     pass: u64,
@@ -179,14 +184,14 @@ impl KnownOrphans {
         }
     }
 
-    /// Ends a pass: removes the blocks that are no orphans any more.
+    /// Ends a pass, and forgets the blocks that this pass did not find to be orphans.
     fn end_pass(&mut self) {
         let pass = self.pass;
         self.found.retain(|_, found| found.last_pass == pass);
     }
 }
 
-/// One pass.
+/// The state of one garbage collection pass, which checks slices of records and builds a plan.
 pub struct Gc<'c> {
     replica_map: &'c ReplicaMap,
     settings: GcSettings,
@@ -195,24 +200,25 @@ pub struct Gc<'c> {
     /// The orphans that an operator allowed to delete.
     allowed: &'c BTreeSet<BlockId>,
     sweep: Sweep<'c>,
-    /// All blocks below this one are checked. The sweep may stand further back: to skip many consecutive runs at once
-    /// costs much less than to skip each.
+    /// All blocks below this number have been checked. `sweep` may lag behind, because skipping many consecutive runs
+    /// at once is much cheaper than skipping each run.
     checked: BlockId,
-    /// Where the present stretch of slices ends, and whether these have the runs of files. Otherwise no orphan is looked for.
+    /// The end of the block range that is being read, and whether its slices include the runs of files. Without those
+    /// runs, orphans cannot be detected in the range.
     stretch: (u64, bool),
     plan: GcPlan,
     /// The garbage record whose last part has not come yet.
     record: Option<PartialRecord>,
     /// The replicas of blocks that have been orphans for the grace time, in the order of their blocks.
     expired: Vec<Replica>,
-    /// One for each DataServer of the replica map, in the same order.
+    /// The counts for each DataServer, in the order of the replica map.
     servers: Vec<ServerCounts>,
 }
 
-/// A garbage record of which some parts are checked.
+/// A garbage record that spans several slices and has been checked only in part.
 struct PartialRecord {
     first: BlockId,
-    /// A DataServer reports a block of it, or may hold one and has not reported.
+    /// Whether the record must stay: a DataServer reports one of its blocks, or may hold one and has not reported yet.
     in_use: bool,
 }
 
@@ -280,7 +286,8 @@ impl<'c> Gc<'c> {
             let expired = self
                 .orphans
                 .observe(block, self.settings.orphan_grace, self.now.instant);
-            // The grace time is for writes under way. A block of an earlier epoch waits for an operator instead.
+            // The grace period protects writes in progress. A block from before the last recovery skips it, and waits
+            // for an operator's permission instead.
             let expired = expired || block < self.settings.epoch_from && self.orphans.contains(block);
             for server in held.servers() {
                 let Some(at) = self.replica_map.position(server) else {
@@ -315,7 +322,8 @@ impl<'c> Gc<'c> {
         while let Some(held @ Held { block, .. }) = self.sweep.next_below(BlockId(end)) {
             in_use = true;
             if may_be_a_lost_file(&part.garbage, self.settings.epoch_from) {
-                // An operator's permission lasts while the block is tracked.
+                // Track the block like an orphan, because an operator's permission to delete it lasts only while it is
+                // tracked.
                 self.orphans.observe(block, Duration::ZERO, self.now.instant);
                 if !self.allowed.contains(&block) {
                     self.plan.held_back.insert(block);
@@ -415,7 +423,8 @@ impl<'c> Gc<'c> {
         let too_many = reported.map(|(reported, counts)| {
             let blocks = reported.blocks.len() + reported.corrupt.len();
             let share = blocks as f64 * self.settings.mass_delete_share;
-            // Orphans within the grace time count, too: blocks that were lost together must not be deleted in parts.
+            // Count orphans that are still in their grace period, too. Otherwise blocks whose records were lost
+            // together could be deleted in small batches that each stay below the limit.
             let orphans = counts.unrecorded.orphans - counts.allowed;
             orphans > MASS_DELETE_MIN && orphans as f64 > share
         });
@@ -439,7 +448,8 @@ pub struct DueGarbage<'c> {
 }
 
 impl<'c> DueGarbage<'c> {
-    /// `planned_ms`: when the last pass began, in Unix milliseconds. Finds at most `most` replicas of each kind.
+    /// Starts a search for at most `most` replicas of abandoned blocks, and as many of other garbage. `planned_ms` is
+    /// the start of the last pass, in Unix milliseconds.
     pub fn new(replica_map: &'c ReplicaMap, planned_ms: i64, epoch_from: BlockId, most: usize) -> Self {
         DueGarbage {
             replica_map,
@@ -452,7 +462,7 @@ impl<'c> DueGarbage<'c> {
         }
     }
 
-    /// Checks the next record, in the order of their blocks.
+    /// Checks one garbage record. Records must be passed in block order.
     pub fn check(&mut self, garbage: &Garbage) {
         let found = match garbage.reason {
             _ if may_be_a_lost_file(garbage, self.epoch_from) => return,
@@ -471,7 +481,8 @@ impl<'c> DueGarbage<'c> {
         }
     }
 
-    /// All due replicas, the abandoned ones first. None if there is no abandoned one: the orders of the last pass stand.
+    /// Returns all replicas that are due for deletion, those of abandoned blocks first. Returns an empty list if there
+    /// are no abandoned blocks, because the orders of the last pass already cover the rest.
     pub fn finish(mut self) -> Vec<Replica> {
         if !self.abandoned.is_empty() {
             self.abandoned.append(&mut self.planned);
@@ -480,7 +491,7 @@ impl<'c> DueGarbage<'c> {
     }
 }
 
-/// Whole milliseconds.
+/// Converts a duration to whole milliseconds, saturating at `i64::MAX`.
 fn ms(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }

@@ -1,7 +1,8 @@
-//! What DataServers report, next to what the records say: the replica map of one moment.
+//! The replica map: the block reports of all DataServers at one moment, for comparison with the records.
 //!
-//! [`ReplicaMap::views`] shows the blocks of one run; gateways explain a file with it. [`ReplicaMap::sweep`] goes once
-//! over all reported blocks; [`crate::domain::upkeep::fsck`] and [`super::gc`] use it.
+//! Begin with [`ReplicaMap`] and [`BlockView`]. [`ReplicaMap::views`] shows the recorded and the reported replicas of
+//! each block in one run; the MetaServer's services use it to describe a file. [`ReplicaMap::sweep`] iterates once over
+//! all reported blocks; [`crate::domain::upkeep::fsck`] and [`super::gc`] use it.
 //!
 //! Invariant: a report counts only while its DataServer is alive.
 
@@ -28,57 +29,60 @@ pub use self::sweep::{Held, Sweep, Views};
 /// What the leader knows of one registered DataServer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReportedServer {
-    /// Its number.
+    /// The number of the DataServer.
     pub server: ServerId,
-    /// Its replicated status.
+    /// The DataServer's health as recorded in the replicated state.
     pub status: ServerStatus,
-    /// Whether it sends heartbeats.
+    /// Whether the DataServer sends heartbeats.
     pub alive: bool,
-    /// Whether it has stopped, although its last heartbeat is not overdue yet.
+    /// Whether the DataServer is known to have stopped, although its next heartbeat is not overdue yet.
     pub has_left: bool,
-    /// When its last block report came, Unix milliseconds by this leader's clock; `None`: the leader does not have
-    /// its whole list yet, and `blocks` is empty.
+    /// When the last block report arrived, in Unix milliseconds by this leader's clock. `None` until the leader has the
+    /// DataServer's complete list; `blocks` is empty until then.
     pub reported_ms: Option<i64>,
-    /// Whether it may get new replicas.
+    /// Whether the DataServer may get new replicas.
     pub takes_blocks: bool,
-    /// Whether its release knows shards.
+    /// Whether the DataServer's release supports erasure-coded shards.
     pub takes_shards: bool,
-    /// Whether only a lack of space keeps it from taking blocks. It still takes shards, which free more space than they take.
+    /// Whether lack of space is the only reason why the DataServer takes no blocks. It still takes shards, because
+    /// erasure coding frees more space than it uses.
     pub is_full: bool,
-    /// Whether the rest of its space should be left to clients.
+    /// Whether the DataServer has so little free space that the rest should be left for client writes.
     pub is_nearly_full: bool,
-    /// Free space in bytes; `None`: it does not say how much it has.
+    /// The free space in bytes, or `None` if the DataServer does not report it.
     pub free_space: Option<u64>,
-    /// Its failure domains.
+    /// The zone and the host of the DataServer.
     pub place: FailureDomains,
-    /// Whether its replicas move to other DataServers.
+    /// Whether the DataServer is being drained, so that its replicas move to other DataServers.
     pub draining: bool,
-    /// The good blocks and shards that it has.
+    /// The good blocks and shards that the DataServer reports.
     pub blocks: BlockSet,
-    /// The damaged blocks that it has. None of them is in `blocks`.
+    /// The damaged blocks that the DataServer reports. None of them is in `blocks`.
     pub corrupt: BlockSet,
     /// See [`DataServer::own_from`](crate::domain::state::DataServer::own_from).
     pub own_from: Option<BlockId>,
 }
 
 impl ReportedServer {
-    /// Whether it answers readers now.
+    /// Returns whether the DataServer is running and can answer readers.
     pub fn runs(&self) -> bool {
         self.alive && !self.has_left
     }
 
-    /// Whether it may have a replica of `block`. `takes_blocks` must hold, too, before it gets one.
+    /// Returns whether the number `block` belongs to this cluster on this DataServer (see `own_from`). To get a new
+    /// replica, the DataServer also needs `takes_blocks`.
     pub fn may_hold(&self, block: BlockId) -> bool {
         self.own_from.is_some_and(|from| from <= block)
     }
 
-    /// The regions of those `blocks` of which it reports a replica or a shard. One may come several times.
+    /// Iterates over the regions within `blocks` in which the DataServer reports a replica or a shard. A region may
+    /// appear several times.
     pub fn regions(&self, blocks: Range<u64>) -> impl Iterator<Item = Region> {
         let good = self.blocks.whole_regions(blocks.clone()).flatten();
         good.chain(self.corrupt.whole_regions(blocks).flatten())
     }
 
-    /// The regions in which an `earlier` report of it differs.
+    /// Iterates over the regions in which this report differs from an `earlier` report of the same DataServer.
     pub fn differing<'s>(&'s self, earlier: &'s ReportedServer) -> impl Iterator<Item = Region> {
         let good = self.blocks.differing(&earlier.blocks);
         good.chain(self.corrupt.differing(&earlier.corrupt))
@@ -96,13 +100,14 @@ impl ReportedServer {
 pub struct ReplicaMap {
     /// In the order of their numbers.
     servers: Vec<ReportedServer>,
-    /// Those whose replicas move to others. Usually none, so that the question costs nothing.
+    /// The DataServers that are being drained. The list is usually empty, which makes `is_draining` very cheap.
     draining: Vec<ServerId>,
     /// How many zones and hosts have DataServers that are not down.
     domains: Spread,
-    /// See [`ReplicaMap::room_for_shards`].
+    /// For 1 to 4 parity shards, how many shards of one block the failure domains can safely hold. See
+    /// [`ReplicaMap::room_for_shards`].
     room_for_shards: [usize; 4],
-    /// How many replicas of a new block clients write. `None`: all that its record names.
+    /// How many replicas of a new block a client writes. `None` means all replicas in the block's record.
     pub written_replicas: Option<usize>,
 }
 
@@ -152,7 +157,7 @@ impl ReplicaMap {
         self.position(server).map(|at| &self.servers[at])
     }
 
-    /// Whether a DataServer has a replica that must move to another one.
+    /// Returns whether `server` is being drained, so that its replicas must move to other DataServers.
     pub fn is_draining(&self, server: ServerId) -> bool {
         self.draining.contains(&server)
     }
@@ -187,11 +192,11 @@ impl ReplicaMap {
 /// A block of a run: the DataServers that should have it, and those that report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockView<'v> {
-    /// Its number.
+    /// The number of the block.
     pub block: BlockId,
-    /// The scheme of its record. `None`: it has replicas.
+    /// The erasure coding scheme in the block's record, or `None` if the block is replicated.
     pub scheme: Option<Scheme>,
-    /// The number of replicas or shards that it should have.
+    /// The number of replicas or shards that the block should have.
     pub wanted: usize,
     /// The DataServers that the record names. Fewer than `wanted` if too few DataServers could take the block.
     pub expected: &'v [ServerId],
@@ -206,13 +211,13 @@ pub struct BlockView<'v> {
 /// A replica or a shard that a DataServer reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fragment {
-    /// Who has it.
+    /// The DataServer that holds the replica or shard.
     pub server: ServerId,
-    /// `None`: it is a replica.
+    /// The scheme of a shard, or `None` for a replica.
     pub scheme: Option<Scheme>,
-    /// Of a shard. Otherwise 0.
+    /// The index of a shard within its scheme, or 0 for a replica.
     pub index: usize,
-    /// Whether it is not known to be damaged.
+    /// `false` if the DataServer reports the replica or shard as damaged.
     pub is_good: bool,
 }
 
@@ -232,12 +237,13 @@ impl<'v> BlockView<'v> {
         self.scheme.map_or(1, Scheme::data)
     }
 
-    /// The number of what the DataServer `index` of the record should have.
+    /// Returns the number under which the replica or shard at position `index` of the record is stored.
     pub fn number(&self, index: usize) -> BlockId {
         number_of(self.block, self.scheme, index)
     }
 
-    /// Whether `server` reports what the DataServer `index` of the record should have: good, or else damaged.
+    /// Returns whether `server` reports the replica or shard at position `index` of the record. `is_good` selects
+    /// whether to look for a good copy or a damaged copy.
     pub fn reports(&self, server: ServerId, index: usize, is_good: bool) -> bool {
         match (self.scheme, is_good) {
             (None, true) => self.good.contains(&server),
@@ -251,7 +257,7 @@ impl<'v> BlockView<'v> {
         }
     }
 
-    /// All that DataServers report.
+    /// Iterates over all reported replicas and shards of the block, good and damaged.
     pub fn fragments(&self) -> impl Iterator<Item = Fragment> + Clone + use<'v> {
         let replicas = |servers: &'v [ServerId], is_good| {
             servers.iter().map(move |&server| Fragment {
@@ -267,7 +273,8 @@ impl<'v> BlockView<'v> {
             .chain(shards)
     }
 
-    /// The DataServers that report something of the recorded form: good, or else damaged.
+    /// Iterates over the DataServers that report the block in its recorded form (replicas, or shards of the recorded
+    /// scheme). `is_good` selects good or damaged copies.
     pub fn servers_with(&self, is_good: bool) -> impl Iterator<Item = ServerId> + Clone + use<'v> {
         let wanted = (self.scheme, is_good);
         let found = self
@@ -276,7 +283,7 @@ impl<'v> BlockView<'v> {
         found.map(|it| it.server)
     }
 
-    /// What DataServers report, good or damaged, and the record does not name.
+    /// Iterates over the reported replicas and shards, good or damaged, that the record does not list.
     pub fn unrecorded(&self) -> impl Iterator<Item = Fragment> + use<'v> {
         let BlockView { scheme, expected, .. } = *self;
         self.fragments().filter(move |it| match it.scheme {

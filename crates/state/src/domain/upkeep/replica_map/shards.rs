@@ -1,6 +1,7 @@
-//! Where the shards of a block go, and the replicas of one that was coded.
+//! Chooses the target DataServers when a block is converted to erasure-coded shards, or back to replicas.
 //!
-//! The choice depends only on the DataServers and on a seed. So it needs no record: each pass and each leader make the same one.
+//! The choice depends only on the DataServers and on a block number that serves as the seed. So it need not be stored:
+//! every pass and every leader compute the same targets.
 
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::shards::Scheme;
@@ -11,8 +12,8 @@ use crate::domain::blocks::failure_domains::{counts_of, spreads_shards, take_spr
 use crate::domain::state::ServerStatus;
 
 impl ReplicaMap {
-    /// Whether shards on these DataServers may take the place of replicas: each has a DataServer of its own, and the block
-    /// survives the loss of any host and of any zone, where there are several.
+    /// Returns whether shards on `servers` are safe enough to replace the replicas. Each shard must be on a different
+    /// DataServer. If the cluster has several hosts or zones, the block must also survive the loss of any one of them.
     pub fn is_spread(&self, scheme: Scheme, servers: &[ServerId]) -> bool {
         let places = || self.places(servers.iter().copied());
         places().count() == scheme.width()
@@ -26,7 +27,8 @@ impl ReplicaMap {
         self.room_for_shards[at] >= scheme.width()
     }
 
-    /// For each number of parity shards from 1 on: how many shards of a block the `servers` can hold.
+    /// Returns, for 1 to 4 parity shards, how many shards of one block `servers` can hold without any host or zone
+    /// getting more shards than the parity count.
     pub(super) fn room_for_shards<'s>(
         servers: impl Iterator<Item = &'s ReportedServer> + Clone,
     ) -> [usize; 4] {
@@ -39,7 +41,7 @@ impl ReplicaMap {
         })
     }
 
-    /// How many replicas a coded block must get back before its shards go.
+    /// Returns how many replicas must exist before the shards of a block that is converted back may be removed.
     pub fn replicas_needed(&self, replication: u32) -> usize {
         let stays = |it: &&ReportedServer| it.takes_shards && !it.draining && it.status != ServerStatus::Down;
         self.servers
@@ -49,12 +51,13 @@ impl ReplicaMap {
             .clamp(1, replication.max(1) as usize)
     }
 
-    /// The DataServers for the blocks from `first` on, as shards or with this replication. `None`: too few take them now.
+    /// Chooses DataServers for the group of blocks that starts at `first`: one per shard of `scheme`, or up to
+    /// `replication` for replicas. Returns `None` if too few DataServers are available.
     pub fn choose(&self, scheme: Option<Scheme>, replication: u32, first: BlockId) -> Option<Vec<ServerId>> {
         let among = |has_room| self.choose_among(has_room, scheme, replication, first);
         match scheme {
             None => among(|it| it.takes_blocks && !it.is_nearly_full),
-            // Shards free more space than they take.
+            // Fall back to full DataServers, because converting to shards frees more space than it uses.
             Some(_) => among(|it| it.takes_blocks).or_else(|| among(|it| it.takes_blocks || it.is_full)),
         }
     }

@@ -17,25 +17,25 @@ use super::{BlockView, Fragment, ReplicaMap};
 use crate::domain::state::BlockRun;
 use crate::domain::upkeep::block_set::Blocks;
 
-/// The rest of one lane of a DataServer's report.
+/// A cursor over one lane of a DataServer's report: either its replicas, or its shards of one scheme and index.
 struct Cursor<'c> {
     rest: Blocks<'c>,
-    /// What its numbers are above those of their blocks.
+    /// The offset to subtract from a number in this lane to get the block number.
     lane: u64,
-    /// What it has of each of these blocks.
+    /// The holder, kind and condition that all replicas or shards in this lane have in common.
     fragment: Fragment,
 }
 
 /// A reported block and the DataServers that report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held<'s> {
-    /// Its number.
+    /// The number of the block.
     pub block: BlockId,
     /// The DataServers with a good replica.
     pub good: &'s [ServerId],
     /// The DataServers with a damaged replica.
     pub corrupt: &'s [ServerId],
-    /// Its shards.
+    /// The reported shards of the block.
     pub shards: &'s [Fragment],
 }
 
@@ -168,16 +168,17 @@ fn advance(cursor: &mut Cursor<'_>, mut top: PeekMut<'_, Reverse<(u64, u32)>>) {
     }
 }
 
-/// Blocks that stand for a long range without reports.
+/// A few blocks that represent a long range of blocks which no DataServer reports.
 #[derive(Default)]
 struct Sample {
-    /// The sample ends before this block, and the range before that one.
+    /// The exclusive end of the sampled blocks, and the exclusive end of the range that they represent.
     ends: (u64, u64),
-    /// For how many blocks each one stands.
+    /// The number of blocks that each sampled block represents.
     weight: u64,
 }
 
-/// Goes over blocks of a run. `S` is an own [`Sweep`], or a borrowed one that continues with other runs.
+/// Iterates over the blocks of a run, with their recorded and reported replicas. `S` is either an owned [`Sweep`], or a
+/// borrowed one that the caller reuses for later runs.
 pub struct Views<'r, 'c, S: BorrowMut<Sweep<'c>>> {
     sweep: S,
     run: &'r BlockRun,
@@ -207,9 +208,11 @@ impl<'r, 'c, S: BorrowMut<Sweep<'c>>> Views<'r, 'c, S> {
         }
     }
 
-    /// The same as [`Self::next`], with the number of blocks that are like this one and are skipped for it. The placement
-    /// repeats, so a few blocks stand for any number that no DataServer reports. Then the cost does not depend on the size that
-    /// a client has claimed. The first 16 blocks of such a range are never skipped.
+    /// Like [`Self::next`], but samples long ranges that no DataServer reports. Returns the next block and the number
+    /// of blocks that it represents.
+    ///
+    /// The placement rule repeats, so a few blocks can represent such a range. The cost then does not depend on the
+    /// file size that a client has claimed. The first 16 blocks of the range are never skipped.
     pub fn next_alike(&mut self) -> Option<(BlockView<'_>, u64)> {
         if self.blocks.start == self.sample.ends.0 {
             self.blocks.start = self.sample.ends.1;

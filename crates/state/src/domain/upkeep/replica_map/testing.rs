@@ -1,4 +1,4 @@
-//! DataServers and runs for the tests of this room.
+//! Builds DataServers and runs for the tests of the upkeep modules.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
