@@ -1,7 +1,7 @@
-//! Puts upkeep commands into the log. Actors use it for decisions that only the leader makes.
+//! Proposes upkeep commands to the Raft log. Actors use this module for decisions that only the leader makes.
 //!
-//! Invariants: such a command is never forwarded to another leader, which decides for itself. Every proposal ends within
-//! [`PROPOSAL_TIMEOUT`].
+//! Invariants: if this node has lost the leadership, the command is not forwarded, because the new leader makes its own
+//! decisions. Every proposal finishes within [`PROPOSAL_TIMEOUT`].
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Proposer(Recipient<Propose>);
 
 impl Proposer {
-    /// Sends the proposals to this Raft node actor.
+    /// Creates a proposer that sends its proposals to the actor `raft_node`.
     pub fn new(raft_node: Recipient<Propose>) -> Self {
         Proposer(raft_node)
     }
@@ -27,12 +27,12 @@ impl Proposer {
     /// so the proposals of one actor keep their order.
     ///
     /// # Errors
-    /// Those of [`Propose`]; `Unavailable` when the Raft node is gone.
+    /// Returns any error with which [`Propose`] is answered, or `Unavailable` if the Raft node has stopped.
     pub fn propose<O: Into<Op>>(
         &self,
         op: O,
     ) -> impl Future<Output = Result<Applied, ProposeError>> + use<O> {
-        // One clone per proposal: actix wakes a sender only once after a full mailbox.
+        // Clone the recipient for each proposal, because after a full mailbox actix wakes each sender handle only once.
         let raft_node = self.0.clone();
         let op = op.into();
         async move {

@@ -121,7 +121,8 @@ where
     }
 }
 
-/// Handled after all messages that are in the mailbox. It is generic, so it is never the probe's message type `M`.
+/// A message that is answered once all earlier messages in the mailbox are handled. It is generic over `M` so that its
+/// `Handler` impl cannot overlap with the impl for `M`.
 struct Fence<M> {
     stop: bool,
     probe: PhantomData<fn() -> M>,
@@ -351,7 +352,7 @@ pub fn report(server: u32) -> DataServerReport {
     }
 }
 
-/// The status of the first of these members.
+/// Returns the status of the follower `meta-1` in a cluster with these members.
 pub fn node_status(members: Vec<MemberStatus>) -> NodeStatus {
     NodeStatus {
         name: "meta-1".to_owned(),

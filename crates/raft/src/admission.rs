@@ -1,8 +1,8 @@
-//! Admission on `raft_addr`: what is checked before the server reads a call's message.
+//! The checks that a call on `raft_addr` must pass before the server reads its message.
 //!
-//! The wiring puts [`PeerAdmission`] in front of both peer services. Peers are trusted. Any other client that finds the
-//! port must not exhaust the node. So a call without valid [`call_metadata`] is refused before its message is read. The
-//! two calls that need no metadata have small messages, and few of them run at once.
+//! `minfs::node` puts [`PeerAdmission`] in front of both peer services. Peers are trusted, but any other client that
+//! finds the port must not be able to exhaust the node. So a call without valid [`call_metadata`] is refused before its
+//! message is read. The two calls that need no metadata have tight limits on their size and concurrency.
 //!
 //! Invariants: every unary call is answered within `MAX_CALL_TIME`. A connection without a valid call is closed after
 //! `VERIFY_TIMEOUT`.
@@ -29,7 +29,8 @@ use super::call_metadata;
 use super::channels::{BULK_PING, CONNECTION_WINDOW, KEEP_ALIVE, MAX_MESSAGE_BYTES, STREAM_WINDOW};
 use super::identity::Identity;
 
-/// Calls without metadata: by them nodes learn each other's identity and cluster.
+/// The calls that need no metadata, because nodes use them to learn each other's identity and cluster in the first
+/// place.
 const WITHOUT_METADATA: [&str; 2] = [
     "/minfs.raft.PeerService/Identify",
     "/minfs.raft.PeerService/Claim",
@@ -47,7 +48,8 @@ const STREAMS: [&str; 3] = [
     "/minfs.raft.RaftService/InstallSnapshot",
 ];
 
-/// Streams at once. A peer has four: for log entries, heartbeats, a snapshot, and read indexes.
+/// The maximum number of open streams. Each peer uses up to four: for log entries, heartbeats, a snapshot, and read
+/// indexes.
 const MAX_STREAMS: usize = 64;
 
 /// The longest time of a unary call, whatever timeout the peer sets.
@@ -56,13 +58,14 @@ const MAX_CALL_TIME: Duration = Duration::from_secs(60);
 /// Memory for large messages, in bytes.
 const LARGE_MESSAGES: usize = 4 * MAX_MESSAGE_BYTES;
 
-/// Connections to `raft_addr`. Each peer has one for each [`ConnectionClass`](super::channels::ConnectionClass). The
-/// others are for peers that restart, and for clients that are not verified yet.
+/// The maximum number of connections to `raft_addr`. Each peer uses one per
+/// [`ConnectionClass`](super::channels::ConnectionClass). The rest is headroom for peers that restart, and for clients
+/// that are not verified yet.
 pub const MAX_CONNECTIONS: usize = 256;
 
-/// How long a client may take to send the HTTP/2 preface, and until its first call with valid metadata. Peers call at
-/// once.
+/// How long a client may take to send the HTTP/2 preface.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection may stay open without a call that has valid metadata. Peers make such a call immediately.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a response may wait for its peer to read it.
@@ -100,7 +103,7 @@ pub struct PeerAdmission {
 }
 
 impl PeerAdmission {
-    /// For the node of this identity. Up to `calls` unary calls of peers run at once.
+    /// Creates the policy for the node `identity`. Up to `calls` unary calls of peers may run at once.
     pub fn new(identity: Identity, tls: Mode, record: Recorder, calls: usize) -> Self {
         PeerAdmission {
             identity,
@@ -115,7 +118,8 @@ impl PeerAdmission {
 }
 
 impl PeerAdmission {
-    /// Refuses whoever is no MetaServer. While a cluster is switched over, peers may still come without a certificate.
+    /// Refuses a caller that is not a MetaServer. A caller without a certificate passes unless TLS is required, which
+    /// lets a cluster switch to TLS node by node.
     fn check_role(&self, caller: Option<&Caller>, account: Option<&Account>) -> Result<(), Status> {
         match caller {
             Some(caller) if caller.role == Role::MetaServer => Ok(()),

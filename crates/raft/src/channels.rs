@@ -37,10 +37,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Each connection sends a ping this often. It is closed when a ping is not answered within the same time.
 pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
-/// The same limit where a ping may wait behind entries or a snapshot. Such a connection also ends with that for heartbeats.
+/// The ping timeout on connections for entries and snapshots, where a ping may queue behind much data. A dead peer is
+/// still noticed quickly, because these connections are closed when the heartbeat connection breaks.
 pub(super) const BULK_PING: Duration = Duration::from_secs(30);
 
-/// HTTP/2 flow control: bytes on their way to a peer on one stream, and on one connection.
+/// The HTTP/2 flow-control window of one stream, in bytes. `CONNECTION_WINDOW` is the window of a whole connection.
 pub(super) const STREAM_WINDOW: u32 = 4 << 20;
 pub(super) const CONNECTION_WINDOW: u32 = 8 << 20;
 
@@ -66,24 +67,25 @@ pub struct Channels {
     addresses: Arc<Mutex<Addresses>>,
 }
 
-/// Where the peers are, by their names.
+/// The known addresses of the peers, keyed by their names.
 #[derive(Default)]
 struct Addresses {
-    /// By this node's configuration.
+    /// The addresses in this node's `raft.peers`.
     configured: HashMap<String, String>,
-    /// By the cluster's membership.
+    /// The addresses in the cluster's membership.
     members: HashMap<String, String>,
-    /// By the peers themselves, which have moved since the membership's address was recorded.
+    /// The addresses that peers have announced after a move, and that the membership does not contain yet.
     announced: HashMap<String, String>,
-    /// Where another node answered.
+    /// For each peer, an address at which a different node answered. That address is tried last.
     taken: HashMap<String, String>,
     /// Open connections: their address, and the sender whose drop closes them.
     open: HashMap<(String, ConnectionClass), (String, oneshot::Sender<()>)>,
 }
 
 impl Addresses {
-    /// The addresses to try for a peer, in this order. The configured address comes after that of the membership: it is
-    /// needed when all nodes have moved, because then no leader exists that can change the membership.
+    /// Returns the addresses to try for a peer, best first. The configured address is the fallback after the
+    /// membership's address. It is needed when all nodes have moved, because then there is no leader that could update
+    /// the membership.
     fn of(&self, peer: &str) -> Vec<String> {
         let mut addresses = Vec::new();
         for source in [&self.announced, &self.members, &self.configured] {
@@ -116,14 +118,14 @@ impl Addresses {
 }
 
 impl Channels {
-    /// For the peers of a configuration: their names and their `raft_addr`.
+    /// Creates the channels from the configured peers, given as pairs of name and `raft_addr`.
     pub fn with_configured(configured: impl IntoIterator<Item = (String, String)>) -> Self {
         let channels = Channels::default();
         channels.addresses().configured = configured.into_iter().collect();
         channels
     }
 
-    /// The same, secured like this. Each peer must prove its name.
+    /// Secures the connections with `tls`. Each peer must then present a certificate with its name.
     pub fn secured(self, tls: Tls) -> Self {
         Channels { tls, ..self }
     }
@@ -133,7 +135,7 @@ impl Channels {
         &self.tls
     }
 
-    /// Takes the addresses of these members. Connections to their old addresses close at once.
+    /// Updates the addresses of these members. Connections to their old addresses close at once.
     pub fn update_members<'n>(&self, members: impl IntoIterator<Item = &'n Node>) {
         let mut addresses = self.addresses();
         for node in members {
@@ -147,7 +149,7 @@ impl Channels {
         addresses.close_outdated();
     }
 
-    /// Takes the address that a peer has announced. Connections to its other addresses close at once.
+    /// Records the address that a peer has announced. Connections to its other addresses close at once.
     pub fn announce(&self, peer: &str, address: &str) {
         let mut addresses = self.addresses();
         addresses.announced.insert(peer.to_owned(), address.to_owned());
@@ -155,7 +157,8 @@ impl Channels {
         addresses.close(|name, open| name == peer && open != address);
     }
 
-    /// Another node answered instead of this peer. If the peer may be elsewhere, the next connection goes there.
+    /// Notes that a different node answered at the peer's current address. If another address is known for the peer,
+    /// the next connection tries that first.
     pub fn answered_by_another(&self, peer: &str) {
         let mut addresses = self.addresses();
         let key = (peer.to_owned(), ConnectionClass::Peer);
@@ -172,7 +175,7 @@ impl Channels {
     /// The connection of `class` to a peer. Does not wait: the first call on it connects. Call this on the runtime that
     /// uses the connection.
     pub fn get(&self, peer: &str, class: ConnectionClass) -> Channel {
-        // Each change of the map is one insertion: a panic leaves it whole.
+        // Poisoning can be ignored: each change is a single insertion, so a panic cannot leave the map inconsistent.
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (peer.to_owned(), class);
         channels
@@ -187,7 +190,7 @@ impl Channels {
             ConnectionClass::Control | ConnectionClass::Peer => KEEP_ALIVE,
             ConnectionClass::Replication | ConnectionClass::Snapshot => BULK_PING,
         };
-        // Only the requests' headers have this address. The connector looks the real one up.
+        // This placeholder URI appears only in request headers. The connector looks up the real address.
         Endpoint::from_static("http://metaserver")
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(ping)
@@ -205,7 +208,8 @@ impl Channels {
     }
 }
 
-/// Each change of the addresses is one insertion or removal: a panic leaves them whole.
+/// Locks the addresses, ignoring poisoning. Each change is a single insertion or removal, so a panic cannot leave them
+/// inconsistent.
 fn lock(addresses: &Mutex<Addresses>) -> MutexGuard<'_, Addresses> {
     addresses.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -218,7 +222,8 @@ async fn connect(
     class: ConnectionClass,
 ) -> io::Result<PeerSocket> {
     if class == ConnectionClass::Control {
-        // The last one has broken, so the peer may be gone.
+        // If there was an earlier control connection, it has broken, so the peer may be dead. Close the bulk
+        // connections too, instead of waiting for their long ping timeout.
         let mut addresses = lock(&addresses);
         if addresses.open.remove(&(peer.clone(), class)).is_some() {
             for bulk in [ConnectionClass::Replication, ConnectionClass::Snapshot] {

@@ -1,9 +1,12 @@
-//! The cluster's time: the median of the clocks of the MetaServers. So one wrong clock does not move it, even the leader's.
+//! Provides the cluster's time, which is the median of the MetaServers' clocks. So a single wrong clock does not affect
+//! it, even if it is the leader's.
 //!
-//! Each vote and each heartbeat carries the clock of its sender, in both directions. `network` and `server` pass these
-//! readings to `record`. A reading goes on by this machine's monotonic clock until the next one replaces it.
+//! Every vote and heartbeat, and its response, carries a reading of the sender's clock. `network` and `server` pass
+//! these readings to `record`. Until the next reading arrives, the last one is advanced with this machine's monotonic
+//! clock.
 //!
-//! The readings belong to the process, as its clock does. Servers of the release 0.5.0 send none, and do not count.
+//! The readings are global to the process, like the system clock. Servers of release 0.5.0 send no readings, and are
+//! not counted.
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
@@ -16,7 +19,7 @@ use tonic::metadata::MetadataMap;
 
 use super::types::NodeId;
 
-/// An older reading does not count: its node may have left the cluster.
+/// A reading that is older than this is ignored, because its node may have left the cluster.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
 static CLOCKS: LazyLock<Mutex<Clocks>> = LazyLock::new(Mutex::default);
@@ -46,7 +49,8 @@ impl Reading {
 
 #[derive(Default)]
 struct Clocks {
-    /// A time that has passed for certain. It decides between two clocks: the earlier one is right, unless it is before this.
+    /// A time that is known to be in the past, in Unix milliseconds. With an even number of clocks there are two
+    /// medians. The earlier one is used, unless it lies before this time.
     passed_ms: i64,
     peers: BTreeMap<NodeId, Reading>,
 }
@@ -60,7 +64,8 @@ impl Clocks {
             .filter(|it| own.at.saturating_duration_since(it.at) < MAX_AGE);
         let times = recent.map(|it| it.unix_ms_at(own.at));
         let agrees = |time: &i64| time.abs_diff(own.unix_ms) <= CLOCK_TOLERANCE_MS.unsigned_abs();
-        // The own clock is more precise than a reading that has crossed the network.
+        // If all clocks roughly agree, use the local clock, which is more precise than a reading that has crossed the
+        // network.
         if times.clone().all(|time| agrees(&time)) {
             return own.unix_ms;
         }
@@ -75,7 +80,7 @@ impl Clocks {
 }
 
 fn clocks() -> MutexGuard<'static, Clocks> {
-    // Nothing panics while it is held.
+    // No code panics while it holds this lock, so poisoning can be ignored.
     CLOCKS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -84,7 +89,7 @@ pub fn unix_ms() -> i64 {
     clocks().time(Reading::own())
 }
 
-/// Names the time of the last change in the state, at the start of a server.
+/// Tells the clock that `unix_ms` is in the past. A starting server passes the time of the last change in its state.
 pub fn begin_after(unix_ms: i64) {
     let mut clocks = clocks();
     if clocks.passed_ms == 0 {
@@ -92,12 +97,13 @@ pub fn begin_after(unix_ms: i64) {
     }
 }
 
-/// This machine's clock, in Unix milliseconds. Peers get this, and not the cluster's time: each clock must count once.
+/// Returns this machine's own clock, in Unix milliseconds. Peers are sent this value and not the cluster's time, so
+/// that each clock counts only once in the median.
 pub(crate) fn own_ms() -> i64 {
     Reading::own().unix_ms
 }
 
-/// Records what the clock of `peer` has just shown. 0: the peer has not said.
+/// Records a fresh reading of the clock of `peer`. The value 0 means that the peer sent no reading.
 pub(crate) fn record(peer: NodeId, unix_ms: i64) {
     if unix_ms == 0 {
         return;

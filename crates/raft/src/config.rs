@@ -12,14 +12,14 @@ pub struct RaftSettings {
     pub heartbeat: Duration,
     /// The shortest time without a heartbeat after which a follower starts an election.
     pub election_min: Duration,
-    /// The longest such time. It is also the leader's lease: for this time after a heartbeat, followers refuse to vote for
-    /// another node. So a dead leader is replaced about `election_max` plus `election_min..election_max` after its last
-    /// heartbeat.
+    /// The longest time without a heartbeat before a follower starts an election. It is also the length of the leader's
+    /// lease: for this long after a heartbeat, followers refuse to vote for another node. So a dead leader is replaced
+    /// about `election_max` plus `election_min..election_max` after its last heartbeat.
     pub election_max: Duration,
     /// How many log entries stay in the log after a snapshot covers them. A node that was away for a short time gets these
     /// entries instead of a snapshot.
     pub entries_kept: u64,
-    /// Whether the node stands for election from its start on. See [`super::lease`].
+    /// Whether the node may stand for election immediately after it starts. See [`super::lease`].
     pub elects: bool,
 }
 
@@ -46,7 +46,8 @@ pub fn openraft_config(settings: &RaftSettings) -> Result<Arc<Config>, ConfigErr
         election_timeout_min: millis(settings.election_min),
         election_timeout_max: millis(settings.election_max),
         enable_elect: settings.elects,
-        // A snapshot may take any time while it moves. Its receiver and its connection notice silence.
+        // Do not limit the total time of a snapshot transfer. The receiver and the connection detect a stalled
+        // transfer.
         install_snapshot_timeout: u32::MAX.into(),
         // The actor `raft_node` triggers snapshots, by time and by number of entries.
         snapshot_policy: SnapshotPolicy::Never,
@@ -55,16 +56,17 @@ pub fn openraft_config(settings: &RaftSettings) -> Result<Arc<Config>, ConfigErr
         replication_lag_threshold: u64::MAX,
         // An entry has up to 1,024 commands. The log store limits the bytes of a request.
         max_payload_entries: 256,
-        // Otherwise a leader that restarts leads again before it has rebuilt its state.
+        // With leader restore, a restarted leader would resume leading before it has rebuilt its state.
         enable_leader_restore: Some(false),
-        // A leader without a majority that still reaches some followers prevents them from electing another leader. So it
-        // sends nothing for this time, and then tries again for the same time. This is the shortest value that openraft
-        // accepts: the leader's lease at a follower ends, and there is time for an election.
+        // A leader that has lost its majority, but still reaches some followers, keeps them from electing a new leader.
+        // So such a leader alternates between staying silent for this long and retrying for this long. This is the
+        // shortest value that openraft accepts: long enough for the lease on a follower to expire, and for one
+        // election.
         quorum_loss_probe_interval: Some(2 * millis(settings.election_max)),
-        // Without it a node that was disconnected deposes the leader when it returns.
+        // Without pre-votes, a node that was disconnected would depose the leader when it returns.
         enable_pre_vote: Some(true),
-        // A log that lacks acknowledged entries is that of a lost disk, and a node with a lost disk is a new node. So no
-        // log may go back.
+        // A follower's log must never shrink. That could only happen after a lost disk, and such a node comes back with
+        // a new node id.
         allow_log_reversion: None,
         backoff: "100ms".to_owned(),
         ..Config::default()

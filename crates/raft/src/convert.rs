@@ -1,10 +1,10 @@
-//! Conversion between openraft's types and the messages of `raft.proto`.
+//! Converts between openraft's types and the messages of `raft.proto`.
 //!
-//! This file has what the wire and the disk share: ids, votes, memberships, entries and the description of snapshots. `calls`
-//! has the requests and responses between peers.
+//! This file covers the types that are used both on the wire and on disk: ids, votes, memberships, entries and snapshot
+//! metadata. `calls` covers the requests and responses between peers.
 //!
-//! Decoding checks what a peer sent. It returns an error that names the fault. Decoded values cannot make openraft overflow,
-//! and decoded entries have no gap.
+//! Decoding validates what a peer sent, and returns an error that describes the fault. Decoded numbers cannot cause an
+//! overflow in openraft, and decoded entries have consecutive indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ pub enum DecodeError {
     Missing {
         /// The message's name in `raft.proto`.
         message: &'static str,
-        /// The field's name there.
+        /// The name of the missing field in `raft.proto`.
         field: &'static str,
     },
     /// A term or index is 2^63 or more.
@@ -48,7 +48,7 @@ pub enum DecodeError {
     /// The entries do not follow `prev_log_id` without a gap and in order.
     #[error("entry {found} does not follow {previous}")]
     Gap {
-        /// The log id before it, or `none`.
+        /// The log id that the entry should follow, or `none`.
         previous: String,
         /// The entry's log id.
         found: String,
@@ -75,16 +75,16 @@ fn in_range(what: &'static str, value: u64) -> Result<u64, DecodeError> {
 
 /// Converts a type of openraft to its message. `From` is impossible: both types are from other crates.
 pub trait ToProto {
-    /// The message.
+    /// The protobuf message type.
     type Proto;
 
-    /// Makes the message.
+    /// Converts the value into its protobuf message.
     fn to_proto(self) -> Self::Proto;
 }
 
 /// Converts a message of `raft.proto` to a type of openraft.
 pub trait FromProto<P>: Sized {
-    /// Reads the message.
+    /// Validates the protobuf message, and converts it.
     ///
     /// # Errors
     /// The message lacks a field or is invalid.
@@ -267,7 +267,7 @@ impl ToProto for Entry {
     }
 }
 
-// Not a `TryFrom`: it conflicts with openraft's own conversions into entries.
+// This is a plain function because a `TryFrom` impl would conflict with openraft's own conversions into entries.
 fn entry(entry: pb::Entry) -> Result<Entry, DecodeError> {
     let log_id = require(entry.log_id, "Entry", "log_id")?;
     let payload = match entry.payload {
@@ -300,7 +300,7 @@ impl ToProto for &Snapshot {
     }
 }
 
-/// A snapshot by its description. `path` is the path of its file, which may not exist yet.
+/// Builds a `Snapshot` from its metadata. `path` is the location of its file, which need not exist yet.
 ///
 /// # Errors
 /// The description lacks a field or is invalid. The file is not read.

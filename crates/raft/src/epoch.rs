@@ -1,13 +1,14 @@
-//! Begins an epoch of a cluster with one node: after a lost majority, or from a backup.
+//! Restarts a cluster from a single node, after the loss of its majority or from a backup. This begins a new *epoch*.
 //!
-//! Two entries are added to the node's log. The first makes the node the only voter. The second is the command that lets
-//! numbers jump ([`minfs_state::domain::blocks::epoch`]). So the state does not change here: at its next start the node elects itself and
-//! applies them before it serves a client. The other members stay in the membership as learners. When they come back with
-//! empty disks, the leader refills them.
+//! Two entries are appended to the node's log. The first makes the node the only voter. The second skips a range of
+//! block and inode numbers, which the lost nodes may have used ([`minfs_state::domain::blocks::epoch`]). The state
+//! itself does not change here. At its next start, the node elects itself and applies both entries before it serves any
+//! client. The other members remain as learners, and the leader sends them the state when they come back with empty
+//! disks.
 //!
-//! Invariants: the cluster's id has the epoch, and every call between nodes carries the id. So members of the earlier epoch
-//! are refused, whatever they believe, and DataServers follow the later epoch only. The id changes first: after a crash in
-//! between, the node has no majority and waits, and the operator repeats the command.
+//! Invariants: the epoch is part of the cluster id, which every call between nodes carries. So members of the earlier
+//! epoch are always refused, and DataServers follow only the later epoch. The id is changed before the log. After a
+//! crash between the two steps, the node has no majority and waits, and the operator repeats the command.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,15 +27,19 @@ use super::types::{
     Batch, Entry, EntryPayload, LeaderId, Leaving, LogId, Membership, Node, NodeId, TypeConfig, Vote,
 };
 
-/// The number of an epoch has a random part below this. So two epochs have different numbers also if the clock stands still.
+/// A random number below this limit is added to each epoch number. So two epochs get different numbers even if the
+/// clock shows the same time.
 const EPOCH_SPREAD: u64 = 1_000_000;
 
-/// Makes the node of `identity` the only voter of its cluster, in a new epoch. `applied` is the last log entry in its state,
-/// and a flushed snapshot covers it if the log lacks it. `counters` are those of that state. `members` are the members so far.
-/// `now_ms`: Unix milliseconds.
+/// Makes the node `identity` the only voter of its cluster, in a new epoch. Returns the new cluster id.
+///
+/// `applied` is the last log entry that the node's state has applied. If the log lacks that entry, a flushed snapshot
+/// must cover it. `counters` comes from the same state, `members` lists the previous members, and `now_ms` is the
+/// current time in Unix milliseconds.
 ///
 /// # Errors
-/// No numbers are left. The disk: nothing is lost, and the call can be repeated.
+/// Fails if no block or inode numbers are left, or if the disk cannot be written. After a disk error nothing is lost,
+/// and the call can be repeated.
 pub async fn begin_epoch(
     identity: &Identity,
     log: &mut LogStore,

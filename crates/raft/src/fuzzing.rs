@@ -78,7 +78,8 @@ fn append_response(message: &[u8]) {
     }
 }
 
-/// The checksum is added here, because the fuzzer would not find it.
+/// Checks that a log record survives decoding and encoding. A valid checksum is appended first, because the fuzzer
+/// could not guess it.
 fn record(bytes: &[u8]) {
     let checksum = u64::from(crc_fast::crc32_iso_hdlc(bytes)).to_be_bytes();
     if let Ok((record, _)) = Record::decode(&[bytes, &checksum].concat().into()) {

@@ -1,11 +1,12 @@
-//! The identity of a data directory: its node, incarnation and cluster, in `<dir>/raft/identity`. And the lock on the
-//! directory.
+//! Stores the identity of a data directory (node name, incarnation and cluster id) in `<dir>/raft/identity`, and locks
+//! the directory.
 //!
-//! The wiring opens it first. The peers' port checks every call against it. The peer service claims it for a cluster.
+//! A starting node opens the identity before anything else. Every call from a peer is checked against it. When the node
+//! joins a cluster, the peer service *claims* the directory by storing the cluster id.
 //!
-//! Invariants: the incarnation and the cluster are written once in the life of a directory; only a recovery adds an epoch to
-//! the cluster. Both are on disk before any
-//! other code uses them. One process at a time uses the directory.
+//! Invariants: the incarnation and the cluster id are each written only once in the life of a directory, except that a
+//! recovery adds an epoch to the cluster id. Both are on disk before any other code uses them. Only one process uses
+//! the directory at a time.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -21,13 +22,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::log_store::chunks;
 use super::types::NodeId;
 
-/// The format of the file. It changes with the file alone: formats of the state do not matter here.
+/// The format version of the identity file. It is independent of the format of the state.
 const FILE_FORMAT: u32 = 5;
 
-/// How the file begins in a directory whose state has format 3.
+/// The first line of the identity file in a directory whose state has format 3.
 pub const IDENTITY_OF_FORMAT_3: &str = "version=2\n";
 
-/// One past the largest incarnation: it stays positive in signed 64-bit integers.
+/// The exclusive upper limit for incarnations, which keeps them positive as signed 64-bit integers.
 const INCARNATION_LIMIT: NodeId = 1 << 63;
 
 /// A new incarnation.
@@ -35,9 +36,10 @@ pub fn random_incarnation() -> NodeId {
     rand::random_range(1..INCARNATION_LIMIT)
 }
 
-/// The id of a cluster: a random number from when it was formed, written as 32 hex digits. After a recovery, a point and the
-/// number of the epoch follow: the time of the recovery in Unix microseconds, with a random part. So two recoveries have
-/// different ones.
+/// The id of a cluster: a random number that is chosen when the cluster is formed, written as 32 hex digits.
+///
+/// After a recovery, a dot and the epoch number follow. The epoch number is the time of the recovery in Unix
+/// microseconds plus a random amount, so that two recoveries get different numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId {
     number: u128,
@@ -94,7 +96,7 @@ impl FromStr for ClusterId {
             number: u128::from_str_radix(number, 16).map_err(|_| invalid())?,
             epoch: epoch.parse().map_err(|_| invalid())?,
         };
-        // There is one text for each id.
+        // Accept only the canonical spelling, so that each id has exactly one text form.
         match id.to_string() == text {
             true => Ok(id),
             false => Err(invalid()),
@@ -138,7 +140,7 @@ pub fn refuse_first_server(dir: &Path, shared: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Refuses a directory of format 3 before anything in it is changed, and names the way out.
+/// Refuses a directory in format 3 before anything in it is changed. The error explains how to convert it.
 fn refuse_format_3(dir: &Path) -> io::Result<()> {
     let identity = fs::read_to_string(dir.join("raft/identity"));
     if !identity.is_ok_and(|text| text.starts_with(IDENTITY_OF_FORMAT_3)) {
@@ -156,7 +158,7 @@ pub enum ClaimOutcome {
     Claimed,
     /// The directory already belonged to this cluster.
     AlreadyOurs,
-    /// The directory belongs to another cluster, which stays so.
+    /// The directory belongs to this other cluster, and was not changed.
     Refused(ClusterId),
 }
 
@@ -171,12 +173,13 @@ struct Inner {
     name: String,
     incarnation: NodeId,
     cluster: Mutex<Option<ClusterId>>,
-    /// See [`Identity::member_of`]. Only in memory.
+    /// The cluster that has called this node as one of its members. It is kept only in memory; see
+    /// [`Identity::member_of`].
     member_of: OnceLock<ClusterId>,
     _lock: File,
 }
 
-/// Closes the data directory of a MetaServer to other accounts.
+/// Restricts the permissions of a MetaServer's data directory, so that other OS accounts cannot access it.
 pub fn close_data_directory(dir: &Path) {
     minfs_daemon::private::close_data_directory(dir, &["lock", "raft", "lmdb", "restoring", "backup-place"]);
 }
@@ -213,8 +216,8 @@ impl Identity {
                         ),
                     ));
                 }
-                // The log is made before the directory is claimed. A node without its log does not know its votes, so it
-                // could vote twice in one term.
+                // The log is created before the directory joins a cluster, so it must have been lost. Without its log
+                // the node does not remember its votes, and could vote twice in one term.
                 if content.cluster.is_some() && !has_log(&raft)? {
                     return Err(invalid(&raft.join("log"), "the log is missing"));
                 }
@@ -260,7 +263,7 @@ impl Identity {
     /// Opens a directory that a node has used, and locks it.
     ///
     /// # Errors
-    /// No node has used it, or those of [`Identity::open`].
+    /// Fails if no node has used the directory, and in all cases in which [`Identity::open`] fails.
     pub fn open_existing(dir: &Path) -> io::Result<Self> {
         refuse_format_3(dir)?;
         let path = dir.join("raft/identity");
@@ -274,12 +277,13 @@ impl Identity {
         &self.inner.name
     }
 
-    /// The incarnation, which is the Raft node id. It differs from that of an earlier directory of the same node.
+    /// Returns the incarnation, which is the Raft node id. A node gets a new incarnation with every new data directory.
     pub fn incarnation(&self) -> NodeId {
         self.inner.incarnation
     }
 
-    /// When the directory was made or entered its cluster, in Unix milliseconds, as far as the file system knows it.
+    /// Returns when the directory was created or joined its cluster, in Unix milliseconds. This is the modification
+    /// time of the identity file.
     pub fn written_ms(&self) -> Option<i64> {
         let written = fs::metadata(&self.inner.path).ok()?.modified().ok()?;
         let since_1970 = written.duration_since(UNIX_EPOCH).ok()?;
@@ -289,12 +293,12 @@ impl Identity {
 
     /// The cluster to which the directory belongs. `None` for a new directory.
     pub fn cluster(&self) -> Option<ClusterId> {
-        // The value changes in one assignment: a panic leaves it whole.
+        // Poisoning can be ignored: the value changes in one assignment, so a panic cannot leave it inconsistent.
         *self.inner.cluster.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The cluster that has called this node as one of its members since the start. A node that lost its disk knows it only
-    /// from such a call.
+    /// Returns the cluster whose members have called this node as a fellow member since it started. Only such a call
+    /// tells a node that lost its disk that it belongs to a cluster.
     pub fn member_of(&self) -> Option<ClusterId> {
         self.inner.member_of.get().copied()
     }
@@ -304,8 +308,8 @@ impl Identity {
         self.inner.member_of.get_or_init(|| cluster);
     }
 
-    /// Begins an epoch of the cluster, with a number that is `random` above `least` and above the present one. Only before the
-    /// node runs. The change is on disk when this returns.
+    /// Gives the cluster id a new epoch number: the larger of `least` and the current number plus one, increased by
+    /// `random`. Call this only while the node is not running. The change is on disk when this returns.
     ///
     /// # Errors
     /// The file cannot be written, or the node is in no cluster. The directory stays as it was.

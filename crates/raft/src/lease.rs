@@ -1,10 +1,13 @@
-//! The lease that a follower grants: for some time after each request of its leader, it helps to elect no other node.
+//! Preserves a follower's lease across a restart. The lease is a promise to the leader: for some time after each
+//! request from the leader, the follower helps to elect no other node.
 //!
-//! openraft keeps this promise only in memory, and assumes that all nodes have the same timeout. So `<dir>/raft/lease` has the
-//! length of the lease, and each stream of append responses names it to the leader ([`super::read_index`]).
+//! openraft keeps this promise only in memory, and assumes that all nodes have the same timeout. So the length of the
+//! lease is stored in `<dir>/raft/lease`, and each stream of append responses reports it to the leader
+//! ([`super::read_index`]).
 //!
-//! Invariant: until the last lease of the previous process has ended, this node neither votes nor stands for election. A transfer
-//! of leadership is exempt: a leader gives up its lease when it begins one.
+//! Invariant: after a restart, this node neither votes nor stands for election until the last lease that it may have
+//! granted has expired. A transfer of leadership is exempt, because the leader gives up its lease when it starts the
+//! transfer.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,24 +19,26 @@ use tokio::time::{Instant, sleep_until};
 use super::server::Raft;
 use super::types::{NodeId, Vote};
 
-/// A longer wait is logged.
+/// If the node must wait longer than this before it may vote, it logs a message.
 const NOTICEABLE: Duration = Duration::from_secs(2);
 
 /// The lease that this node may have granted before it started.
 #[derive(Clone, Debug)]
 pub struct GrantedLease {
-    /// When it has ended.
+    /// The time by which the lease has certainly expired.
     pub ends: Instant,
     path: PathBuf,
-    /// The length of new leases, if the file has a greater one.
+    /// The new lease length, if it is shorter than the stored one. It is written to the file only after the old lease
+    /// has expired.
     shortened: Option<Duration>,
 }
 
 impl GrantedLease {
-    /// For the node `me` with the stored `vote`. From now on it grants leases of `length`.
+    /// Determines how long the node `me` must stay out of elections, given its stored `vote`. `length` is the length of
+    /// the leases that it will grant from here on.
     ///
     /// # Errors
-    /// A greater length cannot be stored.
+    /// Fails if `length` exceeds the stored length, and the file cannot be updated.
     pub fn open(data_dir: &Path, me: NodeId, vote: Option<Vote>, length: Duration) -> io::Result<Self> {
         let path = data_dir.join("raft/lease");
         let stored = fs::read_to_string(&path).ok();

@@ -1,17 +1,25 @@
-//! What openraft needs from MinFS: its type parameters, the log, the state machine and the network.
+//! Everything that openraft needs from MinFS: its type parameters, the log, the state machine and the network.
+//! `minfs::node` assembles these parts when a MetaServer starts.
 //!
-//! This crate knows no actor. It reaches the state machine through the messages in [`ports`]; the store actor handles
-//! them. The formats on the wire and on the disk are MinFS's own (`raft.proto`), so a new release of openraft changes
-//! neither.
+//! This crate does not depend on the actors. It reaches the state through the messages in [`ports`], which the store
+//! actor handles. The formats on the wire and on disk are MinFS's own (`raft.proto`), so a new release of openraft
+//! changes neither.
 //!
-//! In reading order: [`types`] and [`ports`]; [`identity`] of a node; [`log_store`], [`state_machine`], and [`recovery`]
-//! when the state is ahead of the log; [`epoch`] after a lost majority; [`network`] calls the peers over [`channels`], [`server`] answers them behind
-//! [`admission`]; [`read_index`] confirms that this node leads, or trusts the [`lease`] of its followers. [`patience`] lets elections work on slow disks.
-//! [`clock`] gives the time on which most nodes agree.
+//! Read the modules in this order:
 //!
-//! In a data directory `<dir>`: `<dir>/lock`, `<dir>/raft/identity`, [`log_dir`] and [`snapshot_dir`].
+//! 1. [`types`] and [`ports`] define the shared types, and [`identity`] ties a data directory to a node and a cluster.
+//! 2. [`log_store`] stores the log, and [`state_machine`] applies it. [`recovery`] handles a state that is ahead of the
+//!    log after a crash, and [`epoch`] restarts a cluster that has lost its majority.
+//! 3. [`network`] calls the peers over [`channels`]. [`server`] answers their calls, after [`admission`] has checked
+//!    them.
+//! 4. [`read_index`] confirms that this node still leads, either by asking a majority or by relying on the [`lease`]
+//!    that followers grant.
+//! 5. [`patience`] lets elections finish on slow disks, and [`clock`] provides a time on which most nodes agree.
+//!
+//! In a data directory `<dir>`, this crate uses `<dir>/lock`, `<dir>/raft/identity`, `<dir>/raft/lease`, [`log_dir`]
+//! and [`snapshot_dir`].
 
-// Its macros log under the paths that the root crate gives these modules.
+// The macros of `minfs_log` use the module paths under which the root crate exports these modules as log targets.
 extern crate minfs_log as log;
 
 use std::path::{Path, PathBuf};

@@ -45,24 +45,25 @@ use super::state_machine::OpenraftSnapshot;
 use super::types::{Node, NodeId, TypeConfig, Vote};
 use super::{call_metadata, clock, snapshot_transfer};
 
-/// How long a follower may take to answer entries. A new stream sends all unanswered ones again, which helps neither a slow disk
-/// nor a slow link. The connection notices a dead follower.
+/// How long a follower may take to acknowledge entries. The limit is generous, because after a timeout a new stream
+/// resends all unacknowledged entries, which only burdens a slow disk or link. The connection's pings detect a dead
+/// follower sooner.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A heartbeat may take so many of its intervals: as long as the lease that it renews.
+/// The timeout of a heartbeat, in heartbeat intervals. This is roughly as long as the lease that the heartbeat renews.
 const HEARTBEAT_INTERVALS: u32 = 4;
 
 /// The pause between two attempts to send entries or a snapshot to a peer whose disk is full.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 
-/// The pause after a stream for log entries could not be opened. openraft waits for its backoff only when a request is taken from it,
-/// so it would call a dead peer without any pause.
+/// The pause after a stream for log entries could not be opened. openraft applies its own backoff only when the next
+/// request is read from its input stream, so without this pause it would call a dead peer in a tight loop.
 const REOPEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// The time between two warnings about one peer that refuses calls.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// How many snapshot chunks are read before the connection takes them.
+/// How many chunks of a snapshot are read ahead of the connection.
 const CHUNKS_AHEAD: usize = 2;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -76,7 +77,7 @@ pub struct Network {
     confirmations: Confirmations,
     patience: Patience,
     response_timeout: Duration,
-    /// It says whether the cluster requires encryption at rest.
+    /// The state, which is read to tell peers whether the cluster requires encryption at rest.
     state: Option<StateReader>,
 }
 
@@ -84,7 +85,7 @@ pub struct Network {
 type LastWarnings = Arc<Mutex<HashMap<NodeId, Instant>>>;
 
 impl Network {
-    /// For the node of this identity, over these connections.
+    /// Creates the network for the node `identity`, which reaches its peers over `channels`.
     pub fn new(identity: Identity, channels: Channels) -> Self {
         Network {
             identity,
@@ -97,12 +98,14 @@ impl Network {
         }
     }
 
-    /// The same, but it asks for no pre-vote while this lasts.
+    /// Makes the network send no pre-vote requests while `patience` indicates that an election may still be in
+    /// progress.
     pub fn with_patience(self, patience: Patience) -> Self {
         Network { patience, ..self }
     }
 
-    /// The same, but its calls say whether this state requires encryption at rest. A follower with an older state cannot know.
+    /// Makes every call report whether `state` requires encryption at rest. A follower whose own state lags behind
+    /// could not know that otherwise.
     pub fn with_rules_of(self, state: StateReader) -> Self {
         let state = Some(state);
         Network { state, ..self }
@@ -114,7 +117,7 @@ impl Network {
         self
     }
 
-    /// The requests that the peers have accepted.
+    /// Returns the record of which requests each peer has accepted, which is used to confirm leadership for reads.
     pub fn confirmations(&self) -> Confirmations {
         self.confirmations.clone()
     }
@@ -447,7 +450,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         }
         let request = self.request(request.to_proto())?;
         let mut service = self.service(ConnectionClass::Control);
-        // It may have to connect first.
+        // Allow twice the time, because the connection may have to be established first.
         let response = self
             .response(RPCTypes::Vote, option.hard_ttl() * 2, service.pre_vote(request))
             .await?;
@@ -494,8 +497,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         .into())
     }
 
-    // Short pauses find a restarted peer soon and cost little for a dead one. A peer with a full disk gets longer pauses:
-    // it drops the entries of each attempt.
+    // Short pauses find a restarted peer quickly, and cost little if the peer is dead. A peer with a full disk gets
+    // longer pauses, because every attempt sends it entries that it must discard.
     fn backoff(&self) -> Option<Backoff> {
         if self.disk_full.load(Ordering::Relaxed) {
             return Some(Backoff::new(std::iter::repeat(FULL_DISK_PAUSE)));

@@ -1,23 +1,26 @@
-//! Gives an election the time that slow disks need.
+//! Gives an election enough time to finish on slow disks.
 //!
-//! An election has four flushes in a row: the candidate's vote, the voter's, and then the result at both. Raft stands still during
-//! each, so its election timer runs out, and the next election would cancel this one. So a node that has just flushed a vote neither
-//! asks for a pre-vote nor grants one. On a fast disk that lasts for some milliseconds.
+//! An election needs four flushes in a row: the candidate's vote, the voter's vote, and then the result on both nodes.
+//! Raft is blocked during each flush. On a slow disk the election timer expires meanwhile, and a new election would
+//! cancel the running one. So a node that has just flushed a vote neither requests nor grants a pre-vote for a while.
+//! On a fast disk this lasts only a few milliseconds.
 //!
-//! Invariant: this only delays elections. It decides nothing.
+//! Invariant: this mechanism only delays elections. It has no effect on Raft's rules for who may win.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// After a flush, the others of its election may take so many times as long.
+/// After flushing a vote, a node waits this many times as long as the flush took, to cover the election's other three
+/// flushes.
 const FACTOR: u32 = 3;
 
-/// A disk that has hung once must not delay an election for longer.
+/// The longest wait after a flush, so that a disk that hung once does not delay elections for long.
 const LONGEST: Duration = Duration::from_secs(5);
 
-/// Until when an election may be under way; `None` while a vote is flushed. Clones share it.
+/// The time until which an election may still be in progress, or `None` while a vote is being flushed. Clones share the
+/// value.
 #[derive(Clone, Debug)]
 pub struct Patience(watch::Sender<Option<Instant>>);
 
@@ -28,7 +31,7 @@ impl Default for Patience {
 }
 
 impl Patience {
-    /// Runs the flush of a vote.
+    /// Awaits the flush of a vote, and holds off new elections in proportion to how long it took.
     pub(super) async fn flush<T>(&self, flush: impl Future<Output = T>) -> T {
         let began = Instant::now();
         self.0.send_replace(None);

@@ -1,15 +1,19 @@
-//! Replication to one follower: append requests on one stream, many under way, with responses in the same order.
+//! Replicates the log to one follower. Many append requests are in flight on one stream, and their responses arrive in
+//! the same order.
 //!
-//! [`PeerClient`](super::network::PeerClient) runs it for openraft, which polls the stream of results.
+//! [`PeerClient`](super::network::PeerClient) runs the pipeline for openraft, which polls the stream of results.
 //!
-//! openraft sends the commit index with all entries, and a request of its own for every commit index that no entries carry.
-//! The pipeline delays such a request for a moment and merges it into the next request with entries, and it tells the follower
-//! a commit index only now and then ([`Commits`]). A follower that must answer a read meanwhile learns the commit index from
-//! the heartbeat that confirms the read.
+//! openraft puts the commit index into every request with entries. If the index advances while there are no new
+//! entries, it sends an empty request just for that. The pipeline briefly delays such empty requests, and merges them
+//! into the next request with entries. It also limits how often the follower is told a new commit index ([`Commits`]).
+//! A follower that must serve a read meanwhile learns the commit index from the heartbeat that confirms the read.
 //!
-//! Invariants: the stream of results owns openraft's requests, and the transport never does. So dropping the results
-//! releases openraft's log reader at once, whatever the connection does. The requests and bytes under way are limited. Each
-//! request has one result, in order.
+//! Invariants:
+//!
+//! - The stream of results owns openraft's stream of requests, and the transport never does. So dropping the results
+//!   releases openraft's log reader at once, whatever the connection is doing.
+//! - The number and size of the requests in flight are limited.
+//! - Each request has exactly one result, in order.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -26,23 +30,24 @@ use super::convert::{DecodeError, Span, ToProto, append_result};
 use super::read_index::{Confirmations, Sent};
 use super::types::{EntryPayload, NodeId, TypeConfig};
 
-/// The most requests under way.
+/// The maximum number of requests in flight.
 pub(super) const MAX_REQUESTS: usize = 64;
 
-/// The most bytes of entries under way, in more than one request. This is enough to keep the follower's disk busy. More
-/// would delay responses, and the leader's lease counts from the time of the request.
+/// No further request is sent while this many bytes of entries are in flight. This is enough to keep the follower's
+/// disk busy. More would delay the responses, which shortens the leader's lease, because the lease counts from when a
+/// request was sent.
 const MAX_BYTES: usize = 8 << 20;
 
-/// How long a follower that serves no reads may be without the newest commit index. It applies everything that was
-/// committed meanwhile in one transaction, which takes little more time than one entry. A client that sends one write after
-/// the other needs no requests that carry only a commit index.
+/// How long the newest commit index may be withheld from a follower that serves no reads. The follower then applies all
+/// newly committed entries in one transaction, which costs little more than applying one. And while a client writes
+/// sequentially, no extra requests are needed just for the commit index.
 const COMMIT_DELAY: Duration = Duration::from_millis(10);
 
-/// The bytes of entries after which the follower is told the commit index earlier. To apply them takes some milliseconds, in
-/// which it does not answer the leader.
+/// The follower is told the commit index early once this many bytes of entries were sent. Applying this much takes it a
+/// few milliseconds, during which it does not answer the leader.
 const COMMIT_BYTES: usize = 32 << 10;
 
-/// Why replication on this stream ended before its requests did.
+/// The reason why replication on a stream failed before all requests were answered.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PipelineError {
     #[error("{0}")]
@@ -61,11 +66,12 @@ pub(super) enum PipelineError {
 pub(super) struct Pipeline<S> {
     /// openraft's requests. `None` after the last one.
     input: Option<S>,
-    /// The way into the transport. `None` after the last request.
+    /// The channel that feeds the gRPC stream. `None` after the last request.
     requests: Option<mpsc::Sender<pb::AppendRequest>>,
     responses: Streaming<pb::AppendResponse>,
     delayed: Option<DelayedCommit>,
-    /// When `delayed` is sent. To move a timer costs less than to make one for each entry.
+    /// The timer after which `delayed` is sent. It is reused, because resetting a timer is cheaper than creating one
+    /// for each entry.
     delay: Pin<Box<Sleep>>,
     /// The requests that are sent and not answered, oldest first.
     under_way: VecDeque<UnderWay>,
@@ -98,9 +104,9 @@ struct DelayedCommit {
 /// Decides which requests tell the follower a commit index.
 #[derive(Default)]
 pub(super) struct Commits {
-    /// When the follower was last told one.
+    /// When the follower was last sent a commit index.
     told: Option<Instant>,
-    /// The bytes of entries sent since then.
+    /// The bytes of entries that were sent since the follower last got a commit index.
     bytes: usize,
 }
 
@@ -251,7 +257,8 @@ where
         }
     }
 
-    /// Sends a request. `merged` others without entries have the same predecessor and are answered with it.
+    /// Sends a request. It also stands for `merged` earlier requests without entries, which have the same `prev_log_id`
+    /// and get their results from the same response.
     fn send(
         &mut self,
         mut request: AppendEntriesRequest<TypeConfig>,
@@ -278,8 +285,8 @@ where
             .map_err(|_| PipelineError::Closed)
     }
 
-    /// Takes the results from a response. A follower that appended entries has their predecessor, which is the result of
-    /// the merged requests.
+    /// Turns a response into results. If the follower accepted the request, its log also matches `prev_log_id`, which
+    /// is the result for each merged empty request.
     fn receive(&mut self, response: pb::AppendResponse) -> Result<(), PipelineError> {
         let UnderWay {
             span,

@@ -60,18 +60,18 @@ pub struct GetCurrentSnapshot;
 pub struct Snapshot {
     /// The last entry and membership that it covers.
     pub meta: SnapshotMeta,
-    /// Its file.
+    /// The file that contains the snapshot.
     pub data: SnapshotData,
 }
 
 /// The file of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotData {
-    /// Its path. A received file has a temporary name in the snapshot folder.
+    /// The path of the file. A file that was just received has a temporary name in the snapshot folder.
     pub path: PathBuf,
-    /// Its length in bytes.
+    /// The length of the file, in bytes.
     pub bytes: u64,
-    /// XXH3-64 of its bytes.
+    /// The XXH3-64 hash of the file's content.
     pub checksum: u64,
     /// The format of the state.
     pub version: u32,

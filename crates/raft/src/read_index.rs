@@ -1,10 +1,12 @@
-//! The read index: the leader names it when a majority has confirmed that it still leads.
+//! Computes the read index, which the leader may hand out only after a majority has confirmed that it still leads.
 //!
-//! openraft's confirmation is not enough. It credits a response to the last request that ends at the same log entry, also to
-//! a later request that only carries a commit index. So a leader that was paused can take old responses for new ones, although
-//! another node leads. [`Confirmations`] has the times of the requests that were really answered.
+//! openraft's own confirmation is not sufficient. It attributes a response to the latest request that ends at the same
+//! log entry, which may be a later request that only carries a commit index. So a leader that was suspended can mistake
+//! old responses for new ones, although another node leads by then. [`Confirmations`] therefore records the send times
+//! of the requests that were really answered.
 //!
-//! Invariant: without a lease, a majority has accepted a request of this term that was sent after the read index was asked for.
+//! Invariant: unless a lease is used, a read index is returned only after a majority has accepted a request of this
+//! term that was sent after the read index was requested.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,7 +30,7 @@ pub enum ReadIndexError {
     NoQuorum(String),
 }
 
-/// An append request or heartbeat of this node.
+/// The term and the send time of an append request or heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Sent {
     term: u64,
@@ -36,7 +38,7 @@ pub(super) struct Sent {
 }
 
 impl Sent {
-    /// Call it before the request leaves.
+    /// Records the request's term and the current time. Call this before the request is sent.
     pub(super) fn now(request: &AppendEntriesRequest<TypeConfig>) -> Self {
         Sent {
             term: request.vote.leader_id.term,
@@ -48,7 +50,8 @@ impl Sent {
 #[derive(Default)]
 struct Accepted {
     newest: BTreeMap<NodeId, Sent>,
-    /// The shortest lease that each peer has named. A longer one after its restart does not hold for earlier requests.
+    /// The shortest lease length that each peer has reported. A peer may report a longer one after a restart, but that
+    /// does not apply to its earlier responses.
     leases: BTreeMap<NodeId, Duration>,
 }
 
@@ -57,7 +60,8 @@ struct Accepted {
 pub struct Confirmations(watch::Sender<Accepted>);
 
 impl Confirmations {
-    /// Records how `peer` answered `request`. A conflict of the logs confirms the leader, too.
+    /// Records the result with which `peer` answered `request`. A log conflict also counts as a confirmation, because
+    /// the peer has accepted this node as its leader.
     pub(super) fn record(&self, peer: NodeId, request: Sent, result: &StreamAppendResult<TypeConfig>) {
         if matches!(result, Err(StreamAppendError::HigherVote(_))) {
             return;
@@ -68,7 +72,8 @@ impl Confirmations {
         });
     }
 
-    /// Records that `peer` grants leases of this length. Without that, it has the timeout of this node.
+    /// Records that `peer` grants leases of this length. A peer that reports no length is assumed to use this node's
+    /// election timeout.
     pub(super) fn limit_lease(&self, peer: NodeId, length: Duration) {
         self.0.send_modify(|accepted| {
             let shortest = accepted.leases.entry(peer).or_insert(length);
@@ -79,7 +84,7 @@ impl Confirmations {
     /// Confirms that `raft` leads, and returns the read index. With `lease`, a recent confirmation is enough.
     ///
     /// # Errors
-    /// It does not lead, or no majority says so within `timeout`.
+    /// Fails if this node is not the leader, or if no majority confirms its leadership within `timeout`.
     pub async fn read_index(
         &self,
         raft: &Raft,

@@ -1,11 +1,11 @@
-//! Recovery of a node whose state is ahead of its log.
+//! Recovers a node whose state is ahead of its log.
 //!
-//! A node applies an entry as soon as a majority has it on disk. When its own disk is busy, that may be before its own log
-//! has the entry. If the process is killed then, the entry is in the state and not in the log. At the next start openraft
-//! purges the log up to the last applied entry.
+//! A node applies an entry as soon as a majority has it on disk. If its own disk is busy, that may be before its own
+//! log has the entry. If the process is killed at that moment, the entry is in the state but not in the log. At the
+//! next start, openraft then purges the log up to the last applied entry.
 //!
-//! The wiring calls this before it builds openraft. Invariant (decision 0002): the log is never purged beyond a flushed
-//! snapshot, because the state alone does not survive a loss of power.
+//! So `minfs::node` calls this module to take a snapshot before it starts openraft. Invariant (decision 0002): the log
+//! is never purged beyond a flushed snapshot, because the state alone does not survive a power loss.
 
 use std::io;
 
@@ -29,7 +29,7 @@ pub async fn snapshot_if_ahead_of_log(log: &mut LogStore, state: &StateMachinePo
     let applied = send(&state.applied, GetAppliedState).await?.last_applied;
     let snapshot = send(&state.current_snapshot, GetCurrentSnapshot).await?;
     let covered = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
-    // The second condition: an older release may have purged the log without such a snapshot.
+    // `purged > covered` can occur because an older release may have purged the log without taking such a snapshot.
     let lacks = applied > last || purged > covered;
     if !lacks || applied <= covered {
         return Ok(false);

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-/// Requests under way on one stream.
+/// The maximum number of requests in flight on one stream.
 const UNDER_WAY: usize = 1;
 
 /// An open stream without a request under way.
@@ -21,10 +21,10 @@ pub struct RequestStream<Q, A> {
 }
 
 impl<Q, A> RequestStream<Q, A> {
-    /// Opens a stream by `call`, which gets the stream of requests.
+    /// Opens a stream. `call` receives the outgoing stream of requests, and must start the gRPC call with it.
     ///
     /// # Errors
-    /// Those of the call.
+    /// Returns the status with which `call` failed.
     pub async fn open(
         call: impl AsyncFnOnce(ReceiverStream<Q>) -> Result<Response<Streaming<A>>, Status>,
     ) -> Result<Self, Status> {
@@ -33,8 +33,8 @@ impl<Q, A> RequestStream<Q, A> {
         Ok(RequestStream { requests, responses })
     }
 
-    /// Sends a request and waits for its response. Takes the stream and returns it with the response: a caller that
-    /// stops waiting drops the stream.
+    /// Sends a request and waits for its response. This consumes the stream and returns it with the response, so that a
+    /// cancelled call drops the stream instead of leaving an unread response in it.
     ///
     /// # Errors
     /// The status that the peer returns. `UNAVAILABLE` when it has closed the stream.
@@ -50,7 +50,7 @@ impl<Q, A> RequestStream<Q, A> {
 /// `reopen` opens: the peer may have restarted. So the peer may get the request twice.
 ///
 /// # Errors
-/// Those of the new stream.
+/// Fails if the new stream cannot be opened, or if the request fails on it.
 pub async fn send_or_reopen<Q: Clone, A>(
     open: Option<RequestStream<Q, A>>,
     reopen: impl Future<Output = Result<RequestStream<Q, A>, Status>>,

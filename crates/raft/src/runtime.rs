@@ -1,18 +1,20 @@
-//! tokio for openraft, with longer limits on its calls to peers.
+//! The async runtime for openraft: tokio, but with longer timeouts on calls to peers.
 //!
-//! openraft gives a vote the shortest election timeout, and a heartbeat its interval. A slow disk or link needs more, and longer
-//! timers would slow down every failover. So its limits are only a safeguard here, and [`super::network`] limits each call.
+//! openraft limits a vote request to the shortest election timeout, and a heartbeat to the heartbeat interval. A slow
+//! disk or link needs more time, but raising those settings would slow down every failover. So this runtime extends
+//! openraft's timeouts until they are only a safeguard, and [`super::network`] sets the real timeout of each call.
 
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend};
 
-/// The shortest limit. It is that of a vote, which waits for the voter's disk.
+/// The minimum to which openraft's timeouts are raised. It is also the timeout of a vote request, which must wait for
+/// the voter's disk.
 pub(super) const CALL_LIMIT: Duration = Duration::from_secs(5);
 
 type Tokio = openraft::impls::TokioRuntime;
 
-/// See the module.
+/// openraft's tokio runtime, except that `timeout` never expires earlier than `CALL_LIMIT`.
 #[derive(Debug)]
 pub struct Runtime(Tokio);
 

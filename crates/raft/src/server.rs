@@ -1,9 +1,9 @@
-//! The gRPC service `RaftService` on `raft_addr`: Raft's calls from other nodes.
+//! The gRPC service `RaftService` on `raft_addr`, which receives Raft's calls from other nodes.
 //!
-//! The wiring makes it after it has built openraft, and before openraft runs.
+//! `minfs::node` creates the service after it has built openraft, and before openraft runs.
 //!
-//! Invariant: openraft gets only calls for this node (see [`call_metadata`]), with messages that a correct peer can send and
-//! that fit on the disk.
+//! Invariant: a call reaches openraft only if it is addressed to this node (see [`call_metadata`]), if a correct peer
+//! could have sent it, and if its data fits on the disk.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,8 @@ const MAX_TERM_JUMP: u64 = 1 << 32;
 /// How long the response to a heartbeat waits for the disk.
 const HEARTBEAT_WAIT: Duration = Duration::from_millis(20);
 
-/// An entry that a full node has refused needs that node if the others have not committed it within this time.
+/// If a node with a full disk has refused an entry, and the entry is still uncommitted after this time, the node
+/// assumes that the cluster cannot commit it without this node.
 const NEEDED_AFTER: Duration = Duration::from_millis(900);
 
 /// openraft with MinFS's types.
@@ -61,7 +62,8 @@ pub struct RaftServer {
     space: SpaceCheck,
     votes_from: Instant,
     patience: Patience,
-    /// `None`: this node keeps the rule of encryption.
+    /// Set if this node lacks encryption at rest: the reason, and the channel on which to report it if a leader
+    /// requires encryption.
     breaks_rule: Option<(String, mpsc::Sender<String>)>,
 }
 
@@ -90,8 +92,8 @@ impl RaftServer {
         })
     }
 
-    /// Delays the answers to requests for votes until `votes_from` (see [`super::lease`]), and grants no pre-vote while
-    /// `patience` lasts.
+    /// Delays answers to vote requests until `votes_from` (see [`super::lease`]), and refuses pre-votes while
+    /// `patience` indicates that an election may still be in progress.
     pub fn voting_from(self, votes_from: Instant, patience: Patience) -> Self {
         RaftServer {
             votes_from,
@@ -100,13 +102,15 @@ impl RaftServer {
         }
     }
 
-    /// For a node without encryption at rest. It takes nothing from a leader that requires it, and sends `why` to `failed` then.
+    /// Marks this node as lacking encryption at rest, if `why` is given. The node then refuses entries and snapshots
+    /// from a leader that requires encryption, and sends `why` to `failed`.
     pub fn without_encryption(self, why: Option<String>, failed: mpsc::Sender<String>) -> Self {
         let breaks_rule = why.map(|why| (why, failed));
         RaftServer { breaks_rule, ..self }
     }
 
-    /// [`Self::checked`] for a call that brings entries or a snapshot.
+    /// Checks a call that carries entries or a snapshot. In addition to [`Self::checked`], it enforces the leader's
+    /// requirement for encryption.
     fn checked_for_data<T>(&self, request: Request<T>) -> Result<T, Status> {
         let is_required = request.metadata().contains_key(ENCRYPTION_REQUIRED);
         let message = self.checked(request)?;
@@ -202,14 +206,17 @@ struct SpaceCheck {
 }
 
 impl SpaceCheck {
-    /// Refuses new commands when the disk is full, because a write that fails stops the node. Always accepts:
-    /// - Raft's own small entries (the first entry of a new leader, and memberships): without them the cluster has no leader
-    ///   to read from;
-    /// - heartbeats, which have no entries;
-    /// - entries that the log has already: by them a new leader finds the end of this log.
+    /// Refuses new commands when the disk is nearly full, because a failed write would stop the node. It always
+    /// accepts:
     ///
-    /// While the last bytes last, it also accepts commands that do not make the state larger, and entries that the cluster cannot
-    /// commit without this node. The leader wrote those before it knew of the full disks, and each delete would wait behind them.
+    /// - Raft's own small entries (a new leader's first entry, and memberships), because without them the cluster has
+    ///   no leader and cannot even serve reads;
+    /// - heartbeats, which have no entries;
+    /// - entries that the log already has, because a new leader uses them to find the end of this log.
+    ///
+    /// As long as a small reserve of space remains, it also accepts commands that do not grow the state, and entries
+    /// that the cluster cannot commit without this node. The leader wrote such entries before it knew that the disks
+    /// were full, and every later delete would be stuck behind them.
     fn check_entries(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Status> {
         let space = self.space.borrow().clone();
         let Some(shortage) = space.shortage().filter(|_| space.level == Level::Full) else {
@@ -281,7 +288,8 @@ impl RaftService for RaftServer {
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         let has_only_heartbeats = request.metadata().contains_key(HEARTBEATS);
         let messages = self.checked_for_data(request)?;
-        // openraft's stream of requests has no errors. An error ends the stream, and is sent after the responses.
+        // openraft's input stream cannot carry errors. So an error is stored here and ends that stream, and is then
+        // sent to the leader after the last response.
         let failure = Failure::default();
         let (raft, requests) = (
             self.raft.clone(),
@@ -318,7 +326,8 @@ impl RaftService for RaftServer {
             sleep_until(self.votes_from).await;
         }
         let response = self.raft.vote(request).await.map_err(stopped)?;
-        // The candidate needs the clocks of its voters before its first command.
+        // Send this node's clock along, so that the new leader knows the cluster's time before it writes its first
+        // command.
         let mut response = Response::new(response.to_proto());
         clock::add_to(response.metadata_mut());
         Ok(response)
@@ -354,7 +363,7 @@ impl RaftService for RaftServer {
         let (vote, snapshot) = decode_header(header, incoming.path()).map_err(malformed)?;
         self.check_term(vote)?;
 
-        // A deposed leader gets the newer vote before it has sent the whole snapshot.
+        // Answer a deposed leader with the newer vote at once, instead of receiving its whole snapshot first.
         let ours = self.raft.metrics().borrow_watched().vote;
         if ours > vote {
             return Ok(Response::new(pb::SnapshotResponse {
@@ -408,8 +417,9 @@ impl RaftService for RaftServer {
     }
 }
 
-/// Answers a heartbeat. openraft first waits until all entries are flushed, and on a slow disk the leader's lease ends meanwhile.
-/// The leader needs to know only that this node has renewed the lease, with a vote that is on its disk.
+/// Answers a heartbeat without waiting for a slow disk. openraft answers only after all earlier entries are flushed,
+/// and the leader's lease could expire meanwhile. The leader only needs to know that this node has renewed the lease,
+/// and that its vote is on disk. So this function answers early once both are true.
 async fn heartbeat(
     raft: Raft,
     request: AppendEntriesRequest<TypeConfig>,

@@ -27,7 +27,8 @@ use super::convert::ToProto;
 use super::ports::{Snapshot, SnapshotData};
 use super::types::Vote;
 
-/// Bytes in one chunk. One chunk is encoded, sent and decoded without a pause, on a thread that also serves clients.
+/// The size of one chunk, in bytes. It is kept small because a chunk is encoded or decoded in one step, on a thread
+/// that also serves clients.
 const CHUNK_BYTES: usize = 128 << 10;
 
 /// How long the sender may take for the next chunk.
@@ -50,7 +51,7 @@ pub(super) fn header(vote: Vote, snapshot: &Snapshot) -> pb::SnapshotChunk {
 /// Opens the file of a snapshot to send it.
 ///
 /// # Errors
-/// Those of the system, with the path. `NotFound`: a newer snapshot has replaced this one.
+/// Returns the I/O error, with the path added. `NotFound` means that a newer snapshot has replaced this one.
 pub(super) async fn open(data: &SnapshotData) -> io::Result<File> {
     File::open(&data.path)
         .await
@@ -60,7 +61,7 @@ pub(super) async fn open(data: &SnapshotData) -> io::Result<File> {
 /// Sends the header and then the file in chunks. Returns early when the receiver is dropped.
 ///
 /// # Errors
-/// Those of the system, with the path.
+/// Fails if the file cannot be read. The error includes the path.
 pub(super) async fn send_chunks(
     header: pb::SnapshotChunk,
     mut file: File,
@@ -98,7 +99,7 @@ async fn read_chunk(file: &mut File) -> io::Result<Bytes> {
 /// Why a snapshot was not received.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReceiveError {
-    /// The sender sent something else than it announced.
+    /// The data does not match the length or checksum that the sender announced, or a chunk is invalid.
     #[error("{0}")]
     Malformed(String),
     /// The connection failed.
@@ -141,10 +142,10 @@ impl Drop for Incoming {
     }
 }
 
-/// Removes the files of unfinished transfers from before this process.
+/// Removes the files that unfinished transfers left behind before this process started.
 ///
 /// # Errors
-/// Those of the system, with the path.
+/// Fails if the folder cannot be read, or a file cannot be removed. The error includes the path.
 pub(super) fn remove_leftovers(snapshots: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(snapshots).map_err(|e| with_path(snapshots, &e))? {
         let entry = entry.map_err(|e| with_path(snapshots, &e))?;
@@ -158,7 +159,8 @@ pub(super) fn remove_leftovers(snapshots: &Path) -> io::Result<()> {
 /// Receives the file that `announced` describes from `chunks`, and writes it to the file of `incoming`.
 ///
 /// # Errors
-/// Too much or too little data, another checksum, a broken connection, or a full disk.
+/// Fails if the length or checksum differs from the announced one, if the connection breaks, or if the file cannot be
+/// written.
 pub(super) async fn receive<C>(
     announced: &SnapshotData,
     incoming: &Incoming,

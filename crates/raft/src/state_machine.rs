@@ -1,12 +1,13 @@
-//! openraft's state machine. It passes each call as a message to the store actor, which owns the state.
+//! The state machine that openraft calls. It passes each call as a message to the store actor, which owns the state.
 //!
-//! openraft owns the [`StateMachine`]. The wiring gives it the [`StateMachinePort`].
+//! openraft owns the [`StateMachine`], and `minfs::node` connects it to the store through a [`StateMachinePort`].
 //!
-//! The leader waits for a follower's flush of new entries. Nobody waits until a follower applies entries. So a follower
-//! first answers the leader and then applies.
+//! The leader waits for a follower to flush new entries, but not for it to apply them. So a follower gives priority to
+//! answering the leader, and applies afterwards.
 //!
-//! Invariants: the proposer of an entry gets its outcome only after the transaction with the entry's effects. A closed
-//! mailbox is an error that stops openraft, because a node without its state must not continue.
+//! Invariants: the proposer of an entry gets its outcome only after the transaction that applies the entry has
+//! committed. If the store's mailbox is closed, openraft stops with an error, because a node must not continue without
+//! its state.
 
 use std::io;
 use std::path::PathBuf;
@@ -23,18 +24,18 @@ use super::ports::{
 };
 use super::types::{BatchOutcome, Entry, EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
-/// The most payload bytes in one transaction of more than one entry. Only a node that catches up has so many. The limit
-/// keeps it from loading its whole log into memory.
+/// A transaction takes no more entries once their payloads reach this many bytes. The limit matters only for a node
+/// that is catching up, and keeps it from loading its whole log into memory.
 const MAX_APPLY_BYTES: usize = 4 << 20;
 
-/// The most entries in one transaction, for the same reason.
+/// The maximum number of entries in one transaction. It also bounds the memory of a node that is catching up.
 const MAX_APPLY_ENTRIES: usize = 1024;
 
 /// The pause between two attempts to write the state to a full disk.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 
-/// The longest time for which a follower delays applying for a flush. Clients that read from it must not wait for a slow
-/// disk.
+/// How long a follower postpones applying entries, at most, to let a running flush finish first. The limit keeps a slow
+/// disk from delaying clients that read from this follower.
 const MAX_FLUSH_WAIT: Duration = Duration::from_millis(2);
 
 /// The recipients of the messages in [`ports`](super::ports).
@@ -125,7 +126,7 @@ fn answer(responders: Vec<Option<ApplyResponder<TypeConfig>>>, outcomes: Vec<Bat
     }
 }
 
-/// Sends a message to the owner of the state. A closed mailbox is an error like the other errors of the message.
+/// Sends a message to the store actor, and returns its reply. A closed mailbox is reported as an I/O error.
 pub(super) async fn send<M, T>(recipient: &Recipient<M>, message: M) -> io::Result<T>
 where
     M: Message<Result = io::Result<T>> + Send + 'static,
@@ -219,7 +220,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 
     async fn build_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
         match send(&self.port.build_snapshot, BuildSnapshot).await {
-            // Any error stops openraft. An empty snapshot changes nothing.
+            // Returning an error would stop openraft. Return an empty snapshot instead, which openraft ignores.
             Err(e) if e.kind() == io::ErrorKind::StorageFull => {
                 log::error!("cannot make a snapshot, the disk is full: {e}");
                 Ok(empty_snapshot())

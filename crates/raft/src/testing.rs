@@ -56,7 +56,7 @@ pub struct MemStore {
 }
 
 impl MemStore {
-    /// Starts it with an empty state.
+    /// Starts the actor with an empty state.
     pub fn start_in(data_dir: &Path) -> Addr<MemStore> {
         let snapshots = data_dir.join("raft/snapshots");
         fs::create_dir_all(&snapshots).unwrap();

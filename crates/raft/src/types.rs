@@ -12,25 +12,25 @@ pub type NodeId = u64;
 /// A node in the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
-    /// Its name in `raft.peers`, such as `meta-9090`. It stays the same after a lost disk.
+    /// The node's name in `raft.peers`, such as `meta-9090`. It stays the same after a lost disk.
     pub name: String,
-    /// Its address for peers, `host:port`.
+    /// The `host:port` at which other MetaServers reach the node.
     pub raft_addr: String,
-    /// Its address for clients, `host:port`.
+    /// The `host:port` at which clients reach the node.
     pub grpc_addr: String,
-    /// Whether it leaves the cluster.
+    /// Whether an operator has asked for the node to leave the cluster.
     pub leaving: Leaving,
 }
 
 /// Whether a member leaves the cluster. An operator decides that, and any leader carries it out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Leaving {
-    /// It stays.
+    /// The member stays.
     #[default]
     No,
-    /// As soon as possible.
+    /// The member leaves as soon as possible.
     Now,
-    /// As soon as the member of this name votes.
+    /// The member leaves as soon as the member with this name has become a voter.
     ReplacedBy(String),
 }
 
@@ -68,7 +68,8 @@ impl fmt::Display for BatchOutcome {
 }
 
 openraft::declare_raft_types!(
-    /// MinFS's types for openraft. The others are openraft's defaults: terms of u64, and leader ids of (term, node).
+    /// MinFS's type parameters for openraft. All remaining types are openraft's defaults: a term is a `u64`, and a
+    /// leader id is a pair of term and node.
     pub TypeConfig:
         D = Batch,
         R = BatchOutcome,

@@ -1,12 +1,12 @@
-//! What can go wrong, and the gRPC status for it: [`status_of`] is the only place that decides.
+//! The ways in which a request can fail, and the gRPC status for each. Only [`status_of`] chooses the status.
 //!
-//! Old clients repeat a request once, after they have looked for the leader, on `UNAVAILABLE`, `DEADLINE_EXCEEDED`,
-//! `ABORTED` and `INTERNAL`. So:
+//! On `UNAVAILABLE`, `DEADLINE_EXCEEDED`, `ABORTED` and `INTERNAL`, old clients look up the leader again and retry
+//! once. The codes are therefore used as follows:
 //!
-//! - a client's own mistake never has one of these codes; the trailer [`metadata::REASON`] says which mistake it is;
-//! - `UNAVAILABLE` means that nothing has changed and that the request may succeed later or elsewhere; the trailer
-//!   [`metadata::LEADER`] has the leader's address when it is known;
-//! - `DEADLINE_EXCEEDED` means that the change may have happened.
+//! - A mistake of the client never gets one of these codes. The trailer [`metadata::REASON`] identifies the mistake.
+//! - `UNAVAILABLE` means that nothing has changed, and that the request may succeed later or on another node. The
+//!   trailer [`metadata::LEADER`] contains the leader's address if it is known.
+//! - `DEADLINE_EXCEEDED` means that the change may or may not have happened.
 
 use std::fmt;
 use std::time::Duration;
@@ -32,18 +32,18 @@ const MAX_MESSAGE: usize = 2048;
 /// Why an actor of this node has not answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoAnswer {
-    /// It had stopped before it was asked: nothing has happened.
+    /// The actor had already stopped when the message was to be sent, so the message had no effect.
     #[error("{0} has stopped")]
     NotAsked(&'static str),
-    /// It stopped after it was asked.
+    /// The actor stopped after the message was sent, and before it replied.
     #[error("{0} stopped before it answered")]
     Stopped(&'static str),
-    /// The time of the request is over.
+    /// The request's deadline passed before the actor replied.
     #[error("{actor} did not answer within {} s", .timeout.as_millis() as f64 / 1000.0)]
     TimedOut {
         /// The name of the actor.
         actor: &'static str,
-        /// The time of the request.
+        /// The total time that the request was allowed to take.
         timeout: Duration,
     },
 }
@@ -51,7 +51,7 @@ pub(super) enum NoAnswer {
 /// Why a request fails.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// The rules forbid it.
+    /// The request is invalid or not allowed, for the reason in the `Refusal`.
     Refused(Refusal),
     /// A proposal failed.
     Propose(ProposeError),
@@ -59,7 +59,8 @@ pub(super) enum Failure {
     Read(ReadError),
     /// The registry refused a heartbeat.
     Heartbeat(HeartbeatError),
-    /// The calling DataServer has served a state that this node lacks.
+    /// The calling DataServer has seen a version of the state that this node never had, so this node may be running on
+    /// an outdated copy.
     OutdatedState,
     /// The state cannot be read.
     Storage(StorageError),
@@ -76,7 +77,8 @@ pub(super) enum Failure {
     LeaderRefused(Status),
     /// An actor of this node did not answer; nothing was changed.
     NoAnswer(NoAnswer),
-    /// This node leads, but does not have the reports for an answer yet.
+    /// This node cannot answer yet, for the given reason. For example, a new leader may still be waiting for block
+    /// reports.
     NotReady(&'static str),
     /// Too many requests are under way.
     TooManyRequests,
@@ -86,11 +88,11 @@ pub(super) enum Failure {
     TooManyConnections,
     /// The request or its response took too long.
     TooSlow,
-    /// The RPC does nothing any more.
+    /// The RPC is deprecated, and is not implemented.
     Deprecated,
-    /// Nobody knows who asks.
+    /// The caller has presented no valid credentials.
     Unauthenticated(&'static str),
-    /// Too many wrong tokens came from there.
+    /// Too many invalid tokens have come from the caller's address.
     TooManyGuesses,
 }
 
@@ -119,7 +121,8 @@ impl From<StorageError> for Failure {
 }
 
 impl From<SecretsError> for Failure {
-    /// The operator must repair it. Another node may have the right key.
+    /// Logs the error, which an operator must fix. The client gets a retryable failure, because another node may have
+    /// the right key.
     fn from(error: SecretsError) -> Self {
         log::error!("a key cannot be used: {error}");
         Failure::NotReady("this MetaServer cannot decrypt keys: see its log")
@@ -139,7 +142,8 @@ impl From<NoAnswer> for Failure {
 }
 
 impl Failure {
-    /// An outcome that does not fit the request: the client has used its request id before.
+    /// Returns the failure for an outcome that does not match the kind of request. This happens if the client has
+    /// already used its request id for a different request.
     pub(super) fn reused_request_id(outcome: &Outcome) -> Self {
         let message = format!("the request id was used for another request, whose outcome was {outcome:?}");
         Refusal::invalid_argument(message).into()
@@ -150,7 +154,7 @@ impl Failure {
         matches!(describe(self).0, Code::PermissionDenied | Code::Unauthenticated)
     }
 
-    /// What a client must know besides the status code.
+    /// Returns the detail that clients need, in addition to the status code, to react to this failure.
     fn cause(&self) -> Option<Cause<'_>> {
         match self {
             Failure::Propose(ProposeError::NoSpace(_)) => Some(Cause::MetadataFull),
@@ -173,7 +177,8 @@ impl Failure {
     }
 }
 
-/// The response to a change that has nothing else to say. Failures are statuses, never `success: false`.
+/// Returns the response for a successful change that has no result. Failures are always reported as gRPC statuses,
+/// never as `success: false`.
 pub(super) fn success() -> SimpleResponse {
     SimpleResponse {
         success: true,
@@ -189,7 +194,8 @@ pub(super) fn status_of(failure: Failure, leader: Option<&str>) -> Status {
     if let Some(cause) = failure.cause() {
         status = cause.mark(status);
     }
-    // `NotReady` comes from the leader itself: to ask it again at once does not help.
+    // Do not redirect after `NotReady`. It typically comes from the leader itself, so an immediate retry at the leader
+    // would not help.
     if code == Code::Unavailable && !matches!(failure, Failure::NotReady(_)) {
         let address = failure.leader_addr().or(leader);
         let address = address.filter(|address| !address.is_empty());
@@ -239,8 +245,8 @@ fn describe(failure: &Failure) -> (Code, String) {
             (Code::Unavailable, error.to_string())
         }
         Failure::OutdatedState => (Code::Unavailable, LACKS_SERVED_STATE.to_owned()),
-        // Only a read fails so: nothing was changed. This node's disk failed, not the request. The client should ask
-        // another node, which has the same state.
+        // Only reads fail this way, so nothing was changed. The fault lies with this node's disk, not with the request,
+        // so the client should try another node.
         Failure::Storage(error) => (
             Code::Unavailable,
             format!("the state of this node cannot be read: {error}"),
@@ -265,7 +271,7 @@ fn describe(failure: &Failure) -> (Code, String) {
             Code::ResourceExhausted,
             "too many wrong tokens came from this address: try again in some seconds".to_owned(),
         ),
-        // Not FAILED_PRECONDITION: the client cannot change anything to make it work. Clients repeat neither.
+        // FAILED_PRECONDITION would suggest that the client can fix something. Clients retry neither of the two codes.
         Failure::Deprecated => (
             Code::Unimplemented,
             "deprecated, Raft handles log replication automatically".to_owned(),
@@ -273,8 +279,8 @@ fn describe(failure: &Failure) -> (Code, String) {
     }
 }
 
-/// A message that fits into a header, whatever it quotes. (tonic escapes bytes that a header must not contain: it needs
-/// up to three bytes for one.)
+/// Truncates a message so that it fits into a header. The calculation allows for tonic's percent-encoding, which turns
+/// one byte into up to three.
 fn shortened(message: &str) -> String {
     let encoded_len = |c: char| {
         if c.is_ascii_alphanumeric() {

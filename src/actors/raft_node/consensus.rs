@@ -32,8 +32,8 @@ pub trait Consensus {
         timeout: Duration,
     ) -> LocalBoxFuture<'static, Result<u64, ReadIndexError>>;
 
-    /// Hands leadership to the voter with the longest log that is not `unfit`, and waits until another node leads.
-    /// Returns `true` when another node leads or no other node can.
+    /// Transfers leadership to the voter with the longest log, excluding those in `unfit`, and waits for the result.
+    /// Returns `true` if another node leads afterwards, or if there is no candidate.
     fn hand_over(&self, timeout: Duration, unfit: BTreeSet<NodeId>) -> LocalBoxFuture<'static, bool>;
 
     /// The status of Raft on this node.
@@ -49,7 +49,7 @@ pub enum WriteError {
     Unknown(String),
 }
 
-/// Why openraft has not answered a write with its result.
+/// Classifies an openraft error by whether the batch may have entered the log.
 pub(super) fn write_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> WriteError {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => WriteError::NotLeader,
@@ -57,14 +57,14 @@ pub(super) fn write_error(error: RaftError<TypeConfig, ClientWriteError<TypeConf
     }
 }
 
-/// The implementation with openraft.
+/// The implementation of `Consensus` that uses openraft.
 pub struct Openraft {
     raft: Raft,
     confirmations: Confirmations,
 }
 
 impl Openraft {
-    /// Uses a running Raft, and the confirmations of its network.
+    /// Wraps a running openraft instance. `confirmations` confirms its leadership for reads.
     pub fn new(raft: Raft, confirmations: Confirmations) -> Rc<Self> {
         Rc::new(Openraft { raft, confirmations })
     }
@@ -111,11 +111,12 @@ impl Consensus for Openraft {
     }
 }
 
-/// See [`Consensus::hand_over`].
+/// Transfers leadership to another voter, trying the candidates one by one. See [`Consensus::hand_over`].
 pub(super) async fn hand_over(raft: Raft, timeout: Duration, unfit: BTreeSet<NodeId>) -> bool {
     let deadline = tokio::time::Instant::now() + timeout;
     let me = *raft.node_id();
-    // Not in the head of the loop: the lock on the metrics would be held until the loop ends.
+    // Compute this before the `for` loop. In the loop's header, the temporary would hold the lock on the metrics until
+    // the loop ends.
     let mut successors = successors(&raft.metrics().borrow_watched());
     successors.retain(|successor| !unfit.contains(successor));
     if successors.is_empty() {
@@ -169,8 +170,9 @@ fn successors(metrics: &RaftMetrics<TypeConfig>) -> Vec<NodeId> {
     voters.into_iter().map(|(_, voter)| voter).collect()
 }
 
-/// Who leads, by the metrics. `fresh`: this node heard from the leader recently, or it is the leader and a majority
-/// answered it recently. A single voter needs no answers.
+/// Derives the current leader and this node's role from openraft's metrics. No leader is reported unless `fresh` is
+/// true, or this node is the only voter. `fresh` means that a follower has recently heard from its leader, or that a
+/// leader has recently heard from a majority.
 pub fn leadership(metrics: &RaftMetrics<TypeConfig>, fresh: bool) -> LeadershipChanged {
     let term = metrics.current_term;
     let alone = metrics.membership_config.voter_ids().eq([metrics.id]);

@@ -1,9 +1,12 @@
-//! Tells a node that has moved from a copy of its data directory. Both have the same incarnation.
+//! Distinguishes a MetaServer that has moved to a new address from a second MetaServer that runs on a copy of its data
+//! directory. In both cases a known incarnation (Raft node id) appears in a new place.
 //!
-//! A node with a new address asks its recorded address and the other members before it serves anybody ([`CopyCheck`]). Each
-//! member answers with `objection`. The wiring stops a node that is a copy.
+//! Before a node with a new address serves anybody, it checks whether its original still runs at the recorded address,
+//! and asks the other members ([`CopyCheck`]). Each member computes its answer in `objection`. If the node turns out to
+//! be a copy, `minfs::node` stops it.
 //!
-//! Invariant: of two processes with one incarnation, the one at the address in the newest membership stays.
+//! Invariant: if two processes have the same incarnation, the process at the address in the newest membership keeps
+//! running.
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -25,29 +28,31 @@ use tokio::time::{Instant, sleep, timeout};
 use super::peers::GrpcPeers;
 use crate::raft_node::settings::Peer;
 
-/// The time between two checks: while the new address is not recorded, and otherwise.
+/// The pause between checks while this node's new address is not yet recorded in the membership.
 const WHILE_MOVING: Duration = Duration::from_millis(200);
+/// The pause between calls to members that have not answered yet, and between calls to former addresses.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time between two checks after each member has answered.
+/// The pause between checks once every member has answered at least once.
 const REGULARLY: Duration = Duration::from_secs(10);
 
-/// How long after its start a node can learn that a move has left it behind.
+/// For this long after its start, a node stops if it learns that its data directory is the leftover of a move.
 const JUST_STARTED: Duration = Duration::from_secs(60);
 
-/// How long the former address must stay unused: the original may have been started at the same time.
+/// How long a node with a new address watches its former address before it starts, in case the original is starting at
+/// the same time.
 const START_TIME: Duration = Duration::from_secs(2);
 
-/// The file with `raft.peers` of the last start at the recorded address.
+/// The file that stores the value of `raft.peers` from the last time this node started at its recorded address.
 const FORMER_PEERS: &str = "peers";
 
-/// The file with the addresses that this node has left, each with its last log index there.
+/// The file that lists this node's former addresses, each with the node's last log index at the time of the move.
 const FORMER_ADDRESSES: &str = "former-addresses";
 
-/// Tells this process from a copy with the same address. Never 0.
+/// A random number that distinguishes this process from a copy that claims the same address. It is never 0.
 pub(super) static PROCESS: LazyLock<u64> = LazyLock::new(|| rand::random_range(1..=u64::MAX));
 
-/// Gets the calls of a node that has moved away from the address of this one.
+/// Carries notices that a node with this node's incarnation has moved away from this node's address.
 pub type Moves = watch::Sender<CheckCopyRequest>;
 
 /// Finds out whether this node is a copy.
@@ -59,9 +64,9 @@ pub struct CopyCheck {
     me: Peer,
     /// The entries of other nodes in `raft.peers` that have changed together with that of this node.
     changed: Vec<Peer>,
-    /// The membership at the start.
+    /// The members of the cluster at the time when this node started.
     members: Vec<(NodeId, Node)>,
-    /// The address of this node in that membership, if it has another one now.
+    /// This node's recorded address, if it differs from the address that the node is configured with.
     former: Option<String>,
     last_log_index: u64,
 }
@@ -77,13 +82,13 @@ pub struct CopySettings {
 }
 
 impl CopyCheck {
-    /// For a node whose Raft has neither sent nor received anything.
+    /// Prepares the check. Call this before the node's Raft instance has sent or received any message.
     ///
     /// # Errors
-    /// Raft has stopped, or the data directory takes no writes.
+    /// Fails if Raft has stopped, or if the data directory cannot be written.
     pub async fn new(raft: Raft, peers: GrpcPeers, settings: impl Into<CopySettings>) -> io::Result<Self> {
         let settings = settings.into();
-        // Raft has published its first metrics when it answers.
+        // Wait for any answer from Raft, which guarantees that it has published its first metrics.
         raft.is_initialized().await.map_err(io::Error::other)?;
         let metrics = raft.metrics().borrow_watched().clone();
         let membership = &metrics.membership_config;
@@ -115,7 +120,8 @@ impl CopyCheck {
         self.members.len() <= 1
     }
 
-    /// Where the original of this node would be. A cloned machine may still have the host name of its original in `raft.peers`.
+    /// Returns the address at which the original would run if this node were a copy. That can be this node's own
+    /// configured address, because a cloned machine may still have its original's host name in `raft.peers`.
     pub fn original_address(&self) -> Option<&str> {
         let own = HostPort::split(&self.me.raft_addr);
         let may_be_elsewhere = !self.members.is_empty() && own.is_some_and(|own| !own.is_loopback());
@@ -124,7 +130,8 @@ impl CopyCheck {
             .or(may_be_elsewhere.then_some(&*self.me.raft_addr))
     }
 
-    /// The check before the node serves. It must not listen for peers meanwhile: two names may stand for one address.
+    /// Checks that this node is not a copy, before it starts to serve. The node must not listen for peers yet.
+    /// Otherwise it could mistake itself for the original, if its old and new host names resolve to the same address.
     ///
     /// # Errors
     /// This node is a copy.
@@ -147,12 +154,12 @@ impl CopyCheck {
                 Probe::Silent | Probe::Off => break false,
             }
         };
-        // The members log what they find, so they are asked also if the original has answered.
+        // Ask the members even if the original has answered, so that they also log the copy.
         let asked = self.ask(&self.members, Some(self.last_log_index));
         if is_alive || self.former.is_some() {
             asked.await?;
         } else if let Ok(answer) = timeout(PROBE_TIMEOUT, asked).await {
-            // An ordinary start waits only a moment for a member that is off.
+            // If the address has not changed, do not delay the start for long because of a member that is down.
             answer?;
         }
         if is_alive {
@@ -164,8 +171,8 @@ impl CopyCheck {
         self.check_site().await
     }
 
-    /// Goes on with the check while the node runs, because its original or the members may start later. Also finds a directory
-    /// that a move has left behind. `moves` is the other end of [`Moves`].
+    /// Continues the check while the node runs, because the original or other members may start later. Also detects
+    /// that this data directory is the leftover of a move. `moves` is the receiver of [`Moves`].
     ///
     /// # Errors
     /// This node is a copy.
@@ -177,7 +184,8 @@ impl CopyCheck {
         tokio::try_join!(asking, self.stop_if_left_behind(moves)).map(drop)
     }
 
-    /// Ends when the new address is recorded, or else when each member has answered once.
+    /// Asks the members repeatedly whether this node is a copy. If the node has moved, this continues until its new
+    /// address is recorded. Otherwise it continues until each member has answered once.
     async fn ask_each_member(&self) -> io::Result<()> {
         let me = *self.raft.node_id();
         if let Some(former) = &self.former {
@@ -203,7 +211,8 @@ impl CopyCheck {
         Ok(())
     }
 
-    /// A clone with the address of its original may have started first.
+    /// Keeps asking the members periodically, because a clone that uses its original's address may have started before
+    /// the original.
     async fn ask_regularly(&self) -> io::Result<()> {
         while self.original_address().is_some() {
             sleep(REGULARLY).await;
@@ -215,7 +224,8 @@ impl CopyCheck {
         Ok(())
     }
 
-    /// After a move of all members, their old directories know nobody who could object. So the node that has moved calls them.
+    /// Keeps announcing the move at this node's former addresses, in case the old data directory is started there
+    /// again. If all members have moved, the old directories know no address of a member that could tell them.
     async fn tell_former_addresses(&self) -> io::Result<()> {
         while let Ok(text) = fs::read_to_string(self.dir.join(FORMER_ADDRESSES)) {
             let former = text.lines().filter_map(|line| line.split_once(' '));
@@ -232,8 +242,9 @@ impl CopyCheck {
         Ok(())
     }
 
-    /// Fails if this directory has just started, and was not used since it was copied for a move. Any other one may be the
-    /// original of a clone that was out of reach.
+    /// Waits for notices that this node's incarnation has moved elsewhere. Fails if this node has only just started,
+    /// and its directory is unchanged since it was copied for that move. Otherwise it only logs an error, because this
+    /// node may be the original, and the sender a clone that could not reach it.
     async fn stop_if_left_behind(&self, mut moves: watch::Receiver<CheckCopyRequest>) -> io::Result<()> {
         let (log, began) = (LogThrottle::default(), Instant::now());
         while moves.changed().await.is_ok() {
@@ -270,7 +281,8 @@ impl CopyCheck {
         }
     }
 
-    /// Asks `members` for objections. Returns those that did not answer.
+    /// Asks `members` whether this node is a copy, and fails if one of them says so. Returns the members that did not
+    /// answer.
     async fn ask(
         &self,
         members: &[(NodeId, Node)],
@@ -291,8 +303,9 @@ impl CopyCheck {
         Ok(silent)
     }
 
-    /// Refuses to move together with a member that has stayed. So a copied cluster does not fill the place of one original that
-    /// is off. The directory is not marked, because the configuration may be what is wrong.
+    /// Fails if `raft.peers` gives new addresses to both this node and another member, although that member still runs
+    /// at its old address. This suggests that the whole cluster was copied, and the copy must not replace an original
+    /// that happens to be down. The directory is not marked as a copy, because the configuration may simply be wrong.
     async fn check_site(&self) -> io::Result<()> {
         if self.former.is_none() {
             return Ok(());
@@ -330,7 +343,8 @@ fn runs_at(name: &str, original: &str, copy: &str) -> String {
     }
 }
 
-/// Why the caller with the incarnation `id` is a copy, as far as the member `me` can tell.
+/// Decides, on the member `me`, whether the calling node with the incarnation `id` is a copy. Returns the reason if it
+/// is.
 pub(super) async fn objection(
     raft: &Raft,
     peers: &GrpcPeers,
@@ -341,7 +355,7 @@ pub(super) async fn objection(
     let metrics = raft.metrics().borrow_watched().clone();
     let address = &caller.raft_addr;
     if id == metrics.id {
-        // A running node reaches itself if its former address is another name for the new one.
+        // The caller may be this very process, if its former address is an alias of its new address.
         let is_another = *address != me.raft_addr || caller.last_log_index.is_some();
         return is_another.then(|| runs_at(&me.id, &me.raft_addr, address));
     }
@@ -352,7 +366,8 @@ pub(super) async fn objection(
         ..
     } = membership.membership().get_node(&id)?;
     if recorded == address {
-        // On a clone, the host name of the original may lead to the clone itself. From here it leads to the original.
+        // On a cloned machine, the original's host name may resolve to the clone itself. From this member it resolves
+        // to the original, so probe it from here.
         let is_copy = caller.process != 0 && peers.finds_another(id, recorded, caller.process).await;
         return is_copy.then(|| runs_at(name, recorded, address));
     }

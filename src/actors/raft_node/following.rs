@@ -23,7 +23,8 @@ impl RaftNodeActor {
                 break;
             };
             for proposal in &mut batch {
-                // The leader decides the placement. One from the time when this node led is out of date.
+                // The leader chooses the DataServers. Drop any plan that this node made while it was the leader,
+                // because that plan is out of date.
                 for op in proposal.command.op.client_ops_mut() {
                     if let ClientOp::Allocate { plan, .. } | ClientOp::Stage { plan, .. } = op {
                         *plan = None;

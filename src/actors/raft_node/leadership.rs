@@ -1,4 +1,5 @@
-//! Follows openraft's metrics: tells the Raft node actor who leads, and the gRPC channels where the members are.
+//! Watches openraft's metrics, and passes changes on: the current leader to the Raft node actor, and the members'
+//! addresses to the gRPC channels.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use tokio::sync::watch;
 use super::planted;
 use super::{RaftNodeActor, consensus};
 
-/// Gets the members that serve clients, after each change.
+/// The channel that publishes the members which serve clients.
 pub type MembersWatch = watch::Sender<Vec<Node>>;
 
 /// Tells `node` who leads, and `channels` and `members` who the members are, after every change. Runs until Raft stops, and
@@ -50,8 +51,8 @@ pub async fn watch_raft(
                 *now.membership_config.log_id(),
             )
         };
-        // The metrics change with every log entry, and `last_contact` changes them, too. So it is called only if one of
-        // these values has changed, or some time has passed.
+        // The metrics change with every log entry, and calling `last_contact` also changes them. To avoid a busy loop,
+        // call it only if `key` has changed or some time has passed.
         if checked.is_none_or(|(last, at)| last != key || at.elapsed() >= silence / 4) {
             let now = metrics.borrow_watched().clone();
             if members_of != Some(key.3) {
@@ -74,17 +75,18 @@ pub async fn watch_raft(
                 sent = Some(leadership);
             }
         }
-        // Silence does not change the metrics, so there is a check after this time in any case.
+        // The metrics do not change when the leader goes silent, so also wake up after a timeout.
         if let Ok(Err(_)) = tokio::time::timeout(silence / 4, metrics.changed()).await {
             return "Raft has stopped".to_owned();
         }
     }
 }
 
-/// The members that serve clients. A member that lost its disk has two records while the new one replaces the old one.
+/// Returns the members that serve clients, each name only once. A member that lost its disk has two records while its
+/// new incarnation replaces the old one.
 fn voters(metrics: &RaftMetrics<TypeConfig>) -> Vec<Node> {
     let membership = metrics.membership_config.membership();
-    // The later configuration comes last.
+    // During a membership change the new configuration comes last, so its records win in the map.
     let ids = membership.get_joint_config().iter().flatten();
     let nodes = ids.filter_map(|id| membership.get_node(id));
     let by_name: BTreeMap<&str, &Node> = nodes
@@ -103,9 +105,11 @@ async fn last_contact(
     if let (ServerState::Leader, Some(answered)) = (metrics.state, metrics.last_quorum_acked) {
         return Ok(Some(*answered));
     }
-    // Each message of the leader renews the vote of a follower. The vote of a new leader is as old as its election.
+    // openraft refreshes the timestamp of a follower's vote with every message from the leader. On a new leader, the
+    // timestamp is the time of its election.
     let renewed = raft.with_raft_state(|state| state.vote_last_modified()).await;
     let renewed = renewed.map_err(|fatal| fatal.to_string())?;
-    // At the start, openraft counts the vote from the disk as a new one. It is no contact.
+    // At startup, openraft gives the vote that it loads from disk a fresh timestamp. Ignore that first value, because
+    // it does not show any contact.
     Ok(renewed.filter(|at| at != vote_on_disk.get_or_insert(*at)))
 }

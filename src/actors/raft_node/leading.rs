@@ -24,17 +24,19 @@ use crate::unix_ms;
 /// How many log entries are written at a time. The next batch fills meanwhile.
 const ENTRIES_IN_FLIGHT: usize = 4;
 
-/// Small files of one request go to the same DataServers, so that the client can send their blocks in one call: files up to
-/// so many bytes, and so many of them.
+/// Files of up to this many bytes in one request are placed on the same DataServers, so that the client can send their
+/// blocks in one call.
 const SMALL_FILE: u64 = 256 << 10;
+/// The maximum number of small files that share one placement.
 const FILES_TOGETHER: usize = 32;
 
-/// The plan of the last small file of a command, and how many files have it.
+/// The placement of the previous small file in a command, and the number of files that share it so far.
 #[derive(Default)]
 struct SharedPlan(Option<(AllocationPlan, usize)>);
 
 impl SharedPlan {
-    /// The plan for `size` bytes: the last one if both files are small, or else a `new` one.
+    /// Returns a placement for `size` bytes. A small file reuses the placement of the previous small file. Otherwise
+    /// this calls `new`.
     fn plan(
         &mut self,
         size: u64,
@@ -57,7 +59,7 @@ impl SharedPlan {
     }
 }
 
-/// Refuses a command that some member cannot read yet. It would stop there.
+/// Refuses a command in a format that some member cannot read yet, because that member would stop at this log entry.
 fn check_format(command: &Command, readable: u32) -> Result<(), Refusal> {
     match format_of(command) <= readable {
         true => Ok(()),
@@ -102,7 +104,8 @@ impl RaftNodeActor {
                                 ..Wishes::default()
                             };
                             let mut wishes = std::mem::replace(wishes, logged);
-                            // Apply finds the factor of the file, so this wish does not concern the plan.
+                            // `edits` does not affect the placement, because the file's replication factor is looked up
+                            // when the command is applied.
                             wishes.edits = false;
                             wishes.takes_shards &=
                                 is_staged && format >= WITH_CODED_WRITES && *size >= MIN_CODED_BYTES;

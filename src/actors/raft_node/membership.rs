@@ -1,17 +1,18 @@
-//! Keeps the cluster's membership. `forming` has the start of a cluster, `requests` what operators ask for, and `changes`
-//! the next change.
+//! Manages which MetaServers are members of the cluster. Every node runs `Membership::run` as a task, so begin reading
+//! there. `forming` starts a new cluster, `requests` handles the requests of operators, and `changes` chooses the next
+//! change.
 //!
-//! The membership in the log is the truth. `raft.peers` of the configuration forms the first cluster, and later it only
-//! helps a node to find the others. An operator's decision is one change of a member's record. Whichever node leads then
-//! carries it out, step by step.
+//! The membership in the Raft log is authoritative. The setting `raft.peers` defines the members only when the cluster
+//! is formed, and afterwards just helps a node to find the others. An operator's decision is stored as one change to a
+//! member's record. Whichever node is the leader then carries it out, step by step.
 //!
-//! The Raft node id is the incarnation of a data directory. A node that lost its disk comes back with its old name and a
-//! new id. It is no voter: messages for the old id do not reach it, and it does not count towards a majority. The leader
-//! asks every member for its id. It adds a new id as a learner and, when the learner has caught up, replaces the voter of
-//! the same name with it.
+//! A node's Raft id is the *incarnation* of its data directory. So a node that lost its disk comes back with its old
+//! name, but a new id. It is not a voter: messages for the old id do not reach it, and it does not count towards a
+//! majority. The leader regularly asks every member for its id, and adds a new id as a learner. When the learner has
+//! caught up, it replaces the voter with the same name.
 //!
-//! Invariants: a learner that becomes a voter has on its disk every entry that was committed at the leader's previous
-//! check. A change begins only when the last one is committed.
+//! Invariants: a learner becomes a voter only if its disk has every entry that was committed at the leader's previous
+//! check. A change begins only after the previous change is committed.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -53,35 +54,37 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a peer may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often the same message is logged.
+/// The minimum time between two identical log messages.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a leader may take to hand over before it leaves.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long a removed node serves its clients before it stops. In this time they learn of the other members.
+/// How long a removed node continues to serve before it stops, so that its clients can learn the addresses of the other
+/// members.
 const SERVES_ON: Duration = Duration::from_secs(6);
 
 /// A known peer, and the identity of the node that answered at its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundPeer {
-    /// Its name, and the addresses that it has by its own configuration.
+    /// The node's name and addresses, according to its own configuration.
     pub peer: Peer,
-    /// Its Raft node id.
+    /// The node's Raft id.
     pub incarnation: NodeId,
-    /// The cluster that it belongs to, if any.
+    /// The cluster that the node belongs to, if any.
     pub cluster: Option<ClusterId>,
-    /// The newest format that it can read.
+    /// The newest format of commands and records that the node can read.
     pub format: u32,
-    /// It was started with `--bootstrap`.
+    /// Whether the node was started with `--bootstrap`.
     pub bootstrap: bool,
-    /// It has no vote and no log entry.
+    /// Whether the node has no data: it has never voted, and its log is empty.
     pub blank: bool,
-    /// It knows a later membership of this node's cluster, and this node is not in it.
+    /// Whether the peer knows a newer membership of this cluster, from which the local node has been removed.
     pub excludes_me: bool,
-    /// Its disk space.
+    /// Whether the node is short of disk space.
     pub space: PeerSpace,
-    /// Why it would break the rule of encryption. Only a node that reads its format says so.
+    /// Why the node would not meet a requirement for encryption at rest, if it would not. Releases without encryption
+    /// never report this.
     pub lacks_encryption: Option<String>,
 }
 
@@ -100,11 +103,11 @@ fn node_of(peer: &Peer) -> Node {
     }
 }
 
-/// The ends of the channels to the rest of the node.
+/// The channels and handles that connect the membership task to the rest of the node.
 pub struct MembershipPorts {
     /// Gets the disk space of the peers while this node leads.
     pub space: Recipient<PeerSpaceReports>,
-    /// What operators ask of the leader.
+    /// The operators' requests to add, remove or replace members.
     pub requests: mpsc::Receiver<MembershipRequest>,
     /// Becomes true when this node was removed from the cluster and must stop.
     pub removed: watch::Sender<bool>,
@@ -112,7 +115,7 @@ pub struct MembershipPorts {
     pub format: ClusterFormat,
     /// The state, which says whether encryption is required.
     pub state: StateReader,
-    /// [`FoundPeer::lacks_encryption`] of this node.
+    /// Why this node would not meet a requirement for encryption at rest. See [`FoundPeer::lacks_encryption`].
     pub lacks_encryption: Option<String>,
 }
 
@@ -124,7 +127,7 @@ pub struct Membership {
     ports: MembershipPorts,
     /// This node.
     me: Peer,
-    /// `raft.peers`.
+    /// The nodes that are listed in `raft.peers`.
     configured: Vec<Peer>,
     progress: Progress,
     /// When this node, as a follower, asked the others last whether it is still a member.
@@ -135,8 +138,9 @@ pub struct Membership {
     logged: BTreeMap<String, Instant>,
 }
 
-/// Returns when a node that has moved becomes the leader. It must record the move at once, because that skips block numbers which its
-/// first allocations would use otherwise.
+/// Completes when this node becomes the leader while its new address is not yet recorded. In all other cases it never
+/// completes. Such a leader must record its move at once, because doing so skips block numbers that its first
+/// allocations would otherwise use.
 async fn until_leader_after_move(raft: &Raft, me: &Peer) {
     let metrics = raft.metrics().borrow_watched().clone();
     let recorded = metrics.membership_config.membership().get_node(&metrics.id);
@@ -154,7 +158,8 @@ async fn until_leader_after_move(raft: &Raft, me: &Peer) {
 }
 
 impl Membership {
-    /// Manages the cluster of `me`. A new cluster has the nodes `configured`, which include it.
+    /// Creates the membership task for the node `me`. `configured` lists the nodes that would form a new cluster,
+    /// including `me`.
     pub fn new(
         raft: Raft,
         identity: Identity,
@@ -272,7 +277,8 @@ impl Membership {
         found
     }
 
-    /// What a node's answer says. `peer` has its addresses in case that the answer lacks them.
+    /// Converts a node's answer to `Identify` into a `FoundPeer`. The addresses in `peer` are used if the answer
+    /// contains none.
     fn found(&self, peer: Peer, answer: minfs_proto::raft::IdentifyResponse) -> Result<FoundPeer, String> {
         let cluster = match answer.cluster_id.as_str() {
             "" => None,
@@ -299,7 +305,8 @@ impl Membership {
             bootstrap: answer.bootstrap,
             blank: answer.blank,
             lacks_encryption: Some(answer.lacks_encryption).filter(|why| !why.is_empty()),
-            // A new learner knows no membership yet, and the others may not know of it.
+            // Only a node that has seen itself as a member can have been removed. A new learner has no membership yet,
+            // and its peers may not know about it.
             excludes_me: metrics
                 .committed_membership_config
                 .membership()
@@ -316,7 +323,7 @@ impl Membership {
         })
     }
 
-    /// Fails if a new node would break the rule of encryption.
+    /// Fails if the cluster requires encryption at rest, and the joining node does not provide it.
     fn check_encryption(&self, new: &FoundPeer) -> Result<(), String> {
         let counters = self
             .ports
@@ -336,7 +343,8 @@ impl Membership {
         }
     }
 
-    /// Tells a peer that it belongs to `cluster` now. Returns whether the peer does.
+    /// *Claims* a peer: tells it to record `cluster` as its cluster id. Returns whether the peer belongs to that
+    /// cluster afterwards.
     async fn claim(&mut self, found: &FoundPeer, cluster: ClusterId) -> bool {
         if let Some(other) = found.cluster.filter(|other| *other != cluster) {
             self.log_error(format!(
@@ -395,7 +403,8 @@ impl Membership {
         }
     }
 
-    /// The members that answer, with this node. A member that lost its disk becomes part of the cluster here.
+    /// Returns the members among `found`, plus this node. A member that came back with an empty disk is given the
+    /// cluster id here.
     async fn members(
         &mut self,
         metrics: &RaftMetrics<TypeConfig>,
@@ -415,7 +424,7 @@ impl Membership {
                 continue;
             }
             let other = peer.cluster.is_some_and(|other| other != cluster);
-            // A node of another cluster is not claimed, and the log says why.
+            // For a node of another cluster, `claim` only logs why that node cannot join.
             let claimed = (other || is_member(&peer.peer.id)) && self.claim(&peer, cluster).await;
             if known || claimed {
                 members.push(peer);
@@ -470,7 +479,8 @@ impl Membership {
         }
     }
 
-    /// Lets this node stop if its cluster has gone on without it: an operator has recovered another node.
+    /// Stops this node, and returns true, if a peer belongs to a later epoch. That means that an operator has recovered
+    /// the cluster without this node.
     fn stop_if_superseded(&mut self, found: &[FoundPeer], cluster: ClusterId) -> bool {
         let later = |peer: &&FoundPeer| peer.cluster.is_some_and(|other| other.is_later_epoch_of(cluster));
         let Some(peer) = found.iter().find(later) else {
@@ -488,7 +498,7 @@ impl Membership {
     async fn make(&self, change: Change) -> Result<(), WriteError> {
         let changed = match change {
             Change::AddLearner(id, node) => self.raft.add_learner(id, node, false).await,
-            // Whoever votes no longer stays as a learner, so that it sees this change.
+            // Keep a removed voter as a learner (`true`), so that it still receives this change.
             Change::Promote { voters, .. } | Change::Demote { voters, .. } | Change::FinishJoint(voters) => {
                 self.raft.change_membership(voters, true).await
             }

@@ -7,7 +7,8 @@ use minfs_raft::types::{Node, NodeId};
 use minfs_state::domain::command::{Applied, Caller, Op, Refusal, RequestId};
 use minfs_state::space::SpaceStatus;
 
-/// Who leads, as far as this node knows. Every subscriber gets it at first and after every change.
+/// The current leader, as far as this node knows. Each subscriber receives this message when it subscribes, and after
+/// every change.
 #[derive(Clone, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct LeadershipChanged {
@@ -45,22 +46,22 @@ impl LeadershipChanged {
 /// The role of a node in a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// No voter: it is being filled, or belongs to no cluster.
+    /// The node does not vote. It is still catching up, or belongs to no cluster.
     Learner,
-    /// It follows the leader, or waits for one.
+    /// The node follows the leader, or waits for a leader.
     Follower,
-    /// It asks for votes.
+    /// The node is asking for votes.
     Candidate,
-    /// It leads.
+    /// The node is the leader.
     Leader,
 }
 
 /// The leader of a term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// Its Raft node id.
+    /// The leader's Raft node id.
     pub id: NodeId,
-    /// Its name and addresses.
+    /// The leader's name and addresses.
     pub node: Node,
 }
 
@@ -68,15 +69,16 @@ pub struct Leader {
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "Result<Applied, ProposeError>")]
 pub struct Propose {
-    /// What to do. The leader adds its time and, for an allocation, the placement.
+    /// The operation to apply. The leader adds the current time and, for an allocation, the chosen DataServers.
     pub op: Op,
     /// The client's id for this request and its repeats, if it sent one.
     pub request_id: Option<RequestId>,
-    /// Who asks.
+    /// The caller whose rights are checked when the command is applied.
     pub caller: Caller,
     /// When the caller stops waiting.
     pub deadline: Instant,
-    /// A peer forwarded it, or only this node may propose it as leader. It is not forwarded again.
+    /// If true, the proposal is not forwarded to another node. It is set when a peer has already forwarded the
+    /// proposal, and for decisions that this node made as the leader.
     pub forwarded: bool,
 }
 
@@ -92,7 +94,7 @@ pub enum ProposeError {
     /// The change may have been made, or may still be made.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    /// The leader refused it before it entered the log. Nothing was changed.
+    /// The leader refused the command before it entered the log. Nothing was changed.
     #[error("{0}")]
     Refused(Refusal),
     /// Too many proposals wait. Nothing was changed.
@@ -108,7 +110,7 @@ pub enum ProposeError {
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "Result<(), ReadError>")]
 pub struct AwaitRead {
-    /// It waits also if the setting `reads` allows stale reads.
+    /// If true, the read is linearizable even if the setting `reads` allows stale reads.
     pub is_linearizable: bool,
     /// When the caller stops waiting.
     pub deadline: Instant,
@@ -125,7 +127,7 @@ pub struct AwaitLeader {
 /// Why there is no read permit. The caller can always try again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// No leader confirmed its leadership. The leader that this node knows, if any.
+    /// No leader confirmed its leadership in time. Contains the leader that this node last knew, if any.
     #[error("no leader can be reached")]
     NoLeader(Option<Leader>),
     /// The node is stopping, or it cannot apply the log in time.
@@ -145,11 +147,12 @@ pub struct GetReadIndex {
     pub deadline: Instant,
 }
 
-/// Hands leadership over before a clean stop. Answers `true` when another node leads or no other node can.
+/// Transfers leadership before a clean shutdown. The answer is `true` if another node leads afterwards, or if there is
+/// no other voter.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "bool")]
 pub struct HandOver {
-    /// How long it may take.
+    /// How long the transfer may take.
     pub within: std::time::Duration,
 }
 
@@ -168,7 +171,8 @@ pub struct PeerSpaceReports(pub Vec<(NodeId, PeerSpace)>);
 pub struct PeerSpace {
     /// Describes the shortage, if the peer has too little space.
     pub shortage: Option<String>,
-    /// Whether it takes commands that do not make the state larger in spite of that. Release 0.5.0 does not.
+    /// Whether the peer, despite its shortage, still accepts commands that do not grow the state, such as deletes.
+    /// Release 0.5.0 does not.
     pub takes_deletes: bool,
 }
 
@@ -187,13 +191,13 @@ pub struct GetStatus;
 pub struct NodeStatus {
     /// This node's name.
     pub name: String,
-    /// The cluster that it belongs to, if it belongs to one.
+    /// The id of this node's cluster, if it has joined one.
     pub cluster_id: Option<String>,
     /// The status of Raft.
     pub raft: RaftStatus,
-    /// Its disk space.
+    /// This node's disk space.
     pub space: SpaceStatus,
-    /// Why it refuses writes now, if it does.
+    /// Why this node currently refuses writes, if it does.
     pub writes_refused: Option<String>,
 }
 
@@ -202,7 +206,7 @@ pub struct NodeStatus {
 pub struct RaftStatus {
     /// This node's Raft node id.
     pub incarnation: NodeId,
-    /// Its role in the current term.
+    /// This node's role in the current term.
     pub role: Role,
     /// The current term.
     pub term: u64,
@@ -225,17 +229,17 @@ pub struct RaftStatus {
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its Raft node id.
+    /// The member's Raft node id.
     pub incarnation: NodeId,
-    /// Its address for peers.
+    /// The address at which other MetaServers reach the member.
     pub raft_addr: String,
-    /// Its address for clients.
+    /// The address at which clients reach the member.
     pub grpc_addr: String,
-    /// Whether it votes.
+    /// True for a voter, and false for a learner.
     pub voter: bool,
-    /// Whether an operator has removed or replaced it.
+    /// Whether an operator has removed or replaced the member.
     pub leaving: bool,
     /// Index of the last log entry known to be on its disk. Only the leader knows it.
     pub matched: Option<u64>,

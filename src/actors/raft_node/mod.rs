@@ -1,14 +1,19 @@
-//! The Raft node actor: puts commands into the log, gives read permits, and forwards both to the leader.
+//! The Raft node actor writes commands to the Raft log, and grants the permits that make reads linearizable. On a
+//! follower, it forwards both kinds of request to the leader.
 //!
-//! - `proposals` has the queue of commands. As leader, the actor writes them in batches, one log entry per batch
-//!   (`leading`). As follower, it sends the same batches to the leader (`following`).
-//! - `reads` has the queue of reads. All reads that wait share one confirmation of leadership.
+//! The gateway, the other actors and other MetaServers send it `Propose` and `AwaitRead` or `GetReadIndex`. Begin
+//! reading at these handlers, and then at `send_waiting`.
+//!
+//! - `proposals` and `queue` hold the waiting commands. A leader writes them in batches, with one log entry per batch
+//!   (`leading`). A follower sends its batches to the leader (`following`).
+//! - `reads` holds the waiting reads. They all share one confirmation of leadership.
 //! - [`space`] decides what the leader does when disk space is short.
-//! - [`consensus`] and [`peers`] are the interfaces to openraft and to other nodes.
-//! - [`membership`] forms the cluster and keeps its membership complete. [`copies`] keeps copied data directories out.
+//! - [`consensus`] is the interface to openraft, and [`peers`] is the interface to other nodes.
+//! - [`membership`] forms the cluster, and adds and removes members.
+//! - [`copies`] keeps nodes with a copied data directory out of the cluster.
 //!
-//! [`watch_raft`] tells the actor who leads. The actor uses this only to route requests, since openraft decides who
-//! leads: a proposal that reaches the wrong node comes back and is sent again.
+//! [`watch_raft`] tells the actor who the leader is. The actor uses this only to route requests, so outdated
+//! information is harmless: openraft rejects a proposal on the wrong node, and the proposal is sent again.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -53,7 +58,7 @@ use queue::Queue;
 use reads::{ReadQueue, WaitingRead};
 use space::ClusterSpace;
 
-/// How long to wait before a request is sent again that reached no leader. A change of leadership ends the wait.
+/// The delay before a request that reached no leader is retried. A change of leadership ends the delay early.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// How long one attempt to confirm leadership may take. A read that has time left tries again.
@@ -66,13 +71,14 @@ pub struct RaftNodeSettings {
     pub name: String,
     /// How reads are confirmed.
     pub reads: ReadMode,
-    /// How many proposals may wait at a time, and how many reads.
+    /// The maximum number of queued proposals. Reads have a separate limit of the same size.
     pub max_waiting: usize,
-    /// The largest file, in bytes. Only the state knows how large a composed file becomes, so the command carries the limit.
+    /// The maximum file size, in bytes. The leader puts it into commands, because the size of a composed file is known
+    /// only when the command is applied.
     pub max_file_size: u64,
 }
 
-/// The Raft node actor. See the module's documentation.
+/// The actor that batches proposals and reads, and routes them to openraft or to the leader.
 pub struct RaftNodeActor {
     settings: RaftNodeSettings,
     consensus: Rc<dyn Consensus>,
@@ -81,7 +87,7 @@ pub struct RaftNodeActor {
     applied: AppliedIndex,
     format: ClusterFormat,
     subscribers: Vec<Recipient<LeadershipChanged>>,
-    /// Who leads, for everybody who watches it. A change cancels the requests to the old leader.
+    /// Publishes the current leader. A change also cancels the requests in flight to the old leader.
     leadership: watch::Sender<LeadershipChanged>,
     queue: Queue,
     costs: ApplyCosts,
@@ -91,14 +97,14 @@ pub struct RaftNodeActor {
     in_role_since: Instant,
     reads: ReadQueue,
     space: ClusterSpace,
-    /// Nothing is sent before [`RETRY_DELAY`] is over or leadership changes.
+    /// True while sending is paused after a failed attempt, until [`RETRY_DELAY`] has passed or the leadership changes.
     retry_delayed: bool,
     /// [`RaftNodeActor::send_waiting`] is about to run.
     send_scheduled: bool,
 }
 
 impl RaftNodeActor {
-    /// A node that knows no leader yet. `space` is its disk space now.
+    /// Creates the actor, which does not know a leader yet. `space` is the node's current disk space.
     pub fn new(
         settings: RaftNodeSettings,
         consensus: Rc<dyn Consensus>,
@@ -128,7 +134,8 @@ impl RaftNodeActor {
         }
     }
 
-    /// Throttles the callers whose commands `costs` reports.
+    /// Lets the actor throttle callers whose commands are slow to apply. The store reports these commands through
+    /// `costs`.
     pub fn with_costs(self, costs: ApplyCosts) -> Self {
         RaftNodeActor { costs, ..self }
     }
@@ -209,7 +216,8 @@ impl RaftNodeActor {
         }
     }
 
-    /// Answers the reads of a round with their read index, or puts them back into the queue.
+    /// Answers a batch of reads with the confirmed read index. If the confirmation failed, puts the reads back into the
+    /// queue.
     fn finish_read_round(
         &mut self,
         round: Vec<WaitingRead>,
@@ -233,7 +241,8 @@ impl RaftNodeActor {
         self.schedule_send(ctx);
     }
 
-    /// The read index for one read. `forwarded`: a peer asks for it.
+    /// Queues a read, and returns a future for its read index. `forwarded` is true if a peer is asking, in which case
+    /// only a leader answers.
     fn get_read_index(
         &mut self,
         deadline: Instant,
@@ -302,7 +311,8 @@ impl Handler<AwaitRead> for RaftNodeActor {
         }
         let index = self.get_read_index(deadline, false, ctx);
         let applied = self.applied.clone();
-        // A full follower takes no entries, so its client should ask another node soon.
+        // A follower with a full disk accepts no log entries, so it may never reach the read index. Fail early, so that
+        // the client tries another node.
         let is_stuck = self.space.own().level == Level::Full && !self.leadership.borrow().is_leader();
         Box::pin(async move {
             let index = index.await?;

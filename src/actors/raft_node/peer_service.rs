@@ -42,40 +42,41 @@ pub struct PeerServer {
     /// This node was started with `--bootstrap`.
     bootstrap: bool,
     raft: Raft,
-    /// Gets the new addresses of peers that have moved.
+    /// The connections to peers, which are updated when a peer announces a new address.
     channels: Channels,
     neighbours: PeerServerNeighbours,
     space: SpaceWatch,
     state: StateReader,
-    /// For refused claims: a misconfigured peer repeats them.
+    /// Throttles the log messages about refused requests to join another cluster, which a misconfigured peer keeps
+    /// repeating.
     claim_log: LogThrottle,
-    /// Likewise for copies.
+    /// Throttles the log messages about nodes that run on a copied data directory.
     copy_log: LogThrottle,
 }
 
 /// The actors that handle the requests of other nodes.
 pub struct PeerServerNeighbours {
-    /// The Raft node.
+    /// The Raft node actor, which receives forwarded proposals.
     pub propose: Recipient<Propose>,
-    /// The Raft node.
+    /// The Raft node actor, which answers requests for the read index.
     pub read_index: Recipient<GetReadIndex>,
-    /// The check for copies.
+    /// Passes notices of a move to this node's `CopyCheck`.
     pub moves: Moves,
-    /// Why this node would break the rule of encryption.
+    /// Why this node would not meet a requirement for encryption at rest, if it would not.
     pub lacks_encryption: Option<String>,
 }
 
 /// How many state hashes one answer has at most. They take 1 ms to read and 100 KiB to send.
 pub const MAX_HASHES: u32 = 4096;
 
-/// The time limit of a forwarded request that has none.
+/// The timeout for a forwarded request that does not specify one.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest time limit that a request may have.
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long an announcement waits for an answer at the former address. A machine that is off gives none, and the caller waits
-/// only half a second.
+/// When a peer announces a new address, this node probes the old address for at most this long. A machine that is
+/// switched off never answers, and the announcing peer waits only half a second.
 const ORIGINAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl PeerServer {
@@ -105,7 +106,8 @@ impl PeerServer {
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    /// Why the caller `id` is a copy, if it is one. Logs that, with the `sender`: a clone may have the address of its original.
+    /// Returns the reason why the calling node `id` is a copy, if it is one. The reason is logged with the `sender`'s
+    /// IP address, because a clone may advertise the same address as its original.
     async fn objection(
         &self,
         id: NodeId,
@@ -199,7 +201,7 @@ impl PeerService for PeerServer {
         check_address(&request.get_ref().raft_addr)?;
         let (sender, caller) = (request.remote_addr(), request.into_inner());
         if caller.moved_at.is_some() {
-            // The former address may be another name for the new one.
+            // Ignore a notice from this same process, which arrives if the former address is an alias of the new one.
             if from == self.identity.incarnation() && caller.process != *PROCESS {
                 self.neighbours.moves.send_replace(caller);
             }
@@ -250,7 +252,8 @@ impl PeerService for PeerServer {
             .collect::<Result<_, _>>()
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let proposals = commands.into_iter().map(|command| {
-            // One clone per message: actix wakes a sender only once after a full mailbox.
+            // Clone the recipient for each message, because after a full mailbox actix wakes each sender handle only
+            // once.
             self.neighbours.propose.clone().send(Propose {
                 op: command.op,
                 request_id: command.request_id,
@@ -311,7 +314,7 @@ impl PeerService for PeerServer {
 
 async fn read_index(of: &Recipient<GetReadIndex>, deadline: Instant) -> pb::ReadIndexResponse {
     use pb::read_index_response::Result as P;
-    // One clone per message: actix wakes a sender only once after a full mailbox.
+    // Clone the recipient for each message, because after a full mailbox actix wakes each sender handle only once.
     let result = match of.clone().send(GetReadIndex { deadline }).await {
         Ok(Ok(index)) => P::Index(index),
         Ok(Err(ReadError::NoLeader(leader))) => P::NotLeader(not_leader(leader)),

@@ -89,7 +89,7 @@ impl GrpcPeers {
         .await
     }
 
-    /// The interface for the Raft node actor.
+    /// Wraps this client as the `Peers` trait object that the Raft node actor uses.
     pub fn port(self) -> Rc<dyn Peers> {
         Rc::new(self)
     }
@@ -116,11 +116,11 @@ impl GrpcPeers {
         Ok(request)
     }
 
-    /// Asks the node at the address of `peer` for its identity. With `is_member`, tells it that this cluster has a member
-    /// there.
+    /// Asks the node at the address of `peer` for its identity. If `is_member` is set, also tells that node that it is
+    /// a member of this cluster, so that it does not form a new one.
     ///
     /// # Errors
-    /// It did not answer in time.
+    /// Fails if the node does not answer in time.
     pub async fn identify(
         &self,
         peer: &str,
@@ -157,7 +157,8 @@ impl GrpcPeers {
         probe(address, question).await
     }
 
-    /// Whether the incarnation `id` answers at `address`, and is not this `process`.
+    /// Returns whether a node with the incarnation `id` answers at `address`, and is a different process than
+    /// `process`.
     pub async fn finds_another(&self, id: NodeId, address: &str, process: u64) -> bool {
         let found = self.identify_at(address, PROBE_TIMEOUT).await;
         found.is_ok_and(|found| found.incarnation == id && found.process != process)
@@ -166,26 +167,26 @@ impl GrpcPeers {
     /// Asks the member `target` at `address` whether this node is a copy. Returns the reason if so.
     ///
     /// # Errors
-    /// It did not answer in time, or its version does not know this request.
+    /// Fails if the member does not answer in time, or is too old to know this request.
     pub async fn check_copy(
         &self,
         target: NodeId,
         address: &str,
         message: pb::CheckCopyRequest,
     ) -> Result<Option<String>, PeerError> {
-        // The member may wait for a probe of its own.
+        // Allow twice the time, because the member may have to probe the original before it answers.
         let within = 2 * PROBE_TIMEOUT;
         let mut client = client_at(self.channels.tls(), address)?;
         let request = self.request(target, message, within)?;
         Ok(answered(within, client.check_copy(request)).await?.objection)
     }
 
-    /// Another node answered instead of this peer.
+    /// Notes that a different node answered at the address of `peer`.
     pub fn answered_by_another(&self, peer: &str) {
         self.channels.answered_by_another(peer);
     }
 
-    /// Takes the address that a peer has by its own configuration.
+    /// Uses `raft_addr`, which the peer has reported itself, for future connections to that peer.
     pub fn announced(&self, peer: &str, raft_addr: &str) {
         self.channels.announce(peer, raft_addr);
     }
@@ -193,7 +194,7 @@ impl GrpcPeers {
     /// Tells a peer that this node is at `raft_addr` now.
     ///
     /// # Errors
-    /// It did not answer in time.
+    /// Fails if the peer does not answer in time.
     pub async fn announce(
         &self,
         peer: &str,
@@ -211,7 +212,7 @@ impl GrpcPeers {
     /// node has kept, and at most [`MAX_HASHES`](super::peer_service::MAX_HASHES).
     ///
     /// # Errors
-    /// It did not answer in time, or its version does not know this request.
+    /// Fails if the node does not answer in time, or is too old to know this request.
     async fn state_hashes(
         &self,
         peer: &str,
@@ -232,7 +233,7 @@ impl GrpcPeers {
     /// Tells a blank node that it belongs to `cluster`. Returns the cluster that it belongs to now.
     ///
     /// # Errors
-    /// It did not answer in time. It may belong to `cluster` now.
+    /// Fails if the node does not answer in time. It may have recorded `cluster` nevertheless.
     pub async fn claim(
         &self,
         peer: &str,
@@ -262,10 +263,12 @@ fn client_at(tls: &Tls, address: &str) -> Result<PeerServiceClient<Channel>, Pee
     Ok(client_on(tls.connect_lazy(&endpoint, Role::MetaServer)))
 }
 
-/// Asks the node at `address` for its identity, for a decision that needs all nodes that are alive. `None`: nobody is there.
+/// Asks the node at `address` for its identity, for decisions that must not overlook any running node. Returns `None`
+/// if nothing answers there.
 ///
 /// # Errors
-/// The address is invalid. Or somebody is there and refuses this program, so that nobody knows who it is.
+/// Fails if the address is invalid, or if a server there rejects this program's credentials, so that its identity stays
+/// unknown.
 pub async fn find_at(
     tls: &Tls,
     address: &str,
@@ -393,7 +396,7 @@ fn result_from_proto(result: pb::ProposeResult) -> Result<ProposalResult, PeerEr
             .ok_or_else(|| PeerError("empty answer".to_owned()))?
         {
             P::Outcome(outcome) => Ok(applied_from_proto(outcome).map_err(invalid)?),
-            // The answer names the leader that the peer knows. This node learns it from openraft, which is safer.
+            // Ignore the leader that the peer names. It is safer to learn the leader from openraft.
             P::NotLeader(_) => Err(ProposeError::NotLeader(None)),
             P::Unknown(why) => Err(ProposeError::Unknown(why)),
             P::Unavailable(why) => Err(ProposeError::Unavailable(why)),

@@ -1,4 +1,4 @@
-//! Deliberate bugs of a leader, to test the tests; see [`minfs_raft::planted`].
+//! Deliberate bugs in the leader, which check that the tests can detect such bugs; see [`minfs_raft::planted`].
 
 use std::time::Duration;
 
@@ -49,12 +49,12 @@ fn expected_outcome(command: &Command) -> Option<Outcome> {
     }
 }
 
-/// `read-without-leadership`: a leader that no majority answers still counts as the leader...
+/// Part of the bug `read-without-leadership`: a leader that has lost its majority still considers itself the leader.
 pub fn leads_without_majority(metrics: &RaftMetrics<TypeConfig>) -> bool {
     is_planted("read-without-leadership") && metrics.state == ServerState::Leader
 }
 
-/// ...and serves reads without a confirmation of its leadership.
+/// Part of the bug `read-without-leadership`: a leader serves reads without confirming its leadership.
 pub fn read_index(raft: &Raft) -> Option<u64> {
     if !is_planted("read-without-leadership") {
         return None;

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::messages::{Leader, Propose, ProposeError};
 
-/// How many commands, and how many of their operations, share a log entry at most.
+/// The maximum number of commands in one log entry, and also the maximum number of their operations.
 pub const MAX_COMMANDS: usize = 1024;
 
 /// How many bytes of commands share a log entry at most. A single larger command gets an entry of its own.
@@ -23,24 +23,25 @@ pub const MAX_BYTES: usize = 1 << 20;
 /// What a proposal may have changed so far. The [`Waiter`] needs it when the deadline passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Nothing: it was not sent yet, or every attempt failed before the log.
+    /// The proposal has changed nothing. It was not sent yet, or every attempt failed before reaching the log.
     None,
-    /// Unknown: it was sent, and may be applied.
+    /// The proposal was sent, and may have been applied.
     Unknown,
 }
 
 /// A command that waits for its result.
 pub struct Proposal {
-    /// What to do. The leader adds its part with [`Proposal::set_time`].
+    /// The command to apply. The leader completes it with [`Proposal::set_time`].
     pub command: Command,
     /// When the caller stops waiting.
     pub deadline: Instant,
-    /// It is not forwarded again; see [`Propose::forwarded`].
+    /// If true, the proposal must not be forwarded to another node; see [`Propose::forwarded`].
     pub forwarded: bool,
-    /// Tells the queue that an entry of a throttled caller is not answered yet.
+    /// A token that lives while a throttled caller's log entry is in flight. The queue watches it through a weak
+    /// reference.
     pub(super) under_way: Option<Rc<()>>,
     effect: Rc<Cell<Effect>>,
-    /// An earlier attempt has an unknown effect. Later attempts do not change that.
+    /// Whether an earlier attempt may have been applied. Once set, this stays true whatever later attempts return.
     earlier_effect_unknown: bool,
     answer: oneshot::Sender<Result<Applied, ProposeError>>,
 }
@@ -92,10 +93,11 @@ impl Proposal {
         )
     }
 
-    /// Answers it.
+    /// Sends the result to the waiting caller.
     pub fn answer(self, answer: Result<Applied, ProposeError>) {
         let answer = match answer {
-            // The state does not remember `Leased` for a request id. So the earlier attempt can still succeed.
+            // The state does not store the outcome `Leased` under the request id. So a delayed earlier attempt could
+            // still be applied later, and the outcome is unknown.
             Ok(Ok(Outcome::Leased { .. })) if self.earlier_effect_unknown => Err(ProposeError::Unknown(
                 "a lease was in the way of its repeat".to_owned(),
             )),
@@ -134,7 +136,7 @@ impl Proposal {
         self.effect.set(Effect::Unknown);
     }
 
-    /// Whether another attempt cannot apply the command twice.
+    /// Returns whether the proposal can be retried without the risk of applying it twice.
     pub fn may_be_sent_again(&self) -> bool {
         !self.earlier_effect_unknown || self.command.request_id.is_some()
     }
@@ -144,7 +146,8 @@ impl Proposal {
         self.answer.is_closed() || self.deadline <= now
     }
 
-    /// Sets the leader's time, in Unix milliseconds, and the digest that belongs to the request id.
+    /// Sets the leader's time, in Unix milliseconds. If the command has a request id, also sets the digest with which
+    /// the state detects that an id is reused for a different request.
     pub fn set_time(&mut self, time_ms: i64) {
         self.command.time_ms = time_ms;
         self.command.digest = match self.command.request_id {

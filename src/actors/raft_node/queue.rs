@@ -1,9 +1,10 @@
-//! The proposals that wait, and the order in which they are sent.
+//! The queue of waiting proposals, which decides the order in which they are sent.
 //!
-//! Callers take turns. What a command costs is known only after it was applied, so a caller whose commands took long is
-//! throttled for some time: it has one log entry under way, with as many operations as take about [`SLOW`].
+//! Callers are served round-robin. The cost of a command is known only after it has been applied. So a caller whose
+//! commands were slow is throttled for a while: it may have only one log entry in flight, with as many operations as
+//! can be applied in about [`SLOW`].
 //!
-//! Invariants: the proposals of one caller stay in order. A caller that has the cluster for itself never pauses.
+//! Invariants: the proposals of one caller stay in order. A caller is never paused while it is the only active caller.
 
 use std::collections::{HashMap, VecDeque};
 use std::rc::{Rc, Weak};
@@ -15,10 +16,11 @@ use minfs_state::storage::costs::Cost;
 use super::messages::ProposeError;
 use super::proposals::{MAX_BYTES, MAX_COMMANDS, Proposal};
 
-/// What a command takes in the log besides its parameters of variable size, in bytes.
+/// The approximate size of a command in the log, excluding its variable-length parameters, in bytes.
 const FIXED_BYTES: usize = 64;
 
-/// A caller whose commands in one entry took so long is throttled. Beside other callers it then pauses for as long again.
+/// A caller is throttled if its commands in one log entry took this long to apply. If other callers are active, it is
+/// also paused for as long as the commands took.
 const SLOW: Duration = Duration::from_millis(20);
 
 /// How long a caller stays throttled, and how long it counts as active.
@@ -28,25 +30,28 @@ const MEMORY: Duration = Duration::from_secs(10);
 struct Throttle {
     until: Instant,
     paused_until: Instant,
-    /// Operations in its next entry. It doubles with each entry, until one takes long again.
+    /// The number of operations allowed in the caller's next log entry. It doubles with each entry, until an entry is
+    /// slow again.
     window: usize,
-    /// Its proposals that are under way hold this.
+    /// A weak reference to the token in the caller's proposal in flight. The caller must wait while the token is alive.
     under_way: Weak<()>,
 }
 
 /// The proposals that wait.
 #[derive(Default)]
 pub struct Queue {
-    /// Of each caller that has some, oldest first.
+    /// The waiting proposals of each caller, oldest first.
     waiting: HashMap<Rc<str>, VecDeque<Proposal>>,
-    /// The keys of `waiting`, the next caller first.
+    /// The callers in `waiting`, in the order in which they will be served.
     turns: VecDeque<Rc<str>>,
     len: usize,
-    /// How many of them are forwarded ones. A follower needs this number for every proposal that arrives.
+    /// How many waiting proposals are marked as forwarded. The count is cached because a follower checks it for every
+    /// new proposal.
     forwarded: usize,
     throttles: HashMap<String, Throttle>,
-    /// The last client that proposed, and until when another one counts as active.
+    /// The client that made the most recent proposal.
     last_client: String,
+    /// The time until which more than one client counts as active.
     shared_until: Option<Instant>,
 }
 
@@ -60,15 +65,15 @@ struct Batch {
 }
 
 impl Queue {
-    /// How many wait.
+    /// Returns the number of waiting proposals.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Adds one behind the others of its caller.
+    /// Appends a proposal to its caller's queue.
     pub fn push(&mut self, proposal: Proposal) {
         let caller = proposal.command.caller.tenant();
-        // Upkeep has no name.
+        // The leader's own upkeep has an empty caller name, and does not count as a client.
         if !caller.is_empty() && caller != self.last_client {
             self.shared_until = (!self.last_client.is_empty()).then(|| crate::now() + MEMORY);
             caller.clone_into(&mut self.last_client);
@@ -101,7 +106,8 @@ impl Queue {
         }
     }
 
-    /// Records that the commands of `caller` took long. Returns for how long it pauses.
+    /// Records how long the commands of `caller` took to apply, and throttles the caller if needed. Returns how long
+    /// the caller is paused, if at all.
     pub fn charge(&mut self, caller: String, cost: Cost, now: Instant) -> Option<Duration> {
         let is_shared = self.shared_until.is_some_and(|until| now < until);
         let is_slow = cost.time >= SLOW;
@@ -138,7 +144,8 @@ impl Queue {
                 .get(&*caller)
                 .filter(|throttle| now < throttle.until);
             let must_wait = throttle.is_some_and(|throttle| {
-                // A batch is answered as a whole, so others do not share one with it.
+                // A throttled caller gets a batch of its own. A batch is answered as a whole, so other callers in it
+                // would have to wait for the slow commands.
                 !batch.proposals.is_empty()
                     || now < throttle.paused_until
                     || throttle.under_way.strong_count() > 0
@@ -214,9 +221,10 @@ impl Queue {
                 continue;
             }
             batch.operations = operations;
-            // With the plan that it has now.
+            // Measure the size again, because `prepare` may have added a placement plan.
             batch.bytes += FIXED_BYTES + proposal.command.op.size_hint();
-            // A backup has the state between two entries. So nothing that comes after its snapshot is in the same entry.
+            // A snapshot must be the last command of its log entry, because a backup can capture the state only between
+            // entries.
             batch.is_full = proposal.command.op.creates_snapshot();
             batch.proposals.push(proposal);
         }

@@ -16,7 +16,7 @@ use super::messages::ReadError;
 pub struct WaitingRead {
     /// When the caller stops waiting.
     pub deadline: Instant,
-    /// A peer forwarded it. It is not forwarded again.
+    /// Whether a peer forwarded the read. Such a read is not forwarded again.
     pub forwarded: bool,
     answer: oneshot::Sender<Result<u64, ReadError>>,
 }
@@ -35,7 +35,7 @@ impl WaitingRead {
         )
     }
 
-    /// Answers it.
+    /// Sends the read index, or the error, to the waiting caller.
     pub fn answer(self, answer: Result<u64, ReadError>) {
         // The caller may have stopped waiting.
         let _ = self.answer.send(answer);
@@ -68,7 +68,7 @@ impl ReadQueue {
 
     /// Begins a round with all reads that wait. `None` when a round runs already or no read waits.
     pub fn begin_round(&mut self, now: Instant) -> Option<Vec<WaitingRead>> {
-        // This runs for every read that arrives, so it returns before it looks at the queue.
+        // Return before touching the queue, because this function runs for every read that arrives.
         if self.round_runs {
             return None;
         }

@@ -1,4 +1,4 @@
-//! What the operator configures of the Raft node. `minfs::config` reads it from `config.yaml`.
+//! The configuration of the Raft node. `minfs::config` reads it from `config.yaml`.
 
 /// One entry of `raft.peers`.
 #[derive(Clone, Debug, PartialEq, Eq)]

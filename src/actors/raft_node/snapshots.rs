@@ -1,9 +1,10 @@
-//! Decides when a node takes a snapshot of its state. Raft then purges the log entries that the snapshot covers.
+//! Decides when a node takes a Raft snapshot of its state. Raft then purges the log entries that the snapshot covers.
 //!
 //! [`take_snapshots`] runs as a task beside the Raft node.
 //!
-//! Invariant: the log after the newest snapshot has at most the threshold's entries, or a tenth of a large state, plus those of one
-//! interval, however often the process is restarted.
+//! Invariant: the log after the newest snapshot stays bounded, however often the process restarts. The bound is the
+//! configured number of entries or, for a large state, about a tenth of the state's size. The entries of one snapshot
+//! interval may be added to that.
 
 use std::time::{Duration, Instant};
 
@@ -16,14 +17,17 @@ use openraft::async_runtime::watch::WatchReceiver;
 /// How often the task checks whether a snapshot is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A snapshot copies the whole state. So it waits until the log has one part in so many of the state's bytes beyond [`SMALL_STATE`].
+/// A snapshot copies the whole state, so it is postponed until the log is large enough to justify that: `1 / LOG_SHARE`
+/// of the amount by which the state exceeds [`SMALL_STATE`].
 const LOG_SHARE: u64 = 10;
 const SMALL_STATE: u64 = 64 << 20;
 
-/// It does not wait for more entries than these: each takes 16 bytes of memory, and is applied again after a power loss.
+/// A snapshot is not postponed beyond this many log entries. Each entry takes 16 bytes of memory, and must be applied
+/// again after a power loss.
 const MAX_ENTRIES: u64 = 1 << 24;
 
-/// Whether a snapshot of so many bytes of `state` is worth it, after so many `entries` with so many `bytes`.
+/// Returns whether a snapshot is worth its cost. `state` is the size of the state in bytes. `entries` and `bytes`
+/// measure the log since the last snapshot.
 fn is_worth(state: u64, entries: u64, bytes: u64) -> bool {
     entries >= MAX_ENTRIES || bytes >= state.saturating_sub(SMALL_STATE) / LOG_SHARE
 }

@@ -1,18 +1,20 @@
-//! What the leader does when disk space is short.
+//! Decides what the leader does when MetaServers are short of disk space.
 //!
-//! Every node measures its own disk ([`watch_space`]). The leader gets the peers' shortages when it checks the
-//! membership. [`ClusterSpace::decide`] has the rules:
-//! - A leader with little space hands leadership over, if a majority has space without it and one of them has
-//!   everything that is committed. Writes wait meanwhile. It tries once in `HAND_OVER_INTERVAL` at most.
-//! - If nobody can take over, the leader rejects writes. A leader with enough space rejects them when no majority of the
-//!   voters has space, since nothing could be committed.
-//! - A voter that did not report for `REPORT_TIMEOUT` counts as one without space, but only if another voter is known
-//!   to be short. Otherwise a lost majority is no question of space.
-//! - While a majority has its last bytes, commands that do not make the state larger still pass. Deletes free the space that
-//!   DataServers use on the same disks, and an operator must be able to take a right away.
-//! - When the state has reached its size limit, only commands that make it larger are rejected.
+//! Every node measures its own disk ([`watch_space`]). The leader learns about its peers' space whenever it checks the
+//! membership. [`ClusterSpace::decide`] applies these rules:
 //!
-//! Invariant: a rejected proposal never was in the log.
+//! - A leader that is short of space transfers leadership, provided that the other voters with space form a majority
+//!   and one of them has all committed entries. Writes wait meanwhile. The leader tries this at most once per
+//!   `HAND_OVER_INTERVAL`.
+//! - If no node can take over, the leader rejects writes. A leader with enough space also rejects writes if no majority
+//!   of the voters has space, because nothing could be committed.
+//! - A voter that has not reported for `REPORT_TIMEOUT` counts as having no space, but only if another voter is known
+//!   to be short of space. Otherwise the loss of the majority is not reported as a space problem.
+//! - As long as a majority still has a small reserve, commands that do not grow the state are accepted. Deletes free
+//!   space that DataServers use on the same disks, and an operator must remain able to revoke a user's rights.
+//! - When the state has reached its size limit, only commands that grow it are rejected.
+//!
+//! Invariant: a proposal is rejected before it enters the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -33,13 +35,13 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a leader with little space tries to hand leadership over.
 const HAND_OVER_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long one attempt may take.
+/// How long one attempt to transfer leadership may take.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the last report of a voter counts.
+/// How long a voter's last report of its disk space stays valid.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The leader rejects writes.
+/// A decision to reject writes for lack of space.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteRejection {
     /// The message for the caller.
@@ -62,19 +64,19 @@ impl WriteRejection {
     }
 }
 
-/// What the leader does.
+/// What the leader does with writes, given the disk space of all voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SpaceDecision {
-    /// It accepts writes.
+    /// Accept writes.
     Accept,
-    /// It rejects writes.
+    /// Reject writes.
     Reject(WriteRejection),
-    /// It hands leadership over.
+    /// Transfer leadership to a voter that has space.
     HandOver {
         /// Voters that must not take over: they have no space or miss committed entries.
         unfit: BTreeSet<NodeId>,
     },
-    /// It has little space and does not know yet who can take over. Writes wait.
+    /// Let writes wait. The leader is short of space, and does not know yet which voter can take over.
     Wait,
 }
 
@@ -88,21 +90,21 @@ pub struct ClusterSpace {
     last_hand_over: Option<Instant>,
 }
 
-/// The voters besides the leader, counted by their reports.
+/// A summary of the disk space of all voters except the leader.
 #[derive(Default)]
 struct Voters {
     with_space: usize,
-    /// They are short of space, but have everything that is committed, and take deletes.
+    /// The number of voters that are short of space, but have all committed entries and still accept deletes.
     with_last_bytes: usize,
-    /// They have had no time to report yet.
+    /// The number of voters that have not had time to report yet.
     unknown: usize,
-    /// They have space and everything that is committed.
+    /// The number of voters that could take over, because they have space and all committed entries.
     successors: usize,
-    /// All others.
+    /// The voters that cannot take over.
     unfit: BTreeSet<NodeId>,
-    /// At least one reported a shortage.
+    /// Whether any voter has reported a shortage.
     any_short: bool,
-    /// What is wrong with each that does not count as having space.
+    /// A message for each voter that is short of space or does not answer.
     problems: Vec<String>,
 }
 
@@ -134,7 +136,7 @@ impl ClusterSpace {
         self.peers.extend(reports.map(|(id, space)| (id, (space, now))));
     }
 
-    /// What the leader of a cluster with this status does now.
+    /// Decides whether the leader accepts writes, rejects them, waits, or transfers leadership.
     pub fn decide(&self, raft: &RaftStatus, now: Instant) -> SpaceDecision {
         let voters = raft.members.iter().filter(|member| member.voter).count();
         let majority = voters / 2 + 1;
@@ -211,8 +213,8 @@ impl ClusterSpace {
 }
 
 impl RaftNodeActor {
-    /// As leader: rejects what there is no space for, or hands leadership over. Returns whether the remaining
-    /// proposals may be written now.
+    /// Applies the rules on the leader: rejects the queued proposals for which there is no space, or starts to transfer
+    /// leadership. Returns whether the remaining proposals may be written.
     pub(super) fn check_space(&mut self, ctx: &mut Context<Self>) -> bool {
         let now = crate::now();
         let rejection = match self.decide_on_space(now) {
@@ -222,7 +224,7 @@ impl RaftNodeActor {
             SpaceDecision::HandOver { unfit } => {
                 let last = self.space.last_hand_over;
                 if last.is_none_or(|last| now.duration_since(last) >= HAND_OVER_INTERVAL) {
-                    // The entries that are being written come first: their callers get an answer.
+                    // Let the entries in flight finish first, so that their callers get a definite answer.
                     if self.in_flight == 0 {
                         self.hand_over_for_space(unfit, now, ctx);
                     }
@@ -244,7 +246,7 @@ impl RaftNodeActor {
     }
 
     fn decide_on_space(&self, now: Instant) -> SpaceDecision {
-        // This runs for every batch. The members are listed only if some node is short of space.
+        // This runs for every batch, so avoid building the list of members unless some node is short of space.
         let mut peers = self.space.peers.values();
         let all_have_space = peers.all(|(space, _)| space.shortage.is_none());
         if self.space.own.level == Level::Enough && !self.space.own.state_is_full && all_have_space {

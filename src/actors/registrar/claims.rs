@@ -1,12 +1,12 @@
-//! Which node may claim in etcd that it leads: computes what this node must write, from what etcd holds.
+//! Decides whether this node may mark itself as the leader in etcd (its *claim*), and computes the writes for that.
 //!
-//! Every key has the newest term of which its node knew the leader. A leader was elected in that term, so no leader of an
-//! older term can commit anything. Hence the rule: a node does not claim to lead when any key has a newer term, and a node
-//! that claims to lead clears the claims of older terms.
+//! Each node's key contains the newest term in which that node knew a leader. Since a leader was elected in that term,
+//! no leader of an older term can commit anything. So a node does not claim to lead if any key has a newer term. A node
+//! that does claim to lead also clears the claims of older terms.
 //!
-//! etcd commits all [`Write`]s of a [`Plan`] together, and only if nothing under the prefix has changed since the list that
-//! the plan was made from ([`Link::commit`](minfs_etcd::Link::commit)). So each
-//! committed plan knew exactly what it replaced, and etcd never holds two claims that this code wrote.
+//! etcd commits all [`Write`]s of a [`Plan`] in one transaction, and only if no key under the prefix has changed since
+//! the keys were read ([`Link::commit`](minfs_etcd::Link::commit)). So a plan never acts on outdated keys, and etcd
+//! never holds two claims that this code wrote.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::raft_node::messages::LeadershipChanged;
 pub(super) struct KnownLeader {
     /// The newest term of which this node knew the leader.
     pub term: u64,
-    /// Whether that leader is this node, now.
+    /// Whether this node is currently the leader.
     pub leads: bool,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// From a list that was read at `revision`.
+    /// Creates the view from a listing of the keys at the etcd revision `revision`.
     pub fn new(keys: Vec<Key>, revision: i64) -> Nodes {
         Nodes {
             keys: keys.into_iter().map(|key| (key.name.clone(), key)).collect(),
@@ -62,7 +62,7 @@ impl Nodes {
         self.keys.get(name)
     }
 
-    /// Takes an event of the watch. An event that is older than the known key changes nothing.
+    /// Applies an event from the etcd watch. An event that is not newer than the known key is ignored.
     pub fn observe(&mut self, event: KeyEvent) {
         let (name, at) = match &event {
             KeyEvent::Put(key) => (key.name.clone(), key.mod_revision),
@@ -78,7 +78,7 @@ impl Nodes {
         };
     }
 
-    /// Takes what this node wrote at `revision`.
+    /// Applies the writes that this node has committed at `revision`.
     pub fn wrote(&mut self, writes: Vec<Write>, revision: i64) {
         for write in writes {
             let lease = write
@@ -97,12 +97,12 @@ impl Nodes {
     }
 }
 
-/// What to write now, and why this node may not claim to lead, if it may not.
+/// The writes that bring etcd up to date, and the reason, if any, why this node must not claim to lead.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// Must be committed together. Empty when etcd is up to date.
+    /// The writes, which must be committed in one transaction. The list is empty if etcd is up to date.
     pub writes: Vec<Write>,
-    /// A key with a newer term than the one in which this node leads, and that term.
+    /// If another node knows a newer term than the one that this node leads: that node's key, and the newer term.
     pub outranked_by: Option<(Vec<u8>, u64)>,
 }
 

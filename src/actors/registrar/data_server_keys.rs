@@ -1,5 +1,5 @@
-//! The DataServers whose keys are in etcd, and what changes when the keys do. Has no side effect but one log line for each
-//! malformed key.
+//! Tracks which DataServers have keys in etcd, and turns changes of these keys into messages for the registry. The only
+//! side effect is one log message for each malformed key.
 
 use std::collections::BTreeSet;
 
@@ -24,12 +24,13 @@ pub(super) struct DataServerKey {
 #[derive(Debug, Default)]
 pub(super) struct KnownDataServers {
     announced: BTreeSet<String>,
-    /// The DataServers whose malformed value the log has reported.
+    /// The DataServers whose malformed value has already been logged.
     malformed: BTreeSet<String>,
 }
 
 impl KnownDataServers {
-    /// Takes a complete list. Announces every DataServer in it, also a known one, and withdraws those that are missing.
+    /// Handles a complete listing of the keys. Announces every DataServer in it, even if already known, and withdraws
+    /// the DataServers that are missing from it.
     pub fn listed(&mut self, keys: Vec<DataServerKey>) -> Vec<DataServerChange> {
         let listed: BTreeSet<&String> = keys.iter().map(|key| &key.id).collect();
         let known = self.announced.union(&self.malformed);
@@ -40,7 +41,7 @@ impl KnownDataServers {
         changes
     }
 
-    /// Takes a key that was written. A malformed value changes nothing: the last valid one stays.
+    /// Handles a key that was written. A malformed value is ignored, so the last valid value stays in effect.
     pub fn put(&mut self, key: DataServerKey) -> Option<DataServerChange> {
         let DataServerKey { id, value } = key;
         match data_server_addr(&value) {
@@ -58,7 +59,7 @@ impl KnownDataServers {
         }
     }
 
-    /// Takes a key that was deleted or has expired.
+    /// Handles a key that was deleted or has expired.
     pub fn gone(&mut self, id: String) -> Option<DataServerChange> {
         self.malformed.remove(&id);
         self.announced

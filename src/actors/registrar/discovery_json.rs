@@ -1,13 +1,14 @@
-//! The values in etcd: the record of a MetaServer, which clients read, and the address that a DataServer writes.
+//! The formats of the values in etcd: the record of a MetaServer, which clients read, and the address that a DataServer
+//! writes.
 //!
-//! Clients find the address by the text `"addr":"`. So a record is compact JSON with its keys in a fixed order, and
-//! clearing a claim changes only the bytes of `is_leader`.
+//! Clients find the address by searching for the text `"addr":"`. So a record is compact JSON with its fields in a
+//! fixed order, and clearing another node's `is_leader` leaves all other bytes unchanged.
 
 use minfs_proto::address::{HostPort, InvalidAddress};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// The role that every MetaServer states.
+/// The value of the `role` field in every MetaServer's record.
 pub const ROLE: &str = "metaServer";
 
 /// A MetaServer's record under [`META_SERVERS`](minfs_etcd::META_SERVERS). The order of the fields is the order on the
@@ -16,19 +17,19 @@ pub const ROLE: &str = "metaServer";
 pub struct NodeRecord {
     /// The node's name: `meta-9090`.
     pub id: String,
-    /// Where clients availability it, `host:port`.
+    /// The `host:port` at which clients reach the node.
     pub addr: String,
-    /// When it registered, RFC 3339.
+    /// When the node registered, in RFC 3339 format.
     pub register_at: String,
     /// Always [`ROLE`].
     pub role: String,
-    /// Whether it leads, as far as it knows.
+    /// Whether the node believes that it is the leader.
     pub is_leader: bool,
-    /// The newest Raft term of which the node knew the leader. Records of the first server have
-    /// none: term 0.
+    /// The newest Raft term in which the node knew a leader. Records of the earlier Go server lack this field, and
+    /// count as term 0.
     #[serde(default)]
     pub term: u64,
-    /// Where the clients of a secured cluster reach it, if `addr` is the port for old clients.
+    /// The address for current clients of a secured cluster. It is set only if `addr` is the port for old clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_addr: Option<String>,
 }
@@ -42,7 +43,7 @@ impl NodeRecord {
     /// Reads a value from etcd.
     ///
     /// # Errors
-    /// It is not JSON, or lacks a field.
+    /// Fails if the value is not JSON, or lacks a field.
     pub fn decode(value: &[u8]) -> Result<NodeRecord, serde_json::Error> {
         serde_json::from_slice(value)
     }
@@ -57,14 +58,14 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    /// Reads it from a record. Any other value has no claim and term 0, so it is neither cleared nor obeyed.
+    /// Extracts the claim from a record. A value that cannot be parsed counts as no claim in term 0, so it is ignored.
     pub fn read(value: &[u8]) -> Claim {
         serde_json::from_slice(value).unwrap_or_default()
     }
 }
 
-/// The same record with `is_leader` false. Every other byte stays, whatever version of the server wrote it. `None` when
-/// `value` is no record.
+/// Returns the record `value` with `is_leader` set to false, or `None` if `value` is not a record. All other bytes are
+/// preserved, whichever version of the server wrote them.
 pub(super) fn without_claim(value: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     struct Borrowed<'a> {
@@ -81,10 +82,10 @@ pub(super) fn without_claim(value: &[u8]) -> Option<String> {
 /// Why a DataServer's value has no address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadAddress {
-    /// Neither text nor a JSON object with an `addr`.
+    /// The value is not UTF-8, or is JSON without a usable `addr`.
     #[error("neither host:port nor JSON with an addr")]
     Unreadable,
-    /// Its address is invalid.
+    /// The value contains an address that is not a valid `host:port`.
     #[error(transparent)]
     Invalid(#[from] InvalidAddress),
 }
@@ -92,7 +93,7 @@ pub enum BadAddress {
 /// Reads a DataServer's value: a bare `host:port`, or JSON with an `addr`. Gives `host:port`.
 ///
 /// # Errors
-/// The value is neither, or the address has no host or no port.
+/// Fails if the value has neither of these forms, or if the address lacks a host or a port.
 pub fn data_server_addr(value: &[u8]) -> Result<String, BadAddress> {
     #[derive(Deserialize)]
     struct Record {

@@ -1,5 +1,5 @@
-//! The messages of the registrar, besides `LeadershipChanged` of the Raft node: one from outside, and the reports of its
-//! own tasks.
+//! The messages of the registrar: `Unregister` from outside, and the reports of its own etcd tasks. The actor also
+//! handles the Raft node's `LeadershipChanged`.
 
 use actix::Message;
 
@@ -23,7 +23,7 @@ pub(super) enum EtcdTask {
 }
 
 impl EtcdTask {
-    /// All of them.
+    /// Every task that uses etcd.
     pub const ALL: [EtcdTask; 2] = [EtcdTask::Registration, EtcdTask::DataServers];
 }
 

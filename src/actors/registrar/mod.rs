@@ -1,14 +1,15 @@
-//! The registrar: keeps this node's record in etcd, where clients and DataServers find it, and reads the DataServers'
-//! keys there.
+//! The registrar publishes this node's address in etcd, where clients and DataServers discover it. It also watches the
+//! DataServers' keys there.
 //!
-//! It owns two facts: what etcd must say about this node, and which DataServers it has announced to the DataServer
-//! registry. Two tasks talk to etcd, each over its own connection: `registration` and `data_server_watch`. They report to
-//! this actor by message. Nothing in the server waits for etcd, and the server needs no etcd to serve metadata.
+//! The actor tracks two things: what etcd should contain about this node, and which DataServers it has announced to the
+//! DataServer registry. The Raft node tells it about changes of leadership. Two tasks, `registration` and
+//! `data_server_watch`, talk to etcd over separate connections, and report to the actor by message. No request ever
+//! waits for etcd, and the server can serve metadata without etcd.
 //!
-//! Invariant: etcd never holds two claims to lead that registrars wrote (see `claims`).
+//! Invariant: at most one of the keys that registrars have written marks its node as the leader (see `claims`).
 //!
-//! In reading order: `messages`, this file, `discovery_json`, `claims`, `registration`, `data_server_keys`,
-//! `data_server_watch`, `supervisor`. Connections to etcd: [`minfs_etcd`].
+//! Read in this order: `messages`, this file, `discovery_json`, `claims`, `registration`, `data_server_keys`,
+//! `data_server_watch`, `supervisor`. [`minfs_etcd`] provides the connections to etcd.
 
 mod claims;
 mod data_server_keys;
@@ -49,9 +50,9 @@ pub const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct RegistrarSettings {
     /// This node's name: the last part of its key.
     pub node_name: String,
-    /// Where clients availability this node, `host:port`.
+    /// Where clients reach this node, `host:port`.
     pub grpc_addr: String,
-    /// Whether there is a port for old clients. Then these find it in etcd.
+    /// Whether this node has a separate port for old clients. If so, that port is published in etcd for them.
     pub has_old_clients: bool,
     /// The endpoints of etcd, `host:port` or `http://host:port`. Without one, discovery is off.
     pub endpoints: Vec<String>,
@@ -63,30 +64,32 @@ pub struct RegistrarSettings {
     pub data_server_key_prefix: String,
 }
 
-/// What etcd must say about this node.
+/// The desired state of this node's key in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Desired {
-    /// Its record, with what it knows about the leader.
+    /// The key exists, and reflects what this node knows about the leader.
     Registered(KnownLeader),
-    /// Nothing: the node stops.
+    /// The key is deleted, because the node is stopping.
     Unregistered,
 }
 
-/// The registrar. See the module's documentation.
+/// The actor that keeps this node's key in etcd up to date, and passes changes of the DataServers' keys to the
+/// registry.
 pub struct Registrar {
     settings: RegistrarSettings,
     leadership: LeadershipChanged,
-    /// The tasks watch it, and end when it is dropped.
+    /// The desired state of this node's key. Both etcd tasks watch this channel, and stop when it is dropped.
     desired: Rc<watch::Sender<Desired>>,
     data_servers: KnownDataServers,
     neighbours: Rc<Neighbours>,
     availability: Availability,
-    /// Completes when clients may find this node.
+    /// Completes when this node is ready to be published to clients.
     ready: Pin<Box<dyn Future<Output = ()>>>,
 }
 
 impl Registrar {
-    /// A registrar that connects to etcd when it starts. The recipients get the DataServers' keys that appear and vanish.
+    /// Creates a registrar, which connects to etcd when it starts. It notifies `announced` when a DataServer's key
+    /// appears, and `withdrawn` when one disappears.
     pub fn new(
         settings: RegistrarSettings,
         announced: Recipient<DataServerAnnounced>,
@@ -171,8 +174,8 @@ impl Handler<Unregister> for Registrar {
         self.desired.send_replace(Desired::Unregistered);
         let desired = self.desired.clone();
         Box::pin(async move {
-            // The tasks have ended when nothing watches the value. They have the same timeout and log the result, so
-            // they get a little more time.
+            // The channel closes once both tasks have finished. Wait slightly longer than their own timeout, so that
+            // they can log the result.
             let _ = tokio::time::timeout(UNREGISTER_TIMEOUT + UNREGISTER_TIMEOUT / 8, desired.closed()).await;
         })
     }
@@ -237,7 +240,7 @@ impl Handler<EtcdLost> for Registrar {
 struct Neighbours {
     announced: Recipient<DataServerAnnounced>,
     withdrawn: Recipient<DataServerWithdrawn>,
-    /// Whether the log says that they have stopped.
+    /// Whether the warning that the recipients have stopped was already logged.
     stopped: Cell<bool>,
 }
 
@@ -260,7 +263,7 @@ impl Neighbours {
 #[derive(Debug, Default)]
 struct Availability {
     reached: BTreeSet<EtcdTask>,
-    /// What the last line in the log said.
+    /// Whether the last log message reported etcd as available. `None` before the first message.
     logged: Option<bool>,
 }
 

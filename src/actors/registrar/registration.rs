@@ -1,8 +1,9 @@
-//! The task that keeps this node's key in etcd up to date, and clears the stale claims of other nodes.
+//! The task that keeps this node's key in etcd up to date, and clears outdated leader marks in the keys of other nodes.
 //!
-//! A session begins with a list of all keys and a new lease. After each change of the leader and each event under the
-//! prefix it writes what [`claims::plan`] computes. Every error (etcd is unavailable, the lease or the key is lost, the
-//! watch is cancelled) ends the session, and the next one begins with a new list. There is no other way to recover.
+//! A session starts by listing all keys and obtaining a new etcd lease. After each change of leader, and each event
+//! under the prefix, it writes what [`claims::plan`] computes. Any error ends the session, for example when etcd is
+//! unavailable, the lease or key is lost, or the watch is cancelled. Recovery always consists of starting a new session
+//! from scratch.
 
 use std::convert::Infallible;
 
@@ -47,9 +48,9 @@ pub(super) async fn run(
 struct Registration {
     settings: RegistrarSettings,
     desired: watch::Receiver<Desired>,
-    /// The leases that the key may have. The last one is the current one.
+    /// The etcd leases to which this node's key may be attached. The last one is the current lease.
     leases: Vec<i64>,
-    /// The newer term that the log has reported last.
+    /// The key and newer term that were last logged as the reason for not claiming to lead.
     outranked_by: Option<(Vec<u8>, u64)>,
 }
 
@@ -118,8 +119,8 @@ impl Registration {
         }
     }
 
-    /// Writes what must be written. Returns whether etcd is up to date now. If not, another node wrote at the same time,
-    /// and the watch will report what.
+    /// Brings etcd up to date, and returns whether that succeeded. It does not if another node wrote at the same time.
+    /// The watch then delivers that write, and the caller tries again.
     async fn reconcile(&mut self, link: &Link, own: &Own, nodes: &mut Nodes) -> Result<bool, SessionError> {
         loop {
             let Desired::Registered(known_leader) = *self.desired.borrow_and_update() else {
@@ -147,7 +148,8 @@ impl Registration {
         }
     }
 
-    /// Takes the events of the watch.
+    /// Applies the events from the etcd watch. Fails if this node's key has disappeared, or was overwritten by another
+    /// process.
     fn observe(
         &self,
         events: Vec<KeyEvent>,
@@ -164,7 +166,7 @@ impl Registration {
         }
     }
 
-    /// Revokes the leases of earlier sessions: the key does not have them any more.
+    /// Revokes the leases of earlier sessions, once the key is attached to the new lease.
     async fn retire_leases(&mut self, link: &Link) -> Result<(), SessionError> {
         while self.leases.len() > 1 {
             link.revoke(self.leases[0]).await?;

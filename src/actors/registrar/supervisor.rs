@@ -14,7 +14,8 @@ use super::{Desired, Registrar, RegistrarSettings};
 
 /// The first pause between two rounds over all endpoints.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
-/// The longest pause. It is short: a few nodes are no load for etcd, and clients find no MetaServer meanwhile.
+/// The longest pause between attempts. It is short because a few nodes cannot overload etcd, and because clients cannot
+/// discover this node until it is registered.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// After a session of this length the pauses are short again.
 const GOOD_SESSION: Duration = Duration::from_secs(10);
@@ -64,7 +65,7 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    /// For `task`. `settings` must have an endpoint.
+    /// Creates a supervisor for `task`. `settings` must contain at least one endpoint.
     pub fn new(
         task: EtcdTask,
         settings: &RegistrarSettings,
@@ -87,7 +88,7 @@ impl Supervisor {
         }
     }
 
-    /// Where the session reports to.
+    /// Returns the handle through which a session reports to the registrar.
     pub fn registrar(&self) -> RegistrarHandle {
         RegistrarHandle {
             task: self.task,
@@ -169,12 +170,13 @@ impl RegistrarHandle {
             .map_err(|_| SessionError::RegistrarStopped)
     }
 
-    /// The session works.
+    /// Tells the registrar that this task has reached etcd.
     pub async fn reached(&self) -> Result<(), SessionError> {
         self.send(EtcdReached { task: self.task }).await
     }
 
-    /// The session ended. Fails when the registrar has stopped; then the supervisor ends, too.
+    /// Tells the registrar that the session has failed. An error is ignored: it means that the registrar has stopped,
+    /// and the supervisor then stops too.
     async fn lost(&self, reason: &SessionError) {
         let _ = self
             .send(EtcdLost {

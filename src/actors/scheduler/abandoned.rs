@@ -1,9 +1,11 @@
-//! Deletes the blocks of refused and abandoned writes within seconds. They count against no quota, so they must not wait for the
-//! next pass of garbage collection.
+//! Deletes the blocks of refused and abandoned writes within seconds. These blocks count against no quota, so they must
+//! not occupy space until the next garbage collection pass.
 //!
-//! A check reads only the garbage records, not those of files. It changes no record.
+//! A check is cheaper than a pass: it reads only the garbage records, not the records of files, and it changes no
+//! record.
 //!
-//! Invariant: new orders replace those of the last pass, so they include them.
+//! Invariant: the orders of a check include the deletions of the last pass, because new orders replace the previous
+//! ones.
 
 use std::time::{Duration, Instant};
 
@@ -22,10 +24,11 @@ use super::passes::{
     self, Cancel, FIRST_BLOCK, PassError, PassSources, RunningPass, SliceReader, has_rested,
 };
 
-/// Checks take at most one part in so many of the time.
+/// After a check, the scheduler pauses for this many times as long as the check took.
 const TIME_SHARE: u32 = 10;
 
-/// The pause between checks for each garbage record. So garbage that waits for days costs about a hundredth of a core.
+/// The minimum pause between checks, per garbage record. It limits the cost of garbage that stays for days to about 1%
+/// of a core.
 const PAUSE_PER_RECORD: Duration = Duration::from_micros(50);
 
 /// What the actor keeps between checks.
@@ -36,9 +39,10 @@ pub(super) struct AbandonedState {
     ended: Option<(Instant, Duration)>,
 }
 
-/// The replicas to delete. None, unless a DataServer reports a block of an abandoned write.
+/// Returns the replicas to delete. The list is empty unless a DataServer reports a block of an abandoned write.
 async fn check(sources: PassSources, planned_ms: i64, cancel: Cancel) -> Result<Vec<Replica>, PassError> {
-    // A garbage record is committed, and its numbers are never used again. So it holds even if this node is behind.
+    // No read index is needed. Block numbers are never reused, so a committed garbage record stays true even if this
+    // node's state lags.
     let reports = passes::reports(sources.reports).await?;
     if !reports.complete {
         return Err(PassError::MissingReports);
@@ -78,7 +82,7 @@ impl SchedulerActor {
                 ended: Some((Instant::now(), began.elapsed())),
             };
             match found {
-                // `data_servers` drops the orders of another term.
+                // The term is not checked here, because `data_servers` drops orders from another term.
                 Ok(replicas) if !replicas.is_empty() && actor.gc.planned_ms == planned_ms => {
                     let sent =
                         super::send_orders(actor.neighbours.remove.clone(), orders_to_remove(term, replicas));

@@ -1,12 +1,15 @@
-//! Decides whether the DataServers lack space, also while some of them are away. `reclaim` asks after each pass of garbage collection.
+//! Decides whether the DataServers are so short of space that history must expire early, even while some of them are
+//! unreachable. `reclaim` asks after each garbage collection pass.
 //!
-//! A DataServer that is away counts with its last report. Without one it may have any amount of space, so nothing is short. One
-//! that is *lost* (down, or its disk has failed) may never return, and stops counting:
+//! An unreachable DataServer counts with the space that it last reported. If it has not reported to this leader, it
+//! could have any amount of space, so no shortage is assumed. A *lost* DataServer (one that is down, or whose disk has
+//! failed) may never return. It is left out of the calculation in either of these cases:
 //!
-//! - when a write is refused that only lacks space;
-//! - if at least half of the DataServers are present: after a grace time, or at once if those have at least half of the capacity.
+//! - A write has been refused only for lack of space.
+//! - At least half of the DataServers are present, and a grace period has passed. There is no grace period if the
+//!   present DataServers have at least half of the capacity.
 //!
-//! Invariant: no more expires than the DataServers that are present need.
+//! Invariant: no more history expires than is needed to free space on the DataServers that are present.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,7 +20,8 @@ use minfs_state::domain::state::ServerStatus;
 
 use crate::data_servers::messages::{DataServerReport, DataServerReports};
 
-/// The grace time, as a multiple of `cluster.permanent_down_threshold`. A repair can be undone, and an expiry cannot.
+/// The grace period for a lost DataServer, as a multiple of `cluster.permanent_down_threshold`. It is much longer than
+/// the wait before a repair, because expired history cannot be brought back.
 const GRACE_FACTOR: u32 = 10;
 
 /// What one leader keeps between its checks.
@@ -26,12 +30,13 @@ pub(super) struct FreeSpace {
     lost_since: BTreeMap<ServerId, Instant>,
     /// [`DataServerReports::refused_for_space`] at the last check.
     refused: u64,
-    /// Whether the last check kept the past only because of DataServers that are away.
+    /// Whether the last check would have expired history if it had ignored the unreachable DataServers.
     is_waiting: bool,
 }
 
 impl FreeSpace {
-    /// Which share of the past must expire so that `min_free` of the space is free: from 0 to 1.
+    /// Returns the share of the history, from 0 to 1, that must expire so that the share `min_free` of the space is
+    /// free.
     pub fn share_to_expire(
         &mut self,
         reports: &DataServerReports,
@@ -39,7 +44,8 @@ impl FreeSpace {
         down_threshold: Duration,
         now: Instant,
     ) -> f64 {
-        // A DataServer with the blocks of another cluster takes none of this one.
+        // Ignore DataServers that wait for admission because they store another cluster's blocks. They accept no blocks
+        // of this cluster.
         let servers = reports.listed().filter(|report| report.own_from.is_some());
         let (present, mut away): (Vec<_>, Vec<_>) =
             servers.partition(|report| report.alive && has_known_space(report));
@@ -75,7 +81,8 @@ impl FreeSpace {
     }
 }
 
-/// A failed disk reports no free space, whatever it has.
+/// Returns whether the free space in a report can be trusted. A failed disk reports no free space, however much it
+/// really has.
 fn has_known_space(report: &DataServerReport) -> bool {
     report.reported_ms.is_some() && report.disk_failure.is_none() && !report.blank
 }

@@ -1,7 +1,12 @@
-//! Runs the passes of FSCK: compares the records of blocks with the block reports, and carries out the plan.
+//! Runs the FSCK passes, which compare the block records with the block reports, and then repair, move or convert
+//! replicas. `passes` explains the steps with an example.
 //!
-//! A pass is due every `scheduler.fsck_interval`. It begins early when a replica was lost, or when a copy that was ordered
-//! has arrived. While regions are outdated, one pass follows the other. The orders of a new plan replace those of the last one.
+//! A pass is due every `scheduler.fsck_interval`. It begins early when a replica was lost, or when an ordered copy has
+//! arrived. The orders of a new plan replace those of the previous plan.
+//!
+//! A pass does not read all blocks. The `Ledger` remembers the result for each *region* of block numbers. A region is
+//! *outdated* if this leader has not checked it yet, or if the state of one of its DataServers has changed since. As
+//! long as outdated regions remain, passes run back to back.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -23,7 +28,7 @@ use super::passes::{Cancel, PassError, PassSources, RunningPass, SHORT_PASS, Sli
 use super::proposals::{abandon_writes, move_replicas, switch_forms};
 use crate::data_servers::messages::{DataServerReports, Removal, Repair, RepairReplicas};
 
-/// The bounds of one plan. The next pass finds the rest again.
+/// The limits on the size of one plan. Work that does not fit is found again by the next pass.
 const SETTINGS: FsckSettings = FsckSettings {
     policy: Policy::OFF,
     max_copies: 10_000,
@@ -33,14 +38,16 @@ const SETTINGS: FsckSettings = FsckSettings {
 };
 const MAX_RELOCATIONS: usize = 2_048;
 
-/// The most writes that one pass frees.
+/// The maximum number of abandoned writes whose blocks one pass frees.
 const MAX_ABANDONED: usize = 4_096;
 
-/// An early pass waits so many times as long as the last one took. With copies to order it waits less: they must not run out.
+/// An early pass first waits this many times as long as the previous pass took.
 const REST: u32 = 20;
+/// The smaller factor that replaces `REST` during repairs, so that the DataServers do not run out of copies to make.
 const REST_IN_REPAIR: u32 = 3;
 
-/// No pass counts as longer. One that follows a burst of changes says nothing about the next.
+/// The cap on a pass's duration when the pause after it is computed. A pass that was slow because of a burst of changes
+/// does not predict the next pass.
 const LONGEST_PASS: Duration = Duration::from_secs(3);
 
 /// What the actor keeps between passes of FSCK.
@@ -52,15 +59,16 @@ pub(super) struct FsckState {
     is_repairing: bool,
     /// The totals of the last pass.
     pub summary: Option<FsckSummary>,
-    /// What the last pass without outdated regions found on each DataServer.
+    /// The use of each DataServer, according to the last pass that had current results for all blocks.
     pub servers: BTreeMap<ServerId, ServerUse>,
-    /// The setting of erasure coding that this pass had.
+    /// The erasure coding setting at the time of the pass that produced `servers`.
     pub erasure: Option<Erasure>,
-    /// The replicas that it moves to other DataServers.
+    /// The replicas that are being moved to other DataServers for rebalancing.
     pub relocations: Relocations,
-    /// When the last search for such replicas ended, and how long it took.
+    /// When the last search for replicas to rebalance ended, and how long it took.
     balanced: Option<(Instant, Duration)>,
-    /// The reports of the last complete pass.
+    /// Identifies the reports that the last finished pass used. If the current reports differ, or this is `None`, an
+    /// early pass is due.
     checked: Option<Reports>,
     /// How many replicas the DataServers had reported when the last early pass for lost blocks began.
     replicas: usize,
@@ -70,7 +78,8 @@ pub(super) struct FsckState {
     logged: Option<(FsckCounts, Instant)>,
 }
 
-/// Which reports a pass had: their [`generation`](DataServerReports::generation), and whether they were complete.
+/// Identifies the reports that a pass used: their [`generation`](DataServerReports::generation), and whether they were
+/// complete.
 type Reports = (u64, bool);
 
 impl FsckState {
@@ -85,22 +94,23 @@ impl FsckState {
         };
     }
 
-    /// Whether the last pass is long enough ago for one that is not due.
+    /// Returns whether enough time has passed since the last pass to begin an early one.
     fn has_rested(&self, pause: Duration) -> bool {
         let rest = if self.is_repairing { REST_IN_REPAIR } else { REST };
         let ended = self.ended.map(|(at, took)| (at, took.min(LONGEST_PASS)));
         has_rested(ended, pause, rest)
     }
 
-    /// Whether these reports call for an early pass. The loss of a DataServer does not wait for the rest after a long one.
+    /// Returns whether these reports call for an early pass. If a DataServer's state has changed, the pass waits only
+    /// for `pause`, however long the previous pass took.
     pub fn is_due_for(&self, reports: &DataServerReports, pause: Duration) -> bool {
         let is_urgent = || has_rested(self.ended, pause, 0) && !self.ledger.knows_states(&reports.into());
         self.checked != Some((reports.generation, reports.complete))
             && (self.has_rested(pause) || is_urgent())
     }
 
-    /// Makes a pass due if the last one has found lost blocks, and DataServers have got replicas since. A restore from a backup writes
-    /// those as any client does, which calls for no pass by itself.
+    /// Makes a pass due if the last pass found lost blocks, and the number of reported replicas has changed since. A
+    /// restore from a backup writes lost blocks like any client, which would not trigger a pass otherwise.
     pub fn notice_replicas(&mut self, reports: &DataServerReports) {
         if !self.is_running()
             && self
@@ -114,7 +124,7 @@ impl FsckState {
         }
     }
 
-    /// Makes a pass due if the last one had another setting.
+    /// Makes a pass due if the erasure coding setting has changed since the last pass.
     pub fn notice_erasure(&mut self, erasure: Option<Erasure>) {
         if !self.ledger.knows_erasure(erasure) {
             self.checked = None;
@@ -138,19 +148,20 @@ struct PassInput {
 
 /// The result of a pass.
 struct FsckResult {
-    /// `None` until each region was checked once.
+    /// The totals over all blocks. `None` until this leader has checked every region of block numbers once.
     summary: Option<FsckSummary>,
-    /// When it had read everything, and how long the next one will take, as far as this one can tell.
+    /// When the pass finished reading, and an estimate of how long the next pass will take.
     ended: (Instant, Duration),
     plan: FsckPlan,
     erasure: Option<Erasure>,
-    /// `None` while regions are outdated.
+    /// The use of each DataServer. `None` while some regions of block numbers still have to be checked again.
     servers: Option<BTreeMap<ServerId, ServerUse>>,
     balanced: Option<(Instant, Duration)>,
     abandoned: Vec<BlockId>,
 }
 
-/// Runs a pass up to its plan. Returns `ledger`, and which reports it had with the result.
+/// Runs a pass and computes its plan, without carrying the plan out. Gives `ledger` back, together with the result and
+/// the identity of the reports that were used.
 async fn run_pass(
     sources: PassSources,
     mut ledger: Ledger,
@@ -174,7 +185,7 @@ async fn run_pass(
     }
 }
 
-/// Compares the records with the reports, on the present thread.
+/// Compares the block records with the reports. This blocks the calling thread.
 fn compare(
     state: &StateReader,
     replica_map: &ReplicaMap,
@@ -213,7 +224,7 @@ fn compare(
     abandoned.truncate(MAX_ABANDONED);
     let (finished, counts) = (Instant::now(), plan.counts);
     let (took, mut balanced) = (finished - begun, None);
-    // Repairs must not wait for this.
+    // Search for replicas to rebalance only if no repairs are pending, so that the search never delays a repair.
     if input.balances && is_current && plan.copies.is_empty() {
         ledger.balance(replica_map, (&mut plan, MAX_RELOCATIONS), read)?;
         balanced = Some((Instant::now(), finished.elapsed()));
@@ -282,14 +293,15 @@ impl SchedulerActor {
                 return;
             }
         };
-        // The corrections that did not fit into the plan must not wait for `scheduler.fsck_interval`.
         let is_current = found.servers.is_some();
-        // Nor must the former form of a block.
+        // Make another pass due soon, without waiting for `scheduler.fsck_interval`, if work remains: record
+        // corrections that did not fit into this plan, or the old replicas or shards of converted blocks.
         let is_done =
             is_current && found.plan.moves.len() < SETTINGS.max_moves && found.plan.switches.is_empty();
         self.fsck.checked = is_done.then_some((generation, complete));
         self.fsck.is_repairing = !found.plan.copies.is_empty() || !found.plan.conversions.is_empty();
         self.fsck.ended = Some(found.ended);
+        // With incomplete reports, only correct the records. Nothing may be copied or deleted yet.
         if !complete {
             let proposer = self.proposer.clone();
             let moved = async move {
@@ -316,7 +328,7 @@ impl SchedulerActor {
         }
     }
 
-    /// Sends the orders and the commands of a plan from complete reports.
+    /// Sends a plan's orders to the registry, and proposes its commands. The plan must be based on complete reports.
     fn give_orders(&mut self, generation: u64, found: FsckResult, cancel: Cancel, ctx: &mut Context<Self>) {
         let term = self.leadership.term;
         let is_current = found.servers.is_some();
@@ -416,7 +428,8 @@ impl SchedulerActor {
             found.abandoned.len(),
         );
         let kinds = |counts: &FsckCounts| {
-            // Blocks have too many replicas while these move, which may take days.
+            // Over-replication is not counted as a problem. It is normal while replicas are being moved, which may take
+            // days.
             [counts.under_replicated, counts.unrepairable, counts.unplaceable]
         };
         let now = Instant::now();

@@ -1,9 +1,14 @@
-//! Runs the passes of garbage collection: compares the block reports with the records of blocks, and carries out the
-//! plan.
+//! Runs the garbage collection passes, which compare the block reports with the block records, and delete what no file
+//! uses.
 //!
-//! A pass is due every `scheduler.gc_interval`. It begins early when this node becomes leader, when the last pass has made
-//! orphans garbage, and when an operator has allowed deletes that were held back. After a restore or a recovery it also
-//! begins when another DataServer has reported, because that may hold blocks of lost files.
+//! A pass orders the deletion of blocks that have a garbage record, and removes that record once no DataServer reports
+//! the blocks. It also finds *orphans*: reported blocks without any record. After `scheduler.orphan_grace`, an orphan
+//! gets a garbage record.
+//!
+//! A pass is due every `scheduler.gc_interval`. It begins early when this node becomes the leader, when the previous
+//! pass has turned orphans into garbage, and when an operator has allowed deletions that were held back. After a
+//! restore or a recovery, it also begins when another DataServer has reported, because that DataServer may store blocks
+//! of lost files.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -26,7 +31,7 @@ use super::proposals::{discard_orphans, release_garbage, skip_numbers};
 use crate::data_servers::messages::{DataServerReports, Removal, RemoveGarbage};
 use crate::unix_ms;
 
-/// The bounds of one plan. The next pass finds the rest again.
+/// The limits on the size of one plan. Work that does not fit is found again by the next pass.
 pub(super) const MAX_REMOVALS: usize = 500_000;
 const MAX_RELEASES: usize = 262_144;
 const MAX_ORPHANS: usize = 16_384;
@@ -48,9 +53,9 @@ pub(super) struct GcState {
     begin_early: bool,
     /// When the last complete pass ended, and how long it took.
     ended: Option<(Instant, Duration)>,
-    /// See [`coverage`]: that of the last complete pass.
+    /// The [`coverage`] of the reports that the last complete pass used.
     covered: (usize, bool),
-    /// The DataServers for which a warning says that deletes are held back.
+    /// The DataServers for which the warning about held-back deletions has already been logged.
     warned: BTreeSet<ServerId>,
 }
 
@@ -68,7 +73,8 @@ impl GcState {
         };
     }
 
-    /// Whether a pass must begin early, and may. Early passes take at most a twentieth of the time.
+    /// Returns whether an early pass is wanted and may start. Early passes are spaced so that they run for at most a
+    /// twentieth of the time.
     pub fn must_begin_early(&self, pause: Duration) -> bool {
         self.begin_early && !self.is_running() && has_rested(self.ended, pause, 20)
     }
@@ -94,7 +100,7 @@ struct GcResult {
     plan: GcPlan,
 }
 
-/// Runs a pass up to its plan. Returns `collector` with the result.
+/// Runs a pass and computes its plan, without carrying the plan out. Gives `collector` back together with the result.
 async fn run_pass(
     sources: PassSources,
     mut collector: Collector,
@@ -125,7 +131,7 @@ async fn run_pass(
     }
 }
 
-/// Compares the reports with the records, on the present thread.
+/// Compares the reports with the block records. This blocks the calling thread.
 fn compare(
     state: &StateReader,
     replica_map: &ReplicaMap,
@@ -203,7 +209,8 @@ impl SchedulerActor {
         }));
     }
 
-    /// Begins a pass early if the last one had the reports of other DataServers.
+    /// Begins a pass early if the number of reporting DataServers, or the completeness of the reports, has changed
+    /// since the last pass.
     pub(super) fn begin_gc_for_new_reports(&mut self, reports: &DataServerReports, ctx: &mut Context<Self>) {
         self.gc.begin_early |= !self.gc.is_running() && coverage(reports) != self.gc.covered;
         if self.gc.must_begin_early(Duration::ZERO) {
@@ -211,9 +218,11 @@ impl SchedulerActor {
         }
     }
 
-    /// How many numbers to skip, if DataServers hold blocks of a lost epoch above the next block. These are orphans then.
+    /// Returns how many block numbers to skip, if DataServers store blocks from before a restore or recovery whose
+    /// numbers this state has not allocated yet. After the skip, those blocks count as orphans.
     fn numbers_to_skip(&self, reports: &DataServerReports) -> Option<u64> {
-        // The state was up to date when the reports were taken, so it has allocated none of these blocks.
+        // The state was up to date when the reports were collected. So a reported block above the state's next number
+        // cannot be a recent allocation.
         let counters = self.state.read(|view| view.counters()).ok()?;
         let lists = reports
             .servers
@@ -248,7 +257,7 @@ impl SchedulerActor {
                 let gc = &mut self.gc;
                 let held_back = found.plan.held_back.difference(&gc.allowed);
                 gc.held_back = held_back.copied().collect();
-                // Drops the permission for blocks that are no orphans any more.
+                // Forget the operator's permission for blocks that have stopped being orphans.
                 gc.allowed.retain(|block| gc.collector.orphans.contains(*block));
                 gc.begin_early |= gc.collector.wants_all();
                 gc.ended = Some((found.summary.finished, found.summary.took));

@@ -1,4 +1,6 @@
-//! Lets the past of [heavy](minfs_state::domain::history::past_shares) directories expire before that of others, when space is short.
+//! When space is short, expires the history of [heavy](minfs_state::domain::history::past_shares) directories first. A
+//! directory with a quota is *heavy* if its history is larger than its quota, or larger than all other history
+//! together.
 
 use minfs_state::domain::command::{Outcome, UpkeepOp};
 use minfs_state::domain::history::past_shares::{Share, Shares, Shortage, Sums};
@@ -7,19 +9,21 @@ use minfs_state::storage::{StateReader, StorageError};
 
 use crate::proposer::Proposer;
 
-/// The past entries that one read transaction looks at.
+/// How many history entries one read transaction examines.
 const SLICE: usize = 2000;
 
-/// The most slices of a search: a few seconds. Space is short meanwhile.
+/// The maximum number of read transactions in one search. This keeps the search to a few seconds, during which space
+/// stays short.
 const MAX_SLICES: usize = 500;
 
-/// The most entries that expire after one search.
+/// The maximum number of history entries that expire after one search.
 const MAX_ENTRIES: usize = 100_000;
 
-/// The most entries of one command.
+/// The maximum number of history entries that one command expires.
 const ENTRIES_PER_COMMAND: usize = 512;
 
-/// Lets the oldest `share` of the past of heavy directories expire. Returns whether there was any.
+/// Expires the oldest `share` (from 0 to 1) of the history of heavy directories. Returns whether there was any such
+/// history.
 pub(super) async fn expire(state: StateReader, proposer: Proposer, shortage: Shortage, share: f64) -> bool {
     let entries = match tokio::task::spawn_blocking(move || oldest(&state, shortage, share)).await {
         Ok(Ok(entries)) => entries,

@@ -1,4 +1,4 @@
-//! The messages of the scheduler: its timers, and the questions of operators.
+//! The messages of the scheduler: its timers, the requests of operators, and notices about mount sessions.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -45,33 +45,33 @@ pub struct GcDue;
 #[rtype(result = "UpkeepStatus")]
 pub struct GetUpkeepStatus;
 
-/// See [`GetUpkeepStatus`].
+/// The latest results of the scheduler's work. This is the answer to [`GetUpkeepStatus`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UpkeepStatus {
     /// The last complete pass of FSCK in this leadership.
     pub fsck: Option<FsckSummary>,
-    /// What it found on each DataServer.
+    /// How much each DataServer stores, according to the last complete FSCK pass.
     pub servers: BTreeMap<ServerId, ServerUse>,
-    /// The setting of erasure coding that it had.
+    /// The erasure coding setting at the time of the last complete FSCK pass.
     pub erasure: Option<Erasure>,
-    /// How many replicas wait for their copies on other DataServers.
+    /// How many replicas are waiting to be copied to another DataServer for rebalancing.
     pub relocations: usize,
     /// The last complete pass of garbage collection in this leadership.
     pub gc: Option<GcSummary>,
     /// Whether expired records are being freed.
     pub reclaiming: bool,
-    /// For how long this leader has not heard of each session.
+    /// The time since each session was last renewed at this leader.
     pub silences: BTreeMap<SessionId, Duration>,
 }
 
 /// The result of a pass of FSCK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FsckSummary {
-    /// When it had read everything.
+    /// When the pass finished reading the state.
     pub finished: Instant,
-    /// How long that took.
+    /// How long the pass took.
     pub took: Duration,
-    /// Its counts.
+    /// How many blocks the pass found in each condition.
     pub counts: FsckCounts,
     /// The size of the content of all blocks, in bytes. Replicas and shared blocks count once.
     pub bytes: u64,
@@ -80,11 +80,11 @@ pub struct FsckSummary {
 /// The result of a pass of garbage collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GcSummary {
-    /// When it had read everything.
+    /// When the pass finished reading the state.
     pub finished: Instant,
-    /// How long that took.
+    /// How long the pass took.
     pub took: Duration,
-    /// Its counts.
+    /// How much garbage the pass found.
     pub counts: GcCounts,
     /// The DataServers that have blocks without a record, and how many.
     pub unrecorded: BTreeMap<ServerId, UnrecordedBlocks>,
@@ -96,19 +96,22 @@ pub struct GcSummary {
 #[rtype(result = "u64")]
 pub struct AllowMassDelete;
 
-/// The client of a session is alive.
+/// Reports that a mount has renewed its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct SessionRenewed {
     /// The session.
     pub session: SessionId,
-    /// It has pinned each file that it found before this stamp and still needs.
+    /// The stamp that the mount acknowledges: it has pinned every file that it looked up before this stamp and still
+    /// needs.
     pub acknowledged: Stamp,
-    /// One of its leases is recalled, and the MetaServers have no space for the changes that it must commit first.
+    /// True if the session has an open lease recall, but the MetaServers have no space for the changes that the mount
+    /// must commit first.
     pub waits_for_space: bool,
 }
 
-/// A lock is in somebody's way. The answer is whether its session was silent, and has been ended.
+/// Reports that a mount wants a file lock which another session holds. The answer is true if the holder had been silent
+/// for too long, and its session was ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "bool")]
 pub struct LockWanted {

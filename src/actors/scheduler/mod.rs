@@ -1,24 +1,28 @@
-//! The scheduler: starts the upkeep of the leader when it is due.
+//! The scheduler runs the leader's periodic background work, called *upkeep*. It is driven by timers. The gateway also
+//! sends it session renewals and the requests of operators.
 //!
-//! | file | upkeep |
+//! | file | work |
 //! |---|---|
-//! | this file | tells `data_servers` to check the health of the DataServers |
-//! | `reclaim`, `heavy_past`, `free_space` | let the past expire, and free its records |
-//! | `quotas` | reviews the open writes below quotas |
-//! | `sessions` | ends silent sessions, and the forwards that nobody needs |
-//! | `fsck`, `gc` | run the passes of FSCK and of garbage collection |
-//! | `abandoned` | deletes the blocks of abandoned writes between these passes |
+//! | this file | starts the timers, and tells `data_servers` to check the health of the DataServers |
+//! | `fsck` | repairs, rebalances and erasure-codes blocks |
+//! | `gc` | deletes blocks that no file uses |
+//! | `abandoned` | deletes the blocks of abandoned writes without waiting for `gc` |
+//! | `reclaim`, `heavy_past`, `free_space` | expire the history, and free its records |
+//! | `quotas` | reviews the open writes in directories with a quota |
+//! | `sessions` | ends the sessions of mounts that have gone silent |
+//! | `leases` | revokes the leases that mounts do not give back |
 //!
-//! A pass compares the replicated state with the block reports (`passes`). It makes a plan by the rules in `domain`,
-//! on a thread of its own. The plan goes to `data_servers` as orders, and into the log as commands (`proposals`). No
-//! client waits for upkeep.
+//! `fsck` and `gc` work in *passes*, which `passes` explains. Begin reading there. A pass compares the replicated state
+//! with the block reports on a background thread, and makes a plan by the rules in `domain`. The plan is sent to
+//! `data_servers` as orders, and to the Raft log as commands (`proposals`). Clients never wait for a pass.
 //!
 //! Invariants:
+//!
 //! - The actor acts only while this node leads. A plan that was made in one term is not carried out in another.
-//! - Passes of one kind do not overlap, and the next one begins after the plan of the last one was carried out. So each
-//!   pass sees what the last one did.
-//! - Nothing is copied or deleted before the reports are complete, and this node has applied everything that was
-//!   committed when they were taken.
+//! - Passes of the same kind never overlap. A pass begins only after the orders and commands of the previous pass were
+//!   submitted, so it sees their effect on the state.
+//! - Nothing is copied or deleted until the reports are complete, and this node has applied everything that was
+//!   committed when the reports were collected.
 
 mod abandoned;
 mod free_space;
@@ -59,18 +63,18 @@ use super::notify_every;
 use super::proposer::Proposer;
 use super::raft_node::messages::{GetReadIndex, LeadershipChanged, Propose};
 
-/// The bounds of the time between two health checks.
+/// The shortest and the longest time between two health checks.
 const HEALTH_CHECK: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 /// How long `data_servers` may take to accept orders.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// When upkeep is due, and its rules.
+/// The intervals and thresholds of the scheduler's work.
 #[derive(Clone, Debug)]
 pub struct SchedulerSettings {
     /// `cluster.heartbeat_timeout`. Health is checked five times within it.
     pub heartbeat_timeout: Duration,
-    /// `cluster.permanent_down_threshold`.
+    /// `cluster.permanent_down_threshold`: how long a DataServer may be silent before it counts as down.
     pub permanent_down_threshold: Duration,
     /// How often to check for upkeep that must not wait for the next pass: expired records, and lost replicas.
     pub poll_interval: Duration,
@@ -80,21 +84,23 @@ pub struct SchedulerSettings {
     pub gc_interval: Duration,
     /// `scheduler.write_lease`: how long a write may stay open without progress.
     pub write_lease: Duration,
-    /// For how long after the end of its write a client can still store a block with its ticket. 0: there are no tickets.
+    /// How long a client's ticket still lets it store a block after the write has ended. It is zero if the cluster uses
+    /// no tickets.
     pub late_writes: Duration,
     /// `scheduler.orphan_grace`: how long a block may be reported without a record.
     pub orphan_grace: Duration,
-    /// `scheduler.mass_delete_share`: see [`minfs_state::domain::upkeep::gc`].
+    /// `scheduler.mass_delete_share`: if a larger share of a DataServer's blocks has no record, their deletion waits
+    /// for an operator. See [`minfs_state::domain::upkeep::gc`].
     pub mass_delete_share: f64,
     /// Whether replicas move to less full DataServers, and to better failure domains.
     pub balances: bool,
-    /// `scheduler.erasure_delay`: how old a block is before it is coded.
+    /// `scheduler.erasure_delay`: how old a block must be before it is erasure-coded.
     pub erasure_delay: Duration,
-    /// `cluster.default_replication`: files with this factor are coded.
+    /// `cluster.default_replication`. Files with this replication factor are eligible for erasure coding.
     pub replication: u32,
-    /// `history.keep`: for how long past entries are kept.
+    /// `history.keep`: how long deleted and replaced entries stay in the history.
     pub keep_past: Duration,
-    /// `history.min_free`: with a smaller share of the DataServers' space free, the oldest past entries expire early.
+    /// `history.min_free`: if less than this share of the DataServers' space is free, the oldest history expires early.
     pub min_free: f64,
 }
 
@@ -107,7 +113,7 @@ pub struct SchedulerNeighbours {
     pub read_index: Recipient<GetReadIndex>,
     /// `data_servers`: checks health.
     pub check_health: Recipient<CheckHealth>,
-    /// `data_servers`: has the reports.
+    /// The DataServer registry, which provides the block reports.
     pub reports: Recipient<GetDataServerReports>,
     /// `data_servers`: takes the orders of FSCK.
     pub repair: Recipient<RepairReplicas>,
@@ -115,7 +121,7 @@ pub struct SchedulerNeighbours {
     pub remove: Recipient<RemoveGarbage>,
 }
 
-/// The actor.
+/// The actor that runs the leader's periodic work: repair, garbage collection and expiry.
 pub struct SchedulerActor {
     settings: SchedulerSettings,
     state: StateReader,
@@ -130,7 +136,7 @@ pub struct SchedulerActor {
     fsck: FsckState,
     gc: GcState,
     abandoned: AbandonedState,
-    /// Whether a question for the reports is under way, to see if FSCK must begin early.
+    /// Whether the scheduler is currently fetching the block reports to see if an FSCK pass must begin early.
     checking_reports: bool,
 }
 
@@ -168,8 +174,8 @@ impl SchedulerActor {
         }
     }
 
-    /// Begins a pass of FSCK early if the reports have changed since the last one in a way that may call for repairs.
-    /// After a restore or a recovery, also one of garbage collection.
+    /// Begins an FSCK pass early if the block reports have changed in a way that may require repairs. In a cluster that
+    /// was restored or recovered, new reports also trigger a garbage collection pass.
     fn begin_fsck_if_reports_changed(&mut self, ctx: &mut Context<Self>) {
         if self.checking_reports || self.fsck.is_running() {
             return;
@@ -231,7 +237,8 @@ impl Actor for SchedulerActor {
 impl Handler<LeadershipChanged> for SchedulerActor {
     type Result = ();
 
-    /// A new leader at once continues the reclaiming of the last one.
+    /// Resets the state of the upkeep. A new leader immediately resumes freeing expired history where the previous
+    /// leader stopped.
     fn handle(&mut self, change: LeadershipChanged, ctx: &mut Context<Self>) {
         let (led, term) = (self.leadership.is_leader(), self.leadership.term);
         if !self.leadership.accept(change) {

@@ -1,11 +1,41 @@
-//! Runs a pass: when it may begin, and how much processor time it takes.
+//! The machinery that FSCK and garbage collection share: when a *pass* may begin, how it reads the state, and how it is
+//! cancelled.
 //!
-//! A pass begins only with complete data ([`PassSources::read`]): all DataServers have reported, and this node has applied
-//! everything that was committed when the reports were taken. A majority has confirmed that. Exception: a cluster that was
-//! restored or recovered may name DataServers that are gone. It does not wait for them to correct records and to count blocks.
+//! # The problem
 //!
-//! It then reads the state on a thread of its own, in slices. Each slice has its own read transaction. After a few
-//! milliseconds the thread pauses for as long as it has worked, so a pass uses at most half of a core.
+//! The state records where each block should be, and the block reports show where it is. The leader must make the two
+//! agree. But both change all the time, an order to a DataServer can be lost, and the leader can change at any moment.
+//! A wrong conclusion could delete the last replica of a block.
+//!
+//! # The idea
+//!
+//! No task is tracked to its end. Instead, each pass compares records and reports again, and plans only the next step
+//! for each block. The function `judge` in `domain::upkeep` decides what a block needs. For example, block 7 should
+//! have three replicas, and DataServer C goes down:
+//!
+//! ```text
+//! pass  recorded on  reported by  plan
+//! 1     A, B, C      A, B         order D to copy the block
+//! 2     A, B, C      A, B, D      propose to replace C with D in the record
+//! 3     A, B, D      A, B, C, D   C is back: order it to delete its surplus replica
+//! ```
+//!
+//! If an order or a command is lost, a later pass finds the same difference again, even on a new leader.
+//!
+//! The order of reading matters ([`PassSources::read`]). A pass first takes the reports. It then gets a read index,
+//! which a majority confirms, and checks that this node has applied the log up to it. A block is allocated before it is
+//! written, so the state then has the record of every reported block that is in use. In the opposite order, a new block
+//! could look like an orphan.
+//!
+//! A pass also needs complete reports, or the replicas on a DataServer that has not reported yet would look lost. The
+//! exception is a cluster that was restored or recovered, whose state may list DataServers that are gone. There, a pass
+//! with incomplete reports corrects records and counts blocks, but copies and deletes nothing.
+//!
+//! # The trade-off
+//!
+//! A repair takes several passes, and passes are deliberately slow. A pass reads the state on a background thread, in
+//! slices that each have their own read transaction. Every few milliseconds it sleeps for as long as it has worked, so
+//! it uses about half of a core at most.
 //!
 //! Invariant: a cancelled pass ends after at most one slice and one pause, and has no result.
 
@@ -22,13 +52,14 @@ use minfs_state::storage::{StateReader, StorageError};
 use crate::data_servers::messages::{DataServerReports, GetDataServerReports};
 use crate::raft_node::messages::{GetReadIndex, ReadError};
 
-/// A pass pauses when it has worked for so long.
+/// A pass pauses once it has worked for this long since its last pause.
 const MIN_WORK: Duration = Duration::from_millis(2);
 
-/// A pass that took longer does not begin again merely because its interval is over: it rests first.
+/// After a pass that took longer than this, the next periodic pass is skipped until a pause in proportion to that
+/// duration has passed.
 pub(super) const SHORT_PASS: Duration = Duration::from_secs(1);
 
-/// The longest pause after a slice. A server that stops may wait for it.
+/// The longest pause between two slices. It is short because a shutdown may have to wait for it.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long another actor may take to answer.
@@ -37,7 +68,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The lowest block number.
 pub(super) const FIRST_BLOCK: BlockId = BlockId(1);
 
-/// Tells a pass to stop. The pass has one, and its [`RunningPass`] has a clone.
+/// A shared flag that tells a pass to stop. The pass holds one clone, and its [`RunningPass`] holds another.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cancel(Arc<AtomicBool>);
 
@@ -54,7 +85,7 @@ impl Cancel {
 /// A pass under way, until its plan is carried out. Dropping this value cancels the pass.
 #[derive(Debug)]
 pub(super) struct RunningPass {
-    /// The term in which it began.
+    /// The Raft term in which the pass began.
     pub term: u64,
     cancel: Cancel,
 }
@@ -133,7 +164,8 @@ impl PassSources {
     /// they were taken. So if a reported block has no record in the state, it has none in the cluster.
     ///
     /// # Errors
-    /// The reports are not complete in the first epoch, or this node lacks a command, or another actor does not answer.
+    /// Fails if the reports are incomplete (unless the cluster was restored or recovered), if this node has not applied
+    /// all committed commands, or if another actor does not answer.
     pub async fn read(&self) -> Result<DataServerReports, PassError> {
         // The recipients are cloned: actix does not wake a sender that finds the mailbox full a second time.
         let reports = reports(self.reports.clone()).await?;
@@ -155,7 +187,8 @@ impl PassSources {
     }
 }
 
-/// Whether the cluster was restored or recovered. Then passes begin with incomplete reports, and copy and delete nothing.
+/// Returns whether the cluster was ever restored or recovered. If so, passes may run on incomplete reports, but such
+/// passes copy and delete nothing.
 pub(super) fn has_epochs(state: &StateReader) -> bool {
     let counters = state.read(|view| view.counters());
     counters.is_ok_and(|counters| counters.epoch_from > 0)
@@ -171,7 +204,8 @@ pub(super) async fn reports(
     }
 }
 
-/// Whether upkeep that last ended at a time, and took so long, has rested for `pause`, and for `factor` times as long as it took.
+/// Returns whether a task may run again. `last` is the end and the duration of its last run. The time since then must
+/// be at least `pause`, and at least `factor` times that duration.
 pub(super) fn has_rested(last: Option<(Instant, Duration)>, pause: Duration, factor: u32) -> bool {
     last.is_none_or(|(ended, took)| ended.elapsed() >= pause.max(took * factor))
 }
@@ -190,7 +224,7 @@ impl<'p> SliceReader<'p> {
         SliceReader { state, cancel, since }
     }
 
-    /// Reads in a transaction of its own.
+    /// Runs `read` in a new read transaction, after a pause if one is due. Fails if the pass was cancelled.
     pub fn read<R>(
         &mut self,
         read: impl FnOnce(&StateView<'_>) -> Result<R, StorageError>,

@@ -1,7 +1,7 @@
-//! Puts the plan of a pass into the log as commands.
+//! Proposes the commands in the plan of a pass to the Raft log.
 //!
-//! The commands are small, and only a few are under way, so that commands of clients wait little. If a command fails, the
-//! rest is left out: the next pass finds it again.
+//! The commands are small, and only a few are in flight at once, so that they hardly delay the commands of clients. If
+//! a proposal fails, the remaining commands are skipped, because the next pass plans them again.
 
 use futures::StreamExt;
 use minfs_proto::ids::BlockId;
@@ -12,16 +12,17 @@ use minfs_state::domain::upkeep::fsck::Move;
 use super::passes::Cancel;
 use crate::proposer::Proposer;
 
-/// The most moves under way. They share log entries.
+/// The maximum number of replica moves that are proposed at once. Concurrent proposals share log entries.
 const MAX_MOVES_UNDER_WAY: usize = 64;
 
-/// How many writes one command frees, and how many runs one switches.
+/// The maximum number of writes in one `AbandonWrites` command, and of block runs in one `SetStorage` command.
 const WRITES_PER_COMMAND: usize = 256;
 
-/// How many garbage entries one command releases, and how many orphans one makes garbage.
+/// The maximum number of garbage records in one `ReleaseGarbage` command, and of orphans in one `DiscardOrphans`
+/// command.
 const ENTRIES_PER_COMMAND: usize = 512;
 
-/// Corrects the records of moved replicas. Returns how many.
+/// Records the new DataServers of replicas that have been copied. Returns how many replicas were recorded.
 pub(super) async fn move_replicas(proposer: &Proposer, cancel: &Cancel, moves: Vec<Move>) -> u64 {
     let proposals = moves.into_iter().map(|Move { block, from, to }| {
         let proposal = proposer.propose(match from {
@@ -54,13 +55,13 @@ pub(super) async fn move_replicas(proposer: &Proposer, cancel: &Cancel, moves: V
     moved
 }
 
-/// Gives records the other form of their blocks.
+/// Updates the records of block runs that have been converted, for example from replicas to erasure-coded shards.
 pub(super) async fn switch_forms(proposer: &Proposer, cancel: &Cancel, runs: &[BlockRun]) {
     let op = |runs: &[BlockRun]| UpkeepOp::SetStorage { runs: runs.to_vec() };
     propose_all(proposer, cancel, runs.chunks(WRITES_PER_COMMAND).map(op), drop).await;
 }
 
-/// Frees the blocks of abandoned writes. Returns how many writes.
+/// Turns the blocks of abandoned writes into garbage. Returns the number of writes.
 pub(super) async fn abandon_writes(proposer: &Proposer, cancel: &Cancel, writes: &[BlockId]) -> u64 {
     let op = |runs: &[BlockId]| UpkeepOp::AbandonWrites { runs: runs.to_vec() };
     let mut abandoned = 0;
@@ -94,7 +95,7 @@ pub(super) async fn release_garbage(proposer: &Proposer, cancel: &Cancel, entrie
     answered
 }
 
-/// Makes orphans garbage. Returns how many blocks.
+/// Creates garbage records for orphaned blocks, so that they get deleted. Returns the number of blocks.
 pub(super) async fn discard_orphans(proposer: &Proposer, cancel: &Cancel, orphans: &[Orphan]) -> u64 {
     let op = |orphans: &[Orphan]| UpkeepOp::DiscardOrphans {
         orphans: orphans.to_vec(),
@@ -114,7 +115,7 @@ pub(super) async fn discard_orphans(proposer: &Proposer, cancel: &Cancel, orphan
     discarded
 }
 
-/// Skips numbers of inodes and blocks. Returns whether that was done.
+/// Advances the counters of inode and block numbers by `skip`. Returns whether the command was applied.
 pub(super) async fn skip_numbers(proposer: &Proposer, cancel: &Cancel, skip: u64) -> bool {
     let mut done = false;
     let command = std::iter::once(UpkeepOp::BeginEpoch { skip });

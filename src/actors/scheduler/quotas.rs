@@ -1,6 +1,8 @@
-//! The upkeep of quotas: lets the writes of old clients count, and frees what writes in deleted directories have reserved.
+//! Keeps the quota reservations of open writes correct. A *review* charges the writes of old clients to their quota
+//! once their blocks are reported, and releases the reservations of writes in deleted directories.
 //!
-//! It looks at some open writes at each poll, and only if a directory has a quota. At most one review is under way.
+//! Each poll reviews a limited number of open writes, and only if some directory has a quota. At most one review runs
+//! at a time.
 
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context};
@@ -16,7 +18,7 @@ use super::SchedulerActor;
 use super::passes::{PassError, PassSources, reports};
 use crate::proposer::Proposer;
 
-/// The open writes that one review looks at.
+/// How many open writes one review examines.
 const WRITES_PER_REVIEW: usize = 512;
 
 /// What the actor keeps between reviews.
@@ -59,7 +61,7 @@ impl SchedulerActor {
 async fn review(sources: PassSources, proposer: Proposer, from: BlockId) -> Result<u64, PassError> {
     let replica_map = ReplicaMap::from(&reports(sources.reports).await?);
     let state = sources.state;
-    // A write may lie deep in the tree.
+    // Use a blocking thread, because walking up from a deeply nested write to its quotas can take long.
     let found = tokio::task::spawn_blocking(move || {
         state.read(|view| {
             let writes = view.open_writes_from(from, WRITES_PER_REVIEW)?;

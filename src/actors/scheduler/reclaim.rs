@@ -1,13 +1,15 @@
-//! Lets the past expire, and frees its records, some at a time.
+//! Expires the history, and frees its records in small batches.
 //!
-//! Past entries expire when leaders have served for `history.keep` since they ended. The leader measures that time with
-//! its monotonic clock and puts it into the log from time to time. They expire earlier, the oldest first, when the
-//! DataServers or this node lack space: so the past never makes a write fail. The past of heavy directories goes before the rest.
+//! A history entry expires once the cluster has been running for `history.keep` since the entry was deleted or
+//! replaced. Each leader measures this *served time* with its monotonic clock, and periodically adds it to the state.
+//! If the DataServers or this node are short of space, the oldest entries expire early, so that the history does not
+//! make writes fail. Directories with an oversized history lose theirs first (`heavy_past`).
 //!
-//! Invariant: at most one `Reclaim` command is under way. After each one, the log is free for clients for at least as
-//! long as the command took.
+//! Invariant: at most one `Reclaim` command is in flight. After each command the scheduler pauses for as long as the
+//! command took, within the bounds of `PAUSE`, to leave the log to clients.
 //!
-//! The first command of a new cluster also sets the time of the root directory, although nothing has expired.
+//! In a new cluster, the first `Reclaim` command is sent although nothing has expired, because it also sets the time of
+//! the root directory.
 
 use std::time::{Duration, Instant};
 
@@ -29,41 +31,45 @@ use super::{SchedulerActor, heavy_past};
 use crate::data_servers::messages::DataServerReports;
 use crate::raft_node::messages::ProposeError;
 
-/// The most records that one command frees. That is about as much work as a full log entry of client commands. In a
-/// measurement with a quarter of it, clients did not wait less, and freeing a tree took three times as long.
+/// The maximum number of records that one command frees. That is about as much work as a full log entry of client
+/// commands. When a quarter of this limit was measured, clients waited just as long, and freeing a tree took three
+/// times as long.
 pub(super) const RECLAIM_LIMIT: u32 = 512;
 
-/// The bounds of the pause after a `Reclaim` command.
+/// The shortest and the longest pause after a `Reclaim` command.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(250));
 
-/// The longest time between two records of the time served. After a failover at most so much is forgotten, and the past
-/// is kept for longer by it.
+/// The longest interval at which the leader records its served time in the state. A failover loses at most this much
+/// served time, so the history is kept that much longer.
 const MAX_RECORD_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The past may take one part in so many of the room for the state. Beyond it the oldest entries expire early.
+/// The history may use up to `1 / PARTS_OF_STATE` of the space that is available for the state. Above that, its oldest
+/// entries expire early.
 const PARTS_OF_STATE: u64 = 4;
 
-/// So much expires at a time while the past takes too much of the state.
+/// The share of the history that expires in each step while the history uses too much of the state.
 const SHARE_FOR_STATE: f64 = 0.1;
 
-/// What the actor keeps about the past.
+/// The scheduler's state for expiring the history.
 #[derive(Default)]
 pub(super) struct ReclaimState {
     /// How many records the reclaiming under way has freed so far; `None` if there is none.
     freed: Option<u64>,
-    /// Since when this leader has served without a record of it; `None` while a record is under way.
+    /// The start of the served time that this leader has not recorded yet. `None` while a command that records it is in
+    /// flight.
     unrecorded_since: Option<Instant>,
-    /// Which share of the past must expire early, because the DataServers lack space: from 0 to 1.
+    /// The share of the history, from 0 to 1, that must expire early because the DataServers lack space.
     share_for_space: f64,
     free_space: FreeSpace,
-    /// Something has expired early, and its blocks are not deleted yet.
+    /// True if history has expired early, but its blocks are not deleted yet, so that the reports do not show the freed
+    /// space.
     space_follows: bool,
     /// The snapshot of a backup is being deleted.
     releasing_backup: bool,
 }
 
 impl ReclaimState {
-    /// The leadership has changed. The time served counts from now on.
+    /// Resets the state after a change of leadership, and starts to count served time from this moment.
     pub fn reset(&mut self) {
         *self = ReclaimState {
             freed: self.freed,
@@ -77,15 +83,16 @@ impl ReclaimState {
     }
 }
 
-/// Something has expired.
+/// The part of the history that is due to expire.
 struct Expired {
-    /// It ended at this stamp or before.
+    /// Entries expire if they were deleted or replaced at or before this stamp.
     until: Stamp,
-    /// Up to here it has expired by its age.
+    /// The stamp up to which entries expire because of their age alone.
     by_age: Stamp,
-    /// Whether it expires early, because space is short.
+    /// Whether some entries expire early because space is short.
     early: bool,
-    /// What is short, and which share of the past must go, if the past of some directories may go first.
+    /// Set if directories with a quota may have to lose their history first: the kind of space that is short, and the
+    /// share of the history to expire.
     below_quotas: Option<(Shortage, f64)>,
 }
 
@@ -127,7 +134,8 @@ impl SchedulerActor {
         }
     }
 
-    /// Deletes the snapshot of a backup that is older than `history.keep`, or whose copy has stopped. The next one follows a moment later.
+    /// Deletes one snapshot that a backup has left behind, if it is older than `history.keep` or the backup has stopped
+    /// copying. Further snapshots are deleted at later polls.
     fn release_old_backup(&mut self, ctx: &mut Context<Self>) {
         let old = self.state.read(|view| {
             let until = horizon_for(view, view.counters()?.served_ms, self.keep_ms())?;
@@ -192,8 +200,8 @@ impl SchedulerActor {
         }))
     }
 
-    /// Whether the past takes too much of the state, or the state is nearly full. Records below deleted directories count
-    /// only for the latter.
+    /// Returns whether the history uses too much of the state, or the whole state is nearly full. Records below deleted
+    /// directories count only towards the second condition.
     fn past_is_too_large(&self, view: &StateView<'_>) -> Result<bool, StorageError> {
         let space = self.space.borrow();
         let room = space.room_for_state();
@@ -204,7 +212,8 @@ impl SchedulerActor {
     fn record_served_time(&mut self, ctx: &mut Context<Self>) {
         let keep = self.settings.keep_past;
         let served = self.reclaiming.unrecorded_since.map(|since| since.elapsed());
-        // When a clock has been set back, the state must learn of it at once, even if nobody changes anything.
+        // If the clock has been set back, propose a command at once, so that the state records the correction even
+        // while no client changes anything.
         let is_corrected = self
             .state
             .read(|view| Ok(view.counters()?.needs_correction(crate::unix_ms())));
@@ -216,8 +225,8 @@ impl SchedulerActor {
         let ms = u64::try_from(served.as_millis()).unwrap_or(u64::MAX);
         let recorded = self.proposer.propose(UpkeepOp::AddServedTime { ms });
         ctx.spawn(recorded.into_actor(self).map(|recorded, actor, _| {
-            // The record marks everything that has ended by now, so time counts again only from now on. If it failed, its
-            // time is forgotten, and the past is kept for longer by it.
+            // The command covers all history entries up to this moment, so start counting again from here. If the
+            // command failed, its time is lost, and the history is kept that much longer.
             actor.reclaiming.unrecorded_since = Some(Instant::now());
             if let Err(error) = recorded {
                 log::debug!("the time served is not recorded: {error}");
@@ -232,8 +241,8 @@ impl SchedulerActor {
         let proposal_and_pause = async move {
             let begun = Instant::now();
             let answer = proposal.await;
-            // Commands of clients are applied after this one. With this pause they have at least half of the time,
-            // on any disk.
+            // Client commands have to wait while this command is applied. Pausing for equally long leaves them about
+            // half of the time, on fast and slow disks alike.
             tokio::time::sleep(begun.elapsed().clamp(PAUSE.0, PAUSE.1)).await;
             answer
         };
@@ -266,7 +275,8 @@ impl SchedulerActor {
     /// Compares the DataServers' free space with `history.min_free`, after a pass of garbage collection.
     pub(super) fn check_free_space(&mut self, reports: &DataServerReports) {
         if self.reclaiming.space_follows {
-            // This pass orders to delete the blocks of what has expired early. The next one sees the space.
+            // This pass only orders the deletion of the blocks that expired early. Wait for the next pass to see the
+            // freed space, before expiring more.
             self.reclaiming.space_follows = self.reclaiming.is_running();
             return;
         }
@@ -279,7 +289,7 @@ impl SchedulerActor {
     }
 }
 
-/// The time between two records of the time served.
+/// Returns how often the leader records its served time, for a history that is kept for `keep`.
 fn record_interval(keep: Duration) -> Duration {
     (keep / 10).min(MAX_RECORD_INTERVAL)
 }

@@ -1,7 +1,9 @@
-//! The upkeep of sessions: ends silent ones, and the forwards that all have acknowledged.
+//! Ends the sessions of mounts that have gone silent, and removes the *forwards* that all sessions have acknowledged. A
+//! forward lets a mount find a file by its inode after the file was renamed or deleted.
 //!
-//! Only the leader knows when a session was renewed, in memory. A new leader starts these times again. They count polls, not
-//! the clock: a leader that was stopped for a while has heard nothing through no fault of the sessions.
+//! Only the leader knows when a session was last renewed, and only in memory, so a new leader starts these timers from
+//! zero. Silence is measured by counting polls instead of reading the clock. If the leader itself was suspended, that
+//! time is therefore not held against the sessions.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -15,22 +17,24 @@ use minfs_state::domain::tables::ReadTables;
 use super::SchedulerActor;
 use super::messages::{LockWanted, SessionRenewed};
 
-/// A session that is silent for so long ends when somebody wants one of its locks.
+/// A session that has been silent for this long is ended as soon as another mount wants one of its file locks.
 const SILENCE_WHEN_WANTED: Duration = Duration::from_secs(10);
 
-/// Otherwise it ends after so long. No forward waits longer for an acknowledgement, either.
+/// A session that has been silent for this long is ended in any case. This is also the longest time that a forward is
+/// kept for a session that has not acknowledged it.
 const SILENCE: Duration = Duration::from_secs(10 * 60);
 
-/// The most sessions that one command ends.
+/// The maximum number of sessions that one command ends.
 const ENDED_AT_ONCE: usize = 256;
 
 /// What the leader knows of the sessions.
 #[derive(Default)]
 pub(super) struct SessionsState {
     heard: HashMap<SessionId, Heard>,
-    /// The last stamp at each poll within [`SILENCE`], the oldest first.
+    /// The state's latest stamp at each poll during the last [`SILENCE`], oldest first.
     stamps: VecDeque<Stamp>,
-    /// The newest stamp that is older.
+    /// The newest stamp that is older than `SILENCE`. Forwards up to this stamp are removed even without an
+    /// acknowledgement.
     overdue: Stamp,
     is_tidying: bool,
 }
@@ -42,7 +46,7 @@ struct Heard {
 }
 
 impl SessionsState {
-    /// Forgets what an earlier term has heard.
+    /// Forgets all renewals after a change of leadership.
     pub(super) fn reset(&mut self) {
         *self = SessionsState {
             is_tidying: self.is_tidying,
@@ -60,7 +64,7 @@ impl SessionsState {
         }
     }
 
-    /// The sessions to end or to clear, and the stamp up to which forwards may end.
+    /// Returns the sessions to end or clean up, and the stamp up to which forwards may be removed.
     fn plan(&mut self, sessions: &[Session], last_stamp: Stamp) -> (Vec<SessionId>, Stamp) {
         let (mut ended, mut through, mut before) = (Vec::new(), last_stamp, std::mem::take(&mut self.heard));
         for session in sessions {
@@ -77,7 +81,7 @@ impl SessionsState {
 }
 
 impl SchedulerActor {
-    /// One poll has passed.
+    /// Adds one poll interval to the silence of every session, and cleans up whatever is due.
     pub(super) fn poll_sessions(&mut self, ctx: &mut Context<Self>) {
         if self.leadership.is_leader()
             && let Ok(counters) = self.state.read(|view| view.counters())
@@ -88,7 +92,8 @@ impl SchedulerActor {
         }
     }
 
-    /// Proposes what is due, unless a command is under way.
+    /// Proposes a `TidySessions` command if sessions must end or forwards can be removed, unless such a command is
+    /// already in flight.
     fn tidy_sessions(&mut self, ctx: &mut Context<Self>) {
         if self.sessions.is_tidying || !self.leadership.is_leader() {
             return;

@@ -35,8 +35,11 @@ pub type ClusterFormat = watch::Receiver<u32>;
 #[rtype(result = "io::Result<()>")]
 pub struct CloseStore;
 
-/// Asks for the state as it is when this snapshot is created. Send it before the command that creates the snapshot. The
-/// answer comes at once, and the state later; it does not come if the store stops or gets a Raft snapshot.
+/// Asks for a view of the state at the moment when the named snapshot is created. Send this before the command that
+/// creates the snapshot.
+///
+/// The reply is a channel on which the view arrives later. The channel is closed instead if the store stops, or
+/// installs a Raft snapshot.
 #[derive(Debug, Message)]
 #[rtype(result = "oneshot::Receiver<StateView<'static>>")]
 pub struct CopyAtSnapshot {
@@ -44,11 +47,11 @@ pub struct CopyAtSnapshot {
     pub name: String,
 }
 
-/// The store actor. See the module's documentation.
+/// The actor that applies committed log entries to the state, and builds and installs Raft snapshots.
 pub struct StoreActor {
-    /// `None` once closed.
+    /// The state on disk. `None` after `CloseStore`.
     storage: Option<Storage>,
-    /// Who waits for the state at which snapshot.
+    /// The pending `CopyAtSnapshot` requests: the name of each snapshot, and the channel for the view.
     copies: Vec<(String, oneshot::Sender<StateView<'static>>)>,
     applied: watch::Sender<Option<u64>>,
     format: watch::Sender<u32>,
@@ -93,7 +96,8 @@ impl StoreActor {
         self.storage.as_mut().ok_or_else(closed)
     }
 
-    /// Applies entries. Between two of them, hands out the state at the snapshots for which somebody waits.
+    /// Applies log entries. If an entry creates a snapshot for which a `CopyAtSnapshot` is pending, sends a view of the
+    /// state before it applies the next entry.
     fn apply(&mut self, mut records: &[LogRecord]) -> io::Result<Vec<Vec<Applied>>> {
         let mut outcomes = Vec::new();
         self.copies.retain(|(_, copy)| !copy.is_closed());
@@ -108,7 +112,7 @@ impl StoreActor {
             let (first, rest) = records.split_at(n + 1);
             outcomes.extend(self.open_mut()?.apply(first)?);
             let (_, copy) = self.copies.swap_remove(copy);
-            // Whoever waits may have gone meanwhile.
+            // The requester may have stopped waiting.
             let _ = copy.send(self.open()?.owned_view()?);
             records = rest;
         }
@@ -232,7 +236,8 @@ impl Handler<InstallSnapshot> for StoreActor {
         Box::pin(prepared.into_actor(self).map(|prepared, actor, _| {
             actor.open_mut()?.install(prepared?)?;
             actor.publish_format()?;
-            // The snapshots for which somebody waits may be among the entries that were skipped.
+            // Fail the pending `CopyAtSnapshot` requests, because the Raft snapshot may have skipped the entries that
+            // they wait for.
             actor.copies.clear();
             actor.publish_applied_index()
         }))

@@ -1,9 +1,13 @@
-//! The surveyor: tells operators and the monitoring which losses the cluster survives.
+//! The surveyor computes the cluster's fault tolerance: how many zones, hosts, disks and MetaServers it can lose. The
+//! gateway asks it for operators, and the monitoring asks it for metrics. Begin reading at the handler of
+//! `GetTolerance`.
 //!
-//! That takes a *survey* of all files, so it works only when somebody asks. If a survey takes longer than the caller waits, the
-//! answer comes from the one before. The MetaServers are asked each time.
+//! The answer requires a *survey*, which is a scan of all files, so the actor works only on request. If a survey takes
+//! longer than the caller waits, the previous survey is used. The other MetaServers are checked again for every
+//! request.
 //!
-//! Invariants: one survey runs at a time. A survey counts only while the same DataServers run at the same places.
+//! Invariants: only one survey runs at a time. A survey is used only as long as the same DataServers are running, with
+//! the same addresses and zones.
 
 mod survey;
 #[cfg(test)]
@@ -27,11 +31,11 @@ use self::survey::{Survey, layout_of, survey};
 use super::data_servers::messages::{DataServerReport, DataServerReports, GetDataServerReports};
 use super::raft_node::messages::{GetStatus, MemberStatus};
 
-/// For the monitoring, a survey lasts so many times as long as it took.
+/// Unless the caller asks for a fresh survey, a survey is reused for this many times as long as it took.
 const REST: u32 = 50;
 
-/// Asks which losses the cluster survives. The answer has the age of its survey; `None`: there is none yet, or this node does not
-/// lead.
+/// Asks how many failures the cluster can survive. The answer includes the age of the survey that it is based on. It is
+/// `None` if no survey has finished yet, or if this node is not the leader.
 #[derive(Clone, Debug, Default, Message)]
 #[rtype(result = "Option<(Tolerance, Duration)>")]
 pub struct GetTolerance {
@@ -43,21 +47,22 @@ pub struct GetTolerance {
     pub condition: Condition,
 }
 
-/// The time between two looks at a MetaServer that is behind.
+/// How often the surveyor checks whether a lagging MetaServer has caught up.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Asks whether a MetaServer answers within a time, and has disk space.
+/// A function that checks whether a MetaServer answers within the given time and has disk space. It returns the
+/// problem, if there is one.
 pub type Ping = dyn Fn(MemberStatus, Duration) -> LocalBoxFuture<'static, Option<Defect>>;
 
 /// Where the surveyor gets its facts.
 pub struct SurveyorNeighbours {
     /// The state of this node.
     pub state: StateReader,
-    /// `data_servers`: has the reports.
+    /// The DataServer registry, which provides the block reports.
     pub reports: Recipient<GetDataServerReports>,
     /// The Raft node: knows the members.
     pub status: Recipient<GetStatus>,
-    /// The other MetaServers.
+    /// Checks the health of another MetaServer.
     pub ping: Box<Ping>,
     /// The schedule of backups.
     pub backup: Box<dyn Fn() -> Backup>,
@@ -65,17 +70,17 @@ pub struct SurveyorNeighbours {
     pub is_standalone: bool,
 }
 
-/// The actor.
+/// The actor that computes the cluster's fault tolerance on request.
 pub struct SurveyorActor {
     neighbours: Rc<SurveyorNeighbours>,
     last: watch::Sender<Option<Survey>>,
     is_running: bool,
-    /// A caller waits until then for a survey that begins after the running one.
+    /// Set if a caller needs a newer survey than the running one: the time until which that caller waits.
     awaited_until: Option<Instant>,
 }
 
 impl SurveyorActor {
-    /// A surveyor without a survey.
+    /// Creates the actor. The first request starts the first survey.
     pub fn new(neighbours: SurveyorNeighbours) -> Self {
         SurveyorActor {
             neighbours: Rc::new(neighbours),
@@ -155,7 +160,8 @@ impl Handler<GetTolerance> for SurveyorActor {
 }
 
 impl SurveyorNeighbours {
-    /// Whether a member gets the log up to `committed` in time. One whose disk hangs still answers a ping.
+    /// Returns whether a member replicates the log up to `committed` before `until`. A ping is not enough, because a
+    /// member with a hanging disk still answers it.
     async fn catches_up(&self, member: &MemberStatus, committed: Option<u64>, until: Instant) -> bool {
         let mut matched = member.matched;
         while matched < committed && Instant::now() + CATCH_UP_INTERVAL < until {

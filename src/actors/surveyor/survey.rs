@@ -1,6 +1,8 @@
-//! One survey: judges the present files, those of snapshots, and the versions of objects.
+//! Runs one survey: checks which failures each file can survive. It covers current files, files in snapshots and
+//! earlier versions of objects.
 //!
-//! Each page has its own read transaction and the reports of its moment, because replicas move meanwhile.
+//! The survey works in pages. Each page uses a new read transaction and fresh block reports, because replicas move
+//! while the survey runs.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +20,7 @@ use minfs_state::storage::{StateReader, StorageError};
 
 use crate::data_servers::messages::{DataServerReports, GetDataServerReports};
 
-/// How long a page reads.
+/// The time after which a page of the survey ends.
 const PAGE: Duration = Duration::from_millis(50);
 
 /// The address and zone of each DataServer, and whether it runs.
@@ -38,13 +40,15 @@ pub(super) struct Survey {
     pub files: Exposure,
 }
 
-/// The last file of a page.
+/// The position after which the next page begins: among the current files, or among snapshot files and earlier
+/// versions.
 pub(super) enum Cursor {
     Present(CleanPath),
     Kept(Position),
 }
 
-/// `None`: this node does not lead any more, the DataServers have changed meanwhile, or the state cannot be read.
+/// Surveys all files. Returns `None` if this node stops leading, if the set of running DataServers changes meanwhile,
+/// or if the state cannot be read.
 pub(super) async fn survey(state: StateReader, registry: Recipient<GetDataServerReports>) -> Option<Survey> {
     let (begun, mut files, mut first_layout) = (Instant::now(), Exposure::default(), None);
     let mut after = Cursor::Present(CleanPath::root());
@@ -76,7 +80,8 @@ pub(super) async fn survey(state: StateReader, registry: Recipient<GetDataServer
     }
 }
 
-/// Judges at least one record, and more until `until`.
+/// Surveys the files after the position `after`, until the time `until`. Always examines at least one record, so that
+/// the survey makes progress.
 pub(super) fn page(
     view: &StateView<'_>,
     replica_map: &ReplicaMap,

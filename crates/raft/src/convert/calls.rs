@@ -119,7 +119,7 @@ pub(crate) fn append_result(
             }
             Ok(Ok(Some(matching)))
         }
-        // A request without a predecessor matches every log. openraft relies on that.
+        // A request without `prev_log_id` matches every log, so it cannot conflict. openraft relies on that.
         Outcome::Conflict(_) => match span.prev {
             Some(prev) => Ok(Err(StreamAppendError::Conflict(prev))),
             None => Err(DecodeError::Mismatch("conflict without a predecessor")),

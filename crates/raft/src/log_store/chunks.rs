@@ -1,9 +1,11 @@
-//! The files of the log, called chunks: their names, and how they are read at a start.
+//! Names the files of the log, called *chunks*, and reads them at startup.
 //!
-//! The name of a file is the position of its first record. So each file ends where the next one begins.
+//! A file is named after the byte position of its first record within the whole log. So each file must end exactly at
+//! the position where the next file begins.
 //!
-//! After a failed flush, Linux keeps the pages in its cache as if they were on the disk, and the next flush succeeds without
-//! them. Only the last write can be such a write. So a start reads the newest file from the disk, and writes its end again.
+//! After a failed flush, Linux keeps the pages in its cache as if they were on disk, and the next flush succeeds
+//! without writing them. Only the last write can be affected by this. So at startup the newest file is dropped from the
+//! cache before it is read, and its last write is repeated.
 //!
 //! Invariant: a damaged log is refused, and none of its files is changed.
 
@@ -59,7 +61,8 @@ pub fn delete(dir: &Path, chunk: u64) -> io::Result<()> {
     durable::sync_dir(dir)
 }
 
-/// Reads all complete records. Deletes new files that have none. The writer removes what follows the last record.
+/// Builds the index from all complete records. Deletes files at the end of the log that contain no complete record. Any
+/// bytes after the last record are left for the writer to remove.
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidData`]: the log is damaged or has another format. Or an error of the system.
@@ -68,7 +71,8 @@ pub fn load(dir: &Path) -> io::Result<Index> {
     if let Some(newest) = chunks.last() {
         drop_cache(&path(dir, *newest))?;
     }
-    // The oldest file has the vote, unless the log is new.
+    // Set aside files at the end that have no complete record. Never do that with the only file, which must contain the
+    // vote, unless it starts at position 0 and the log is therefore new.
     while let [_, .., newest] | [newest @ 0] = chunks[..] {
         let bytes = read(&path(dir, newest))?;
         if Record::decode(&bytes).is_ok()
@@ -119,7 +123,8 @@ fn drop_cache(path: &Path) -> io::Result<()> {
     dropped.map_err(|e| durable::with_path(path, &e))
 }
 
-/// Makes the next flush include these bytes, because the kernel need not follow [`drop_cache`].
+/// Writes these bytes again, so that the next flush includes them. This is needed because the kernel is free to ignore
+/// [`drop_cache`].
 fn write_again(path: &Path, at: usize, bytes: &[u8]) -> io::Result<()> {
     let file = File::options().write(true).open(path);
     match file.and_then(|file| file.write_all_at(bytes, at as u64)) {
@@ -129,7 +134,8 @@ fn write_again(path: &Path, at: usize, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Applies the records of one file. Returns the place of those that can belong to its last write.
+/// Applies the records of one file to `index`. Returns the byte range of the records that may belong to the file's last
+/// write.
 pub(super) fn replay(
     index: &mut Index,
     (path, bytes): (&Path, Bytes),

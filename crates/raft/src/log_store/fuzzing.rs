@@ -1,5 +1,5 @@
-//! The fuzz target for the end of the log. The input says what was written and what happened to it, because the fuzzer cannot find
-//! checksums. See `minfs::fuzzing`.
+//! The fuzz target for recovering the end of the log. The fuzzer cannot guess checksums, so its input is not a raw
+//! file. Instead it describes which records are written, and how they are then damaged. See `minfs::fuzzing`.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ struct Draft {
     /// Where the last write begins.
     last_write: usize,
     entries: u64,
-    /// The last write takes more entries.
+    /// Whether more entries may be added to the last write.
     is_open: bool,
 }
 
@@ -60,14 +60,15 @@ impl Draft {
     }
 }
 
-/// Where the log goes on after a start. `None`: it is refused as damaged.
+/// Returns the offset at which the log would continue after a restart, or `None` if the file is refused as damaged.
 fn end_of(file: Vec<u8>) -> Option<usize> {
     let mut index = Index::default();
     replay(&mut index, (Path::new("log"), Bytes::from(file)), true).ok()?;
     Some(index.end as usize)
 }
 
-/// A loss of power during the last write keeps all earlier ones, and does not prevent a start. Other damage may.
+/// Checks that a power loss during the last write preserves all earlier writes, and does not prevent a start. Other
+/// damage is allowed to prevent a start.
 pub fn log_tail(data: &[u8]) {
     let Some(([lost, flipped, a, b], rest)) = data.split_first_chunk() else {
         return;
@@ -105,7 +106,7 @@ pub fn log_tail(data: &[u8]) {
         assert!(end >= last_write && ends.contains(&end));
     }
 
-    // No record is read that was not written.
+    // Whatever the damage, replay must never return a record that was not written.
     let (mut damaged, place) = (bytes.clone(), at % bytes.len());
     damaged[place] ^= flipped.max(&1);
     assert!(end_of(damaged).is_none_or(|end| end <= place && ends.contains(&end)));

@@ -1,8 +1,10 @@
-//! What the log has, and where: the result of all its records. The same code applies new records and those that are read at a start.
+//! The in-memory index of the log: which entries exist, and where each is stored. It is built by applying records, with
+//! the same code for new records and for records that are read at startup.
 //!
-//! A position counts the bytes of all records since the log was made.
+//! A *position* is a byte offset, counted over all records since the log was created.
 //!
-//! Invariants: the entries have consecutive indexes and end with `state.last`. An entry stays in memory at least until it is written.
+//! Invariants: the entries have consecutive indexes, and end with `state.last`. An entry stays in memory at least until
+//! it is written.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,7 +15,7 @@ use openraft::LogIdOptionExt;
 use super::record::{Checkpoint, Record};
 use crate::types::{Entry, LogId};
 
-/// The log, without the content of older entries.
+/// The state of the log, the position of every entry, and a cache of the newest entries.
 #[derive(Default)]
 pub struct Index {
     pub state: Checkpoint,
@@ -32,7 +34,7 @@ pub struct Index {
 /// Where an entry is.
 pub enum Place<'a> {
     Memory(&'a Entry),
-    /// In the file that begins at `chunk`, after `offset` bytes.
+    /// The entry is at byte `offset` of the file that begins at the position `chunk`.
     Disk {
         chunk: u64,
         offset: u64,
@@ -40,7 +42,7 @@ pub enum Place<'a> {
 }
 
 impl Index {
-    /// The next record begins a file.
+    /// Notes that the next record is the first record of a new file.
     pub fn begin_chunk(&mut self) {
         self.chunks.push(self.end);
         self.records = 0;
@@ -133,7 +135,7 @@ impl Index {
         end - self.places.len() as u64..end
     }
 
-    /// The bytes of all records behind the entry with this index.
+    /// Returns the total size of the records that follow the entry with this index.
     pub fn bytes_after(&self, index: u64) -> u64 {
         let next = self
             .places
@@ -141,7 +143,7 @@ impl Index {
         next.map_or(0, |place| self.end - place.start)
     }
 
-    /// Where the entries with these indexes are, and the bytes of each record. Leaves out those that the log does not have.
+    /// Returns the location and record size of each entry in `wanted`. Indexes that are not in the log are skipped.
     pub fn find(&self, wanted: Range<u64>) -> impl Iterator<Item = (Place<'_>, usize)> {
         let all = self.entries();
         (wanted.start.max(all.start)..wanted.end.min(all.end)).map(move |index| {
@@ -169,7 +171,7 @@ impl Index {
         self.chunks.partition_point(|chunk| *chunk <= position) - 1
     }
 
-    /// Frees the memory of the entries before `position`. They must be written.
+    /// Drops the entries before `position` from the cache. They must already be written to their files.
     pub fn evict(&mut self, position: u64) {
         while self
             .places

@@ -1,12 +1,46 @@
-//! The Raft log: entries, vote and commit index, in `<dir>/raft/log/`.
+//! Stores the Raft log (the entries, the vote and the commit index) in `<dir>/raft/log/`.
 //!
-//! openraft owns one [`LogStore`]. Its replication tasks read from clones. Each change is a `record`. The functions here apply it to
-//! the `index` in memory and give it to the `writer`, a thread. They use the disk only to read older entries. At a start, `chunks`
-//! reads the files, and `tail` decides about their end.
+//! openraft owns one [`LogStore`], and its replication tasks read from clones. Begin reading at `Log::append`.
 //!
-//! Invariants: an entry counts as stored only after its bytes are flushed. Entries that are found when the log opens are
-//! flushed before they count. When the writer fails, all waiting and later writes fail. Then openraft stops with a
-//! storage error, and the node stops too.
+//! # The problem
+//!
+//! Every change in the cluster waits for a flush of this log, so appending must be fast. But Raft also removes entries
+//! at both ends of the log, and whatever was flushed must survive a power loss at any moment.
+//!
+//! # The idea
+//!
+//! The log is an append-only sequence of checksummed records (`record`). Even the removal of entries is a record. Each
+//! record is applied to the in-memory `index`, and then queued for the `writer` thread. Entries that arrive during a
+//! flush share the next flush. Recent entries are cached, so only older entries are read from disk.
+//!
+//! The sequence is split into files, called *chunks*. A chunk is named after the position of its first byte in the
+//! sequence. It begins with a checkpoint, which repeats the vote and the other values that older chunks established.
+//! For example, with shortened names:
+//!
+//! ```text
+//! r-0.wal     Checkpoint | Vote | Entry 0, Entry 1 | Commit 1, Entry 2
+//! r-900.wal   Checkpoint | Commit 2, Entry 3, Entry 4 | Truncate after 3 | Purge up to 2 | zeros
+//! ```
+//!
+//! Each `|` marks a flush. This log contains only entry 3. `r-0.wal` is deleted once the `Purge` record is flushed, and
+//! the vote survives in the second checkpoint.
+//!
+//! At startup, `chunks` rebuilds the index by replaying all records. If the newest chunk ends in an unreadable record,
+//! `tail` decides whether that is an interrupted write, which is cut off, or damage, which keeps the node from
+//! starting.
+//!
+//! # Invariants
+//!
+//! - An entry counts as stored only after it is flushed. Entries that are found at startup are flushed again before
+//!   they count.
+//! - A write begins only after the previous write is flushed, so a power loss can tear only the last write.
+//! - After a write error, all waiting and later writes fail. openraft then stops with a storage error, and so does the
+//!   node.
+//!
+//! # The trade-off
+//!
+//! Disk space is freed only in whole chunks, and a start must read the whole log. In return, there is no index on disk
+//! to keep consistent.
 
 use std::fmt::Debug;
 use std::fs::File;
@@ -38,28 +72,29 @@ use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES};
 use record::{Checkpoint, FILE_FORMAT, Record};
 use writer::{Callback, Job, Write, Writer};
 
-/// The most bytes that a limited read returns, in more than one entry. This is the size of an append request.
-/// Small requests are better: they are pipelined, and the leader's lease counts from the time of the request.
+/// The maximum number of bytes that a limited read returns, unless a single entry is larger. This determines the size
+/// of an append request. Small requests are better, because they are pipelined, and because the leader's lease counts
+/// from the time when a request was sent.
 const MAX_READ_BYTES: u64 = 1 << 20;
 
-/// An append waits while more bytes are not flushed. Otherwise a leader whose disk hangs would fill its memory, because its followers
-/// commit without it.
+/// An append waits while more than this many bytes are unflushed. Otherwise a leader with a hanging disk would fill its
+/// memory, because its followers keep committing without it.
 const MAX_UNFLUSHED_BYTES: u64 = 64 << 20;
 
 /// How much of the log is in one file, and how much in memory.
 #[derive(Clone, Debug)]
 pub struct LogLimits {
-    /// A file with so many bytes is full. Only whole files are deleted.
+    /// A new file is started when the current file has this many bytes. Only whole files are deleted.
     pub chunk_bytes: u64,
-    /// A file with so many records is full, too.
+    /// A new file is also started when the current file has this many records.
     pub chunk_records: usize,
-    /// The entries in so many bytes at the end of the log stay in memory.
+    /// How many bytes of the most recent entries are cached in memory.
     pub cache_bytes: u64,
 }
 
 impl LogLimits {
-    /// Limits for a log that keeps about `entries` entries after a snapshot. Only whole files are deleted, so one file has
-    /// about four times as many records.
+    /// Returns limits for a log that keeps about `entries` entries after a snapshot. Only whole files can be deleted,
+    /// so each file is limited to about four times that many records.
     pub fn keeping(entries: u64) -> Self {
         let default = LogLimits::default();
         let records = usize::try_from(entries.saturating_mul(4)).unwrap_or(usize::MAX);
@@ -91,16 +126,16 @@ struct Inner {
     log: Mutex<Log>,
     flushes: Durations,
     patience: Patience,
-    /// It is dropped after the writer has ended.
+    /// This field comes last, so that the lock is released only after the writer thread has finished.
     _lock: DirectoryLock,
 }
 
-/// Keeps a second writer away.
+/// A file lock that keeps other processes from opening the same log.
 struct DirectoryLock(File);
 
 impl DirectoryLock {
     fn take(dir: &Path) -> io::Result<Self> {
-        // Earlier releases accept no other name in this directory.
+        // The name must stay `LOCK`, because earlier releases reject any other extra file in this directory.
         let file = File::create(dir.join("LOCK"))?;
         file.try_lock().map_err(io::Error::other)?;
         Ok(DirectoryLock(file))
@@ -109,7 +144,8 @@ impl DirectoryLock {
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
-        // To close the file is not enough while a new child process has a copy of it.
+        // Unlock explicitly. Closing the file would not release the lock while a newly forked child process still
+        // shares the descriptor.
         let _ = self.0.unlock();
     }
 }
@@ -144,7 +180,8 @@ impl Log {
         Ok(log)
     }
 
-    /// Adds records to a write, and gives it to the writer. After an error, the records before it are written all the same.
+    /// Applies `records` to the index, appends them to `write`, and queues that for the writer thread. If a record is
+    /// invalid, the records before it are still written.
     fn push(
         &mut self,
         mut write: Write,
@@ -176,7 +213,8 @@ impl Log {
         if records < self.limits.chunk_records && self.index.end - chunk < self.limits.chunk_bytes {
             return Ok(());
         }
-        // Without an inode for the next file, this one grows. A failed write would stop the node, and with it all deletes.
+        // If the file system is out of inodes, keep appending to the current file. Failing to create a file would stop
+        // the node, and then nothing could be deleted to free inodes.
         if FreeSpace::of(&self.dir).is_ok_and(|disk| disk.inodes < NEEDED_INODES) {
             return Ok(());
         }
@@ -185,11 +223,12 @@ impl Log {
         self.checkpoint()
     }
 
-    /// Writes entries. Those that come during a flush share the next one.
+    /// Queues entries for writing. All entries that arrive during one flush share the next flush.
     fn append(&mut self, entries: impl Iterator<Item = Entry>, callback: Callback) -> io::Result<()> {
         let (write, committed) = match self.writer.take_open_write() {
             Some(write) => (write, None),
-            // Also an unchanged commit index is written. After a crash it shows where a write began.
+            // Start each write with the commit index, even if it is unchanged. After a crash, this record shows `tail`
+            // where a write began.
             None => {
                 let state = &self.index.state;
                 let new = self.committed.take().filter(|new| Some(*new) <= state.last);
@@ -207,7 +246,8 @@ impl Log {
         Ok(())
     }
 
-    /// Writes one record that is no entry. After its flush, the files that are no longer needed are deleted.
+    /// Queues one record that is not an entry. Files that have become unnecessary are deleted after the record is
+    /// flushed.
     fn write(&mut self, record: Record, callback: Callback) -> io::Result<()> {
         self.push(Write::new(), [record], Some(callback))?;
         self.end_full_chunk()?;
@@ -254,13 +294,13 @@ impl LogStore {
         self.inner.flushes.clone()
     }
 
-    /// The bytes of the log behind the entry with this index.
+    /// Returns how many bytes of the log follow the entry with this index.
     pub fn bytes_after(&self, index: u64) -> u64 {
         let log = self.inner.log.lock();
         log.map_or(u64::MAX, |log| log.index.bytes_after(index))
     }
 
-    /// Follows the flushes of votes.
+    /// Returns the `Patience` that tracks how long votes take to flush.
     pub fn patience(&self) -> Patience {
         self.inner.patience.clone()
     }
@@ -274,20 +314,20 @@ impl LogStore {
         self.flushed_except(0).await;
     }
 
-    /// The same, except for their last `bytes`.
+    /// Waits until the appends that have begun are flushed, except for at most their last `bytes` bytes.
     async fn flushed_except(&self, bytes: u64) {
         let Ok((end, mut flushed)) = self.lock().map(|log| (log.index.end, log.writer.flushed.clone()))
         else {
             return;
         };
-        // It fails when a write has failed.
+        // An error means that a write has failed, so there is nothing more to wait for.
         let _ = flushed.wait_for(|flushed| *flushed + bytes >= end).await;
     }
 
     /// Writes, and waits for the flush.
     async fn write_flushed(&self, record: Record) -> io::Result<()> {
         let (sender, flushed) = oneshot::channel();
-        // It fails when the caller has stopped waiting.
+        // Sending fails only if the caller has stopped waiting.
         let callback = Box::new(|result| drop(sender.send(result)));
         self.lock()?.write(record, callback).map_err(|e| self.error(e))?;
         flushed
@@ -327,7 +367,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start, end, MAX_READ_BYTES)
     }
 
-    // The state machine reads committed entries through this. A long range must not be in memory at once.
+    // The state machine reads committed entries through this stream. Read them in batches, so that a long range is
+    // never in memory at once.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -374,9 +415,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.inner.patience.flush(flush).await
     }
 
-    // The commit index is written with the next entries, because waking the thread that writes costs more than everything
-    // else here. A node that loses it gets it from the leader. It never decreases. It never goes beyond the log: there the
-    // snapshot has the index.
+    // Only remember the commit index here, and write it with the next entries, because waking the writer thread is
+    // comparatively expensive. A node that loses the index learns it again from the leader. The stored index never
+    // decreases, and never points beyond the end of the log. In that case the snapshot records it.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut log = self.lock()?;
         log.committed = log.committed.max(committed);
@@ -410,7 +451,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if log_id.index < self.lock()?.index.state.purged.next_index() {
             return Ok(());
         }
-        // Raft would stand still during the flush, and send no heartbeats. A purge that is lost is repeated at the start.
+        // Do not wait for the flush, because Raft would send no heartbeats meanwhile. If the purge is lost in a crash,
+        // it is repeated at the next start.
         let written = self.lock()?.write(Record::Purge(log_id), Box::new(drop));
         written.map_err(|e| self.error(e))
     }

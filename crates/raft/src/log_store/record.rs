@@ -20,7 +20,7 @@ use prost::Message;
 use crate::convert::{FromProto, ToProto};
 use crate::types::{Batch, Entry, EntryPayload, LeaderId, LogId, Membership, Vote};
 
-/// The format of the log's files. Each entry with commands has the format of the commands.
+/// The format version of the log's files. The commands inside an entry carry their own format version.
 pub const FILE_FORMAT: u32 = 5;
 
 // The types of records.
@@ -49,7 +49,7 @@ pub enum Record {
     Truncate(Option<LogId>),
     /// The entries up to this one are removed.
     Purge(LogId),
-    /// Each file begins with one, so that older files can be deleted.
+    /// A summary of all earlier records. Each file begins with a checkpoint, so that older files can be deleted.
     Checkpoint(Checkpoint),
 }
 
@@ -60,11 +60,11 @@ pub struct Checkpoint {
     pub last: Option<LogId>,
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
-    /// Earlier releases begin their first file without it.
+    /// The `FILE_FORMAT` of the log. It is `None` in the very first checkpoint that earlier releases write.
     pub format: Option<u32>,
 }
 
-/// Why bytes are no record.
+/// The reason why bytes cannot be decoded as a record.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
     #[error("it is cut short")]
@@ -98,7 +98,8 @@ impl Record {
         out.put_u64(checksum(&out[start..]));
     }
 
-    /// Reads the record at the beginning of `bytes`. Also returns its length. An entry shares the bytes.
+    /// Decodes the record at the beginning of `bytes`, and returns it with its length. The content of an entry refers
+    /// to `bytes` instead of being copied.
     pub fn decode(bytes: &Bytes) -> Result<(Record, usize), Unreadable> {
         let rest = &mut bytes.clone();
         let record = match u32::get(rest)? {
@@ -117,8 +118,8 @@ impl Record {
         }
     }
 
-    /// What the header of an entry with commands at `place` says: its id, where its content is, and where it ends. Nothing
-    /// is verified.
+    /// Parses the header of an entry with commands at the offset `place`, without verifying the checksum. Returns the
+    /// entry's id, the byte range of its content, and the offset at which the record ends.
     pub fn batch_header(bytes: &Bytes, place: usize) -> Option<(LogId, Range<usize>, usize)> {
         let rest = &mut bytes.slice(place.min(bytes.len())..);
         let (record, id) = (u32::get(rest).ok()?, LogId::get(rest).ok()?);
@@ -230,7 +231,7 @@ impl Field for Entry {
         self.log_id.put(out);
         out.put_u8(kind);
         out.put_u32(u32::try_from(content.len()).expect("an entry fits into a gRPC message"));
-        // With room for the checksum, so that the content is not copied twice.
+        // Reserve room for the checksum too, so that appending it does not reallocate and copy the content again.
         out.reserve(content.len() + size_of::<u64>());
         out.put_slice(&content);
     }

@@ -1,15 +1,36 @@
-//! The end of the log after a crash: tells an unfinished write from damage.
+//! Decides whether unreadable bytes at the end of the log are an unfinished write or damage.
 //!
-//! One thread writes the log and waits for each flush. So a loss of power can damage only the last write. A write has the
-//! commit index and then entries, or it has one record of another kind. If a complete record follows that
-//! cannot be part of the same write, everything before it was flushed. Bytes that were not written read as zeros, up to the
-//! end of their sector or of the file.
+//! # The problem
 //!
-//! An entry has the content of small files, and a file may contain log records. So records do not count if they lie inside an
-//! entry whose beginning is intact, or if they contradict the log before them.
+//! An unfinished write was never acknowledged, so it can be cut off. A record that was flushed and damaged later may
+//! have been acknowledged, so cutting it off could lose committed changes. Both fail their checksum. Valid records
+//! behind the bad one do not settle the question either, because a disk can write the sectors of one write in any
+//! order.
 //!
-//! Invariant: a flushed record is never removed, except when its damage looks exactly like an unfinished write: no later write can
-//! be recognized, and the record seems longer than what was written or has a sector of zeros.
+//! # The idea
+//!
+//! One thread writes the log and waits for each flush, so a power loss can tear only the last write. That gives two
+//! tests, and an unfinished write must pass both:
+//!
+//! 1. No later write follows. A write consists either of the commit index followed by entries, or of a single other
+//!    record. If a complete record follows that cannot belong to the same write, then the bad record had been flushed.
+//! 2. Bytes are missing, not just wrong. Unwritten bytes read as zeros, up to the end of their sector or of the file.
+//!
+//! ```text
+//! Commit 4, Entry 5 (cut short)                             unfinished
+//! Commit 4, Entry 5 (a sector of zeros), Entry 6            unfinished: all of this can be one write
+//! Commit 4, Entry 5 (a sector of zeros), Commit 5, Entry 6  damaged: a later write follows
+//! Commit 4, Entry 5 (one flipped bit)                       damaged: nothing is missing
+//! ```
+//!
+//! Entries contain the content of small files, and a user's file may itself contain log records. So the search for
+//! later records skips the inside of an entry whose beginning is intact, and ignores records that contradict the log
+//! before them.
+//!
+//! # Invariant
+//!
+//! A flushed record is never removed, unless its damage looks exactly like an unfinished write: no later write can be
+//! recognized, and the record either seems to extend beyond the written bytes or contains a sector of zeros.
 
 use std::ops::Range;
 
@@ -22,26 +43,29 @@ use crate::types::LogId;
 /// The bytes that a disk writes at once.
 pub const SECTOR: usize = 512;
 
-/// A complete record may begin with fewer zeros than this. So only this many zeros show that a sector is missing.
+/// The minimum number of zero bytes that indicates an unwritten sector. Fewer zeros are normal at the beginning of a
+/// valid record.
 const MIN_MISSING_ZEROS: usize = 4;
 
 /// What follows the last complete record of the newest file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Tail {
-    /// Nothing, or the zeros that are written in advance.
+    /// Nothing follows, or only the zeros with which the writer prefills the file.
     Unused,
-    /// A part of the last write.
+    /// A part of the last write, which was interrupted and can be removed.
     Unfinished,
-    /// A record that was flushed.
+    /// A record that was flushed, and has been damaged since.
     Damaged,
 }
 
-/// Says what the bytes from `at` on are. No record can be read there. `log` is the result of the records before.
+/// Classifies the bytes from the offset `at`, where no record can be decoded. `log` is the state of the log after the
+/// preceding records.
 pub fn classify(bytes: &Bytes, at: usize, log: &Checkpoint) -> Tail {
     let Some(last) = bytes[at..].iter().rposition(|byte| *byte != 0) else {
         return Tail::Unused;
     };
-    // The zeros behind the last write must not count as its missing sectors. But a checksum may end with a few zeros.
+    // Find where the written bytes end, so that the prefilled zeros after them are not mistaken for missing sectors.
+    // Allow a few extra bytes, because a checksum can end in zeros.
     let zeros = at + last + 1;
     let written = (zeros + MIN_MISSING_ZEROS - 1)
         .min(zeros.next_multiple_of(SECTOR))
@@ -52,19 +76,19 @@ pub fn classify(bytes: &Bytes, at: usize, log: &Checkpoint) -> Tail {
     }
 }
 
-/// What the complete records behind a damaged one have shown so far about the last write.
+/// What the last write must contain, judging by the records that have been examined so far.
 enum LastWrite {
-    /// It has commit indexes, or nothing.
+    /// Nothing so far, or only commit indexes.
     Commits,
-    /// It has entries.
+    /// The write contains entries, so only more entries can follow.
     Entries,
-    /// It has one record of another kind.
+    /// The write is a single record of another kind, so nothing can follow.
     Other,
 }
 
 /// Whether the bytes `at..written` can be part of one unfinished write.
 fn is_unfinished(bytes: &Bytes, at: usize, written: usize, log: &Checkpoint) -> bool {
-    // A type that is missing reads as that of a vote.
+    // An unwritten type field reads as 0, which is the type of a vote. So `VOTE` here may be any kind of record.
     let mut last_write = match type_at(bytes, at) {
         None | Some(VOTE | COMMIT | CHECKPOINT) => LastWrite::Commits,
         Some(ENTRY) => LastWrite::Entries,
@@ -86,7 +110,8 @@ fn is_unfinished(bytes: &Bytes, at: usize, written: usize, log: &Checkpoint) -> 
     }
 }
 
-/// The complete records of this log in `range`, with their places. A record that cannot be read begins the range.
+/// Searches `range`, which begins with an unreadable record, for complete records of this log. Returns them with their
+/// offsets.
 fn later_records(bytes: &Bytes, range: Range<usize>, log: &Checkpoint) -> Vec<(usize, Record)> {
     let (mut found, mut place) = (Vec::new(), range.start);
     let mut record_begins = true;
@@ -96,7 +121,8 @@ fn later_records(bytes: &Bytes, range: Range<usize>, log: &Checkpoint) -> Vec<(u
             series.push((place, record));
             place += length;
         }
-        // A record of this log never touches one in a file's content: a header or a checksum is between them.
+        // Accept or reject a series of adjacent records as a whole. A real record never directly adjoins a record
+        // inside a user's file, because a header or a checksum lies between them.
         if !series.is_empty() {
             record_begins = series.iter().all(|(_, record)| can_follow(log, record));
             found.extend(series.into_iter().filter(|_| record_begins));
@@ -112,7 +138,7 @@ fn later_records(bytes: &Bytes, range: Range<usize>, log: &Checkpoint) -> Vec<(u
     found
 }
 
-/// Whether the log can have this record at some later place.
+/// Returns whether `record` could validly appear later in a log that has the state `log`.
 fn can_follow(log: &Checkpoint, record: &Record) -> bool {
     match record {
         Record::Vote(vote) => log
@@ -128,7 +154,8 @@ fn can_follow(log: &Checkpoint, record: &Record) -> bool {
     }
 }
 
-/// Whether an entry can follow the committed one. A term has one leader.
+/// Returns whether the entry `id` could come after the last committed entry. In the same term, it must be from the same
+/// leader.
 fn is_after_commit(log: &Checkpoint, id: LogId) -> bool {
     log.committed.is_none_or(|committed| {
         let is_later_term = id.leader_id.term > committed.leader_id.term;
@@ -136,8 +163,8 @@ fn is_after_commit(log: &Checkpoint, id: LogId) -> bool {
     })
 }
 
-/// Where the incomplete entry at `place` ends. `None` if its length may be damaged: then the fields of its `CommandBatch` do
-/// not fill this length, as far as they were written.
+/// Returns the offset at which the incomplete entry at `place` ends. Returns `None` if its length field may be damaged.
+/// The length is trusted only if the written fields of its `CommandBatch` are consistent with it.
 fn end_of_torn_entry(bytes: &Bytes, place: usize, log: &Checkpoint) -> Option<usize> {
     let (id, content, end) = Record::batch_header(bytes, place)?;
     let mut field = content.start;
@@ -158,7 +185,7 @@ fn end_of_field(bytes: &[u8], place: usize) -> Option<usize> {
     (bytes.len() - rest.len()).checked_add(length)
 }
 
-/// Whether the sector with this place was not written.
+/// Returns whether the sector that contains the offset `place` appears to be unwritten.
 fn is_missing(bytes: &[u8], place: usize) -> bool {
     let mut sector = bytes.iter().skip(place / SECTOR * SECTOR).take(SECTOR);
     place >= bytes.len() || sector.all(|byte| *byte == 0)
@@ -170,7 +197,7 @@ fn type_at(bytes: &[u8], place: usize) -> Option<u32> {
 
 /// The complete record at `place`, if there is one.
 fn record_at(bytes: &Bytes, place: usize) -> Option<(Record, usize)> {
-    // Excludes most places quickly.
+    // These cheap checks rule out most offsets without decoding.
     let may_be = type_at(bytes, place)? <= CHECKPOINT;
     let is_zero = bytes[place..bytes.len().min(place + 32)]
         .iter()

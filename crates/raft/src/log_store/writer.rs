@@ -1,11 +1,14 @@
-//! The thread that writes and flushes the log. The log store gives it jobs.
+//! The thread that writes and flushes the log. The log store queues jobs for it.
 //!
-//! Small writes go into space that was filled with zeros before. Then a flush changes neither the size of the file nor its
-//! blocks, and takes about half the time (`docs/decisions/0029-own-log.md`).
+//! Small writes go into space that was prefilled with zeros, called the *reserve*. A flush then changes neither the
+//! file's size nor its allocated blocks, and takes about half the time (`docs/decisions/0029-own-log.md`).
 //!
-//! Invariants, on which [`tail`](super::tail) relies: a write begins only after the one before it is flushed. Only zeros follow
-//! the last write. A file is cut to its records and flushed before the next one is made. After an error nothing is written or
-//! flushed again, and all jobs fail.
+//! [`tail`](super::tail) relies on these invariants:
+//!
+//! - A write begins only after the previous write is flushed.
+//! - Only zeros follow the last write.
+//! - A file is truncated to its records and flushed before the next file is created.
+//! - After an error, nothing more is written or flushed, and all jobs fail.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -23,17 +26,19 @@ use tokio::sync::watch;
 
 use super::{LogLimits, chunks, in_dir};
 
-/// The most bytes of zeros that are kept ready, and how many for each record that a file may have.
+/// The maximum number of zero bytes that are prefilled after the last record.
 const MAX_RESERVE: u64 = 2 << 20;
+/// For small files, the prefill is limited to this many bytes per record that a file may hold.
 const RESERVE_PER_RECORD: u64 = 256;
 
-/// The reserve is written in so many steps. A job waits for one step at most.
+/// The zeros are prefilled in this many steps, so that a new job waits for at most one step.
 const STEPS: u64 = 8;
 
-/// The reserve is filled up while no job comes for this time. So a burst of writes does not wait for zeros.
+/// Zeros are prefilled after no job has arrived for this long, so that prefilling does not delay a burst of writes.
 const IDLE: Duration = Duration::from_millis(20);
 
-/// A longer write does not fill space. To write its bytes twice would cost more than it saves.
+/// A write of more than this many bytes does not trigger prefilling. For such large writes, writing zeros first would
+/// cost more than it saves.
 const MAX_SMALL_WRITE: usize = 32 << 10;
 
 /// Zeros are written page by page. After a larger write, Linux caches them in larger units, which makes each flush slower.
@@ -49,7 +54,7 @@ pub type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 pub struct Write {
     pub bytes: Vec<u8>,
     pub callbacks: Vec<Callback>,
-    /// Whether it ends with entries. Then more entries may join it.
+    /// Whether the write ends with entries, in which case more entries may be added to it.
     pub has_entries: bool,
     begun: Instant,
 }
@@ -82,17 +87,17 @@ fn lock(jobs: &Jobs) -> MutexGuard<'_, VecDeque<Job>> {
     jobs.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The owner of the thread. Its drop waits for all jobs.
+/// The handle of the writer thread. Dropping it waits until all queued jobs are done.
 pub struct Writer {
     jobs: Arc<Jobs>,
     thread: Option<JoinHandle<()>>,
-    /// The position up to which the log is flushed. It is closed after an error.
+    /// The position up to which the log is flushed. The channel is closed after a write error.
     pub flushed: watch::Receiver<u64>,
 }
 
 impl Writer {
-    /// Continues the log at the position `end`, in the file that begins at `chunk`. Removes what follows, and flushes the rest: a
-    /// killed process may leave records that are not flushed.
+    /// Starts the thread, which continues the log at the position `end` in the file that begins at `chunk`. First
+    /// truncates the file at `end` and flushes it, because a killed process may have left unflushed records.
     pub fn start(
         dir: Arc<Path>,
         chunk: u64,
@@ -130,7 +135,7 @@ impl Writer {
         }
     }
 
-    /// Takes the last job back if it is a write that more entries may join.
+    /// Removes the last job from the queue and returns it, if it is a write to which more entries can be added.
     pub fn take_open_write(&self) -> Option<Write> {
         let mut jobs = lock(&self.jobs);
         match jobs.pop_back()? {
@@ -235,18 +240,18 @@ impl Worker {
 /// The file that gets new records.
 struct Newest {
     file: File,
-    /// The position at which it begins.
+    /// The position in the log at which this file begins.
     chunk: u64,
-    /// The bytes of its records.
+    /// The total size of the records in this file, in bytes.
     length: u64,
-    /// Where its zeros end.
+    /// The file offset at which the prefilled zeros end.
     filled: u64,
-    /// How many bytes of zeros it should have.
+    /// How many bytes of zeros should follow the last record.
     reserve: u64,
 }
 
 impl Newest {
-    /// Opens or makes the file, and keeps `length` bytes.
+    /// Opens or creates the file, and truncates it to `length` bytes.
     fn open(dir: &Path, chunk: u64, length: u64, reserve: u64) -> io::Result<Newest> {
         let path = chunks::path(dir, chunk);
         let with_path = |e| durable::with_path(&path, &e);
@@ -300,7 +305,8 @@ impl Newest {
         self.file.sync_data()
     }
 
-    /// Adds one step of zeros. Returns `false` if the disk is full: that is no error until a record does not fit.
+    /// Prefills one more step of zeros. Returns `false` if the disk is full, which becomes an error only when a record
+    /// does not fit.
     fn fill(&mut self) -> io::Result<bool> {
         self.filled = self.filled.max(self.length).next_multiple_of(PAGE as u64);
         for _ in 0..self.reserve.div_ceil(STEPS * PAGE as u64) {

@@ -1,4 +1,5 @@
-//! Which change of the membership comes next. Pure: the leader's metrics and the answers of the nodes go in.
+//! Chooses the next change of the membership, from the leader's metrics and the answers of the nodes. This module does
+//! no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,7 +11,7 @@ use openraft::RaftMetrics;
 
 use super::FoundPeer;
 
-/// A removed node that was silent for so long has stopped, and its record can go.
+/// A removed node that has not answered for this long is assumed to have stopped, and its record is deleted.
 const GONE_AFTER: Duration = Duration::from_secs(2);
 
 /// What the leader remembers from one check to the next.
@@ -25,15 +26,16 @@ pub(super) struct Progress {
 /// A change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// Adds a node as a learner. Raft fills it.
+    /// Adds a node as a learner. Raft then sends it the state and the log.
     AddLearner(NodeId, Node),
-    /// Makes a learner a voter. It replaces the voter of the same name, and the one whose place it takes.
+    /// Makes a learner a voter. It replaces any voter with the same name, and any voter that an operator chose to
+    /// replace with it.
     Promote {
         id: NodeId,
         name: String,
         voters: BTreeSet<NodeId>,
     },
-    /// Takes the vote of a member that leaves.
+    /// Turns a leaving voter into a learner.
     Demote { name: String, voters: BTreeSet<NodeId> },
     /// Finishes a change that an earlier leader began. Until then Raft needs a majority of the old and of the new voters.
     FinishJoint(BTreeSet<NodeId>),
@@ -43,12 +45,12 @@ pub(super) enum Change {
     SetNodes(BTreeMap<NodeId, Node>),
     /// Lets the state use a newer format, which all members can read.
     RaiseFormat(u32),
-    /// This leader leaves. Another node leads first. It must not be one of those that leave, too.
+    /// Transfers leadership, because this leader is leaving. The nodes in `leaving` must not become the new leader.
     HandOver { leaving: BTreeSet<NodeId> },
 }
 
 impl fmt::Display for Change {
-    /// The log line.
+    /// Describes the change for the server's log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Change::AddLearner(id, node) => write!(f, "adding {node} (incarnation {id}) as a learner"),
@@ -100,8 +102,8 @@ pub(super) fn next_change(
         .or_else(|| remove_learners(metrics, found, progress))
 }
 
-/// Raises the format of the state, `now`, when every member can read a newer one. One that is off may come back with an
-/// older release. So its record must go first.
+/// Returns a change that raises the state's format above the current format `now`, if every member can read a newer
+/// one. A member that does not answer blocks this until it is removed, because it may come back with an older release.
 pub(super) fn raise_format(
     metrics: &RaftMetrics<TypeConfig>,
     found: &[FoundPeer],
@@ -116,7 +118,8 @@ pub(super) fn raise_format(
     (format > now).then_some(Change::RaiseFormat(format))
 }
 
-/// What a member that answers needs: a record, its present addresses, or a vote.
+/// Returns the change that a responding member needs, if any: to be added as a learner, to have its addresses updated,
+/// or to be promoted to voter.
 fn change_for(
     metrics: &RaftMetrics<TypeConfig>,
     peer: &FoundPeer,
@@ -125,7 +128,8 @@ fn change_for(
     let membership = metrics.membership_config.membership();
     let id = peer.incarnation;
     let Some(node) = membership.get_node(&id) else {
-        // Its disk was replaced. Only an operator adds other nodes.
+        // An unknown id with a member's name means that the member's disk was replaced. Any other new node must be
+        // added by an operator.
         let mut former = membership.nodes().filter(|(_, node)| node.name == peer.peer.id);
         let refilled = former.any(|(_, node)| node.leaving == Leaving::No);
         return refilled.then(|| Change::AddLearner(id, peer.node()));
@@ -142,6 +146,7 @@ fn change_for(
         return None;
     }
     let committed = metrics.local_committed.map_or(0, |id| id.index);
+    // `insert` returns the target from the previous check, so a learner is never promoted at its first check.
     let target = progress.targets.insert(id, committed)?;
     let matched = metrics.replication.as_ref()?.get(&id).copied().flatten()?;
     if matched.index < target {
@@ -150,7 +155,7 @@ fn change_for(
     let replaced = |id: &NodeId| {
         let replaced =
             |other: &Node| other.name == node.name || other.leaving == Leaving::ReplacedBy(node.name.clone());
-        // A leader that leaves hands over first.
+        // Never remove this leader here. If it is being replaced, it transfers leadership first.
         *id != metrics.id && membership.get_node(id).is_some_and(replaced)
     };
     voters.retain(|id| !replaced(id));
@@ -162,7 +167,7 @@ fn change_for(
     })
 }
 
-/// The members that leave now.
+/// Returns the members that are due to leave: those that were removed, and those whose replacement is already a voter.
 fn leaving(metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<NodeId, &Node> {
     let membership = metrics.membership_config.membership();
     let votes = |name: &str| {
@@ -178,7 +183,8 @@ fn leaving(metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<NodeId, &Node> {
     nodes.map(|(id, node)| (*id, node)).collect()
 }
 
-/// Takes the vote of a member that leaves, if the others can go on without it.
+/// Demotes a leaving voter, provided that a majority of the remaining voters answers. If this leader is leaving, it
+/// transfers leadership instead.
 fn change_voters(metrics: &RaftMetrics<TypeConfig>, found: &[FoundPeer]) -> Option<Change> {
     let voters: BTreeSet<_> = metrics.membership_config.voter_ids().collect();
     let leaving = leaving(metrics);
@@ -205,8 +211,8 @@ pub(super) fn has_majority(voters: &BTreeSet<NodeId>, found: &[FoundPeer]) -> bo
     answer.count() * 2 > voters.len()
 }
 
-/// Removes the records of former incarnations, and of removed nodes that have stopped. Until they stop, they get the log:
-/// so their clients can read.
+/// Removes the records of replaced incarnations, and of removed nodes that have stopped. A removed node keeps receiving
+/// the log until it stops, so that its clients can still read.
 fn remove_learners(
     metrics: &RaftMetrics<TypeConfig>,
     found: &[FoundPeer],

@@ -1,12 +1,42 @@
-//! How a node without data joins a cluster: the leader of an existing cluster adds it, or it forms a new cluster with the
-//! other nodes.
+//! Decides whether a node without data forms a new cluster, or waits to be added to an existing one.
 //!
-//! Invariant: a cluster is formed only when all configured nodes answer and all are blank (no vote, no log entry). So
-//! `--bootstrap` can stay set. If disks are replaced while a node with data is down, no new empty cluster replaces the
-//! old one.
+//! # The problem
 //!
-//! `raft.peers` may lack members that were added later, and that of an added node may list only itself. So every member calls
-//! all others about once a second. A node waits for such a call before it forms a cluster, and forms none after one.
+//! An empty data directory can mean a new installation, or a member whose disk was replaced. The flag `--bootstrap`
+//! cannot tell them apart, because it tends to stay in a service's command line. If such a member formed a new cluster,
+//! an empty file system would take the place of the real one.
+//!
+//! # The rules
+//!
+//! A node without data asks all nodes in `raft.peers` for their identity, again and again. It forms a cluster only if
+//! all of these conditions hold (`next_step`):
+//!
+//! 1. Every node in `raft.peers` answers, and all are *blank*: they have no vote and no log entry.
+//! 2. No member of an existing cluster has called this node as a fellow member, although the node has waited for
+//!    `raft.bootstrap_wait`. Members call each other about once a second. This rule is needed because `raft.peers` may
+//!    lack members that were added later, and an added node may list only itself.
+//! 3. This node is the first in `raft.peers` that was started with `--bootstrap`.
+//!
+//! The node then stores a random cluster id, has every peer store the same id, and initializes Raft with all of them as
+//! voters. If it crashes halfway, the next attempt finds and reuses that id.
+//!
+//! For example, with the nodes A, B and C, of which A has `--bootstrap`:
+//!
+//! ```text
+//! A      B         C         result
+//! blank  blank     blank     A forms a new cluster
+//! blank  has data  has data  A waits; the leader adds it as a learner and sends it the state
+//! blank  blank     down      A and B wait, although they are a majority: C may have the only data
+//! ```
+//!
+//! # Invariant
+//!
+//! A cluster is formed only when all configured nodes answer and are blank. So `--bootstrap` can safely stay set.
+//!
+//! # The trade-off
+//!
+//! The first start needs every configured node, not just a majority. And rule 2 helps only while another member is
+//! running, so a node with `--bootstrap` logs a warning if its `raft.peers` lists none of the other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -19,10 +49,11 @@ use openraft::async_runtime::Instant as _;
 use super::{CHECK_INTERVAL, FoundPeer, Membership, node_of};
 use crate::raft_node::settings::Peer;
 
-/// A node that waits for longer logs the reason. Nodes that are started together find each other sooner.
+/// A node that has waited this long for a cluster logs the reason. Nodes that start together find each other sooner,
+/// and log nothing.
 const LOG_AFTER: Duration = Duration::from_secs(3);
 
-/// A node that heard from no leader for so long looks for the reason.
+/// After this long without hearing from a leader, a node checks whether a majority of the voters has lost its data.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(5);
 
 /// How often a follower calls the other members: several times within `raft.bootstrap_wait`.
@@ -31,21 +62,22 @@ const ASK_INTERVAL: Duration = Duration::from_millis(900);
 /// What a node without data does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It forms this cluster of all configured nodes.
+    /// Form a cluster with this id from all configured nodes.
     Form(ClusterId),
-    /// It waits. The text says for which nodes, and what an operator can do.
+    /// Keep waiting. The text explains what the node is waiting for, and what an operator can do.
     Wait(String),
 }
 
 impl Membership {
-    /// Waits until this node has data: a leader has added it, or it has formed a cluster. It does that only with `bootstrap`,
-    /// and not before `wait` has passed.
+    /// Waits until this node has data, because a leader has added it or because it has formed a cluster. It forms a
+    /// cluster only if `bootstrap` is set and `wait` has passed.
     pub(super) async fn join_or_form(&mut self, bootstrap: bool, wait: Duration) {
         let began = Instant::now();
         let mut unclaimed = self.identity.cluster().is_none();
         while !self.raft.is_initialized().await.unwrap_or(true) {
             let found = self.find_peers().await;
-            // Only a leader claims a node that has no peers. One of an earlier release says nothing else.
+            // If a node without configured peers has been given a cluster id, it must come from the leader of an
+            // existing cluster. A leader of an older release gives no other sign that this node is a member.
             if let Some(cluster) = self
                 .identity
                 .cluster()
@@ -69,7 +101,7 @@ impl Membership {
     }
 
     async fn form(&mut self, cluster: ClusterId, found: &[FoundPeer]) {
-        // This node first: if it stops halfway, it continues with the same cluster id.
+        // Store the id on this node first, so that it reuses the same id after a crash halfway through.
         match self.identity.claim(cluster) {
             Ok(ClaimOutcome::Claimed | ClaimOutcome::AlreadyOurs) => {}
             Ok(ClaimOutcome::Refused(other)) => {
@@ -115,7 +147,8 @@ impl Membership {
             .with_raft_state(|state| state.vote_last_modified())
             .await;
         let silent = matches!(heard, Ok(Some(heard)) if heard.elapsed() >= LEADERLESS_AFTER);
-        // A removed node may get answers to its requests for votes, which look like contact.
+        // Ask regularly even if there seems to be a leader. A removed node may get answers to its vote requests, which
+        // look like contact with a leader.
         let due = self.asked.is_none_or(|at| at.elapsed() >= ASK_INTERVAL);
         if !silent && !due {
             return;
@@ -146,7 +179,7 @@ impl Membership {
     }
 }
 
-/// What a node without data does next. `found`: the peers that answered.
+/// Decides whether a node without data forms a cluster or waits. `found` contains the peers that answered.
 pub(super) fn next_step(me: &Identity, bootstrap: bool, configured: &[Peer], found: &[FoundPeer]) -> Step {
     let answer = |peer: &Peer| found.iter().find(|found| found.peer.id == peer.id);
     if let Some(peer) = found.iter().find(|peer| !peer.blank) {
@@ -206,7 +239,8 @@ pub(super) fn next_step(me: &Identity, bootstrap: bool, configured: &[Peer], fou
     }
 }
 
-/// The voters that answer with a new incarnation, if the remaining voters are no majority.
+/// Returns the names of the voters that have lost their data (they answer with a new incarnation), but only if the
+/// remaining voters are not a majority.
 pub(super) fn lost_voters(metrics: &RaftMetrics<TypeConfig>, found: &[FoundPeer]) -> Option<Vec<String>> {
     let membership = metrics.membership_config.membership();
     membership.get_joint_config().iter().find_map(|voters| {

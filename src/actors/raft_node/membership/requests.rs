@@ -1,7 +1,8 @@
-//! What operators ask of the leader: to add, remove or replace a member, or whether one can stop.
+//! Handles the requests of operators to add, remove or replace a member, and to check whether members can be stopped.
 //!
-//! Each request is checked first. A refusal names what is in the way. An accepted one is one change of the log: later
-//! leaders know of it, and `changes` carries it out. A repeated request changes nothing.
+//! The leader checks each request first, and a refusal explains the obstacle. An accepted request is recorded in the
+//! Raft log, so that later leaders know about it, and `changes` then carries it out. Repeating a request changes
+//! nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,10 +24,10 @@ use crate::raft_node::settings::Peer;
 /// How long a new node may take to answer.
 const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What an operator wants.
+/// An operator's request about the members of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberRequest {
-    /// Adds the node at this address for peers.
+    /// Adds the node that listens at this Raft address.
     Add(String),
     /// Removes the member of this name.
     Remove(String),
@@ -34,12 +35,12 @@ pub enum MemberRequest {
     Replace {
         /// The member's name.
         member: String,
-        /// The new node's address for peers.
+        /// The Raft address of the new node.
         with: String,
     },
-    /// Asks whether the others can go on while the members of these names are stopped. Changes nothing.
+    /// Checks that a majority remains if the named members are stopped. Changes nothing.
     CheckStop(Vec<String>),
-    /// Asks whether all members keep the rule of encryption. Changes nothing.
+    /// Checks that all members encrypt their data at rest. Changes nothing.
     CheckEncryption,
 }
 
@@ -48,7 +49,7 @@ pub enum MemberRequest {
 pub struct MembershipRequest {
     /// What the operator wants.
     pub request: MemberRequest,
-    /// Gets the answer.
+    /// The channel on which the result is sent.
     pub answer: oneshot::Sender<Result<(), ProposeError>>,
 }
 
@@ -56,7 +57,7 @@ impl Membership {
     pub(super) async fn answer(&mut self, request: MembershipRequest) {
         let MembershipRequest { request, answer } = request;
         let result = self.decide(request).await;
-        // It fails when the operator has stopped waiting.
+        // Sending fails only if the operator has stopped waiting.
         let _ = answer.send(result);
     }
 
@@ -99,7 +100,8 @@ impl Membership {
                         format!("{member} cannot take its own place: name the address of another MetaServer");
                     return Err(ProposeError::Refused(Refusal::about_servers(why)));
                 }
-                // The new node first: if this leader stops in between, the operator repeats the request.
+                // Add the new node before marking the old member as replaced. If this leader stops in between, the
+                // operator can repeat the request.
                 self.commit(addition).await?;
                 let former = former.into_iter().map(|(id, node)| {
                     let leaving = Leaving::ReplacedBy(name.clone());
@@ -241,7 +243,7 @@ pub(super) fn check_addition(
     Ok(())
 }
 
-/// Refuses unless each member is among those that answer, and keeps the rule of encryption.
+/// Fails unless every member has answered, and encrypts its data at rest.
 fn check_all_encrypt(metrics: &RaftMetrics<TypeConfig>, found: &[FoundPeer]) -> Result<(), Refusal> {
     let flaws = metrics.membership_config.nodes().filter_map(|(id, node)| {
         let why = match found.iter().find(|peer| peer.incarnation == *id) {
@@ -257,7 +259,8 @@ fn check_all_encrypt(metrics: &RaftMetrics<TypeConfig>, found: &[FoundPeer]) -> 
     }
 }
 
-/// Refuses if the others have no majority while some members are stopped. `found`: the members that answer.
+/// Fails if stopping the members in `names` would leave no majority. `found` contains the members that currently
+/// answer.
 pub(super) fn check_stop(
     metrics: &RaftMetrics<TypeConfig>,
     found: &[FoundPeer],
@@ -280,10 +283,11 @@ pub(super) fn check_stop(
     }
 }
 
-/// The change that removes a member; `None` if it leaves already. `found`: the members that answer.
+/// Returns the change that marks a member as leaving, or `None` if it is already leaving. `found` contains the members
+/// that currently answer.
 ///
 /// # Errors
-/// The others could not go on without it.
+/// Fails if there is no such member, or if no majority of the remaining voters answers.
 pub(super) fn removal(
     metrics: &RaftMetrics<TypeConfig>,
     found: &[FoundPeer],
@@ -322,7 +326,7 @@ pub(super) fn removal(
     for node in records.values_mut() {
         node.leaving = Leaving::Now;
     }
-    // Whoever was to leave in favour of this node stays.
+    // A member that was going to be replaced by the removed node stays after all.
     let replaced = membership
         .nodes()
         .filter(|(_, node)| node.leaving == Leaving::ReplacedBy(name.into()));
