@@ -216,7 +216,7 @@ fn the_hashes_of_all_parts_add_up_to_the_state_hash() {
 fn a_crash_during_verification_counts_as_damage() {
     let dir = tempfile::tempdir().unwrap();
     drop(filled(dir.path()));
-    // The same file as after a crash during the verification.
+    // Write the marker file that a crash during the verification would leave.
     fs::write(dir.path().join("lmdb/VERIFYING"), "generation-1\n").unwrap();
     assert_rebuilt(dir.path(), "marked");
 }
@@ -269,7 +269,7 @@ fn a_damaged_snapshot_prevents_the_start_and_the_state_stays() {
         &|bytes| bytes.truncate(4096),
         &|bytes| bytes.clear(),
     ];
-    // The same if the state has to be rebuilt from the snapshot.
+    // The damage must also be detected when the state has to be rebuilt from the snapshot.
     fs::write(dir.path().join("lmdb/VERIFYING"), "generation-1\n").unwrap();
     for damage in damages {
         edit(&snapshot.path, damage);

@@ -356,7 +356,7 @@ fn a_kill_before_the_switch_leaves_the_old_state_and_no_files() {
 fn a_generation_prepared_before_a_machine_crash_is_not_used() {
     let dir = tempfile::tempdir().unwrap();
     killed_before_the_switch(dir.path());
-    // Its pages may not be on disk.
+    // After a reboot the database cannot be trusted, because its pages may not have reached the disk.
     let (_state, generation) =
         StateDir::open_at_boot(&dir.path().join("lmdb"), MAP, true, "another boot").unwrap();
     let view = generation.view().unwrap();
@@ -406,7 +406,7 @@ fn installing_a_snapshot_replaces_the_state() {
     storage.install(prepared).unwrap();
     assert_eq!(dump(&storage), dump(&source), "nothing of the old state is left");
 
-    // It is now the node's newest snapshot. Both the snapshot and the state survive a restart.
+    // The installed snapshot is the node's newest. Both the snapshot and the state survive a restart.
     drop(storage);
     let storage = open(target.path());
     assert_eq!(dump(&storage), dump(&source));
@@ -550,7 +550,7 @@ fn a_snapshot_after_a_restart_replaces_one_of_the_same_index() {
     let storage = open(dir.path());
     let new = storage.build_snapshot().run().unwrap();
     assert_eq!(storage.current_snapshot().unwrap().as_ref(), Some(&new));
-    // It has another name. If it replaced the data under the same name, a crash could leave new data with old metadata.
+    // The new snapshot has a different name. Under the same name, a crash could leave new data with old metadata.
     assert_ne!(new.path, old.path);
     assert_eq!(names_in(&snapshots(dir.path())).len(), 2);
 }

@@ -167,7 +167,7 @@ fn every_change_of_a_table_changes_the_hash_and_undoing_it_restores_the_hash() {
     for (change, undo) in &changes {
         write_directly(&storage, change);
         seen.push(assert_hash_matches_records(&storage));
-        // The same change again gives the same hash.
+        // Repeating a change leaves the hash as it is.
         write_directly(&storage, change);
         assert_eq!(Some(&hash_of(&storage)), seen.last());
         write_directly(&storage, undo);

@@ -24,9 +24,9 @@ mod undo;
 struct Rig {
     storage: Storage,
     now: i64,
-    /// That of the last request. Sessions share it: numbers need only rise.
+    /// The number of the last request. All sessions share this counter, because numbers only need to increase.
     number: u64,
-    /// Who asks.
+    /// The caller who sends the requests.
     subject: Subject,
     _dir: tempfile::TempDir,
 }

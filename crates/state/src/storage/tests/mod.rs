@@ -87,7 +87,7 @@ fn assert_hash_matches_records(storage: &Storage) -> StateHash {
     scan.computed
 }
 
-/// The same. Also compares it with the hash that is stored for the last applied entry.
+/// Checks the state hash against the records and against the hash stored for the last applied entry, and returns it.
 #[track_caller]
 fn assert_hashed(storage: &Storage) -> StateHash {
     let progress = storage.progress().unwrap();

@@ -31,7 +31,7 @@ struct Mount {
 }
 
 impl Mount {
-    /// It has the empty file `/f`.
+    /// Creates a mount on a new state that contains the empty file `/f`.
     fn new(block_size: u64) -> Mount {
         let dir = tempfile::tempdir().unwrap();
         let mut storage = with_servers(dir.path());

@@ -15,7 +15,7 @@ pub struct Mounts {
     answers: BTreeSet<u64>,
     /// By inode and session.
     holds: BTreeMap<(u64, u64), Hold>,
-    /// The same keys, from the index by session.
+    /// The keys of `holds`, as read from the index by session.
     held: BTreeSet<(u64, u64)>,
     names: BTreeMap<u64, Names>,
     /// Stamp and inode.

@@ -309,7 +309,7 @@ fn files_belong_to_who_creates_them() {
     assert_eq!(find(&storage, "/a/f").map(owner), Some((0, 0)));
 }
 
-/// Its certificate may be stolen.
+/// A DataServer's rights are narrow, because its certificate may be stolen.
 #[test]
 fn a_data_server_only_writes_files_anew_that_need_it() {
     let dir = tempfile::tempdir().unwrap();

@@ -224,7 +224,7 @@ fn finalizing_a_staged_write_replaces_the_file_in_one_step() {
     assert_eq!(garbage(&storage), []);
     apply(&mut storage, &[at(8_000, reclaim(10, Stamp::PRESENT))]);
     assert_eq!(garbage(&storage), [(1, 3, GarbageReason::Expired, 8_000)]);
-    // It is a normal file now.
+    // From here on, the file behaves like any other file.
     apply_op(&mut storage, finalize("/d/f", 4, 5)).unwrap();
     assert_eq!(find(&storage, "/d").unwrap().size, 5);
 }
@@ -445,7 +445,7 @@ fn a_staged_write_ends_with_its_directory() {
     let another = "block 1 was staged for f in directory 2, not for /d/f in directory 5";
     assert_refused(&mut storage, vec![(finish(), FailedPrecondition, another)]);
 
-    // The same with a subtree, before and after it is reclaimed.
+    // A staged write also ends when a whole subtree is deleted, both before and after the subtree is reclaimed.
     for op in [
         mkdir("/d/e"),                  // inode 6
         touch("/d/e/x"),                // inode 7

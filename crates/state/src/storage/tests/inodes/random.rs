@@ -21,7 +21,7 @@ struct File {
     size: u64,
     mode: u32,
     is_pinned: bool,
-    /// It has had a name in a directory that was deleted in one step. That may count as a link still.
+    /// Whether the file had a name in a tree that was deleted in one step. That name may still count as a link.
     is_shadowed: bool,
 }
 
@@ -254,7 +254,7 @@ proptest! {
                 Outcome::LockConflict { session, lock } => {
                     let (other, had) = (lock.pid as usize, 1 + u8::from(lock.is_exclusive));
                     prop_assert!(is_in_the_way(other) && session == sessions[other % 2]);
-                    // It is the whole lock: its neighbours have another mode.
+                    // The reported range is the whole lock: the adjacent bytes have a different mode.
                     let (start, end) = (lock.start as usize, lock.end as usize);
                     prop_assert!(owners[other][start..=end].iter().all(|mode| *mode == had));
                     prop_assert!([start.wrapping_sub(1), end + 1].iter().all(|next| owners[other].get(*next) != Some(&had)));

@@ -99,7 +99,7 @@ pub struct Model {
     pub present: Present,
     /// The tree after each change, oldest first.
     pub trees: Vec<(Stamp, Rc<Node>)>,
-    /// The same with what was deleted forever. It says which versions the state did not have to keep.
+    /// Like `trees`, but including what was deleted forever. Shows which versions the state did not have to keep.
     whole_trees: Vec<Rc<Node>>,
     /// The past is readable from here on.
     pub horizon: Stamp,

@@ -46,7 +46,7 @@ impl Model {
         children.try_for_each(|child| self.check_growth(child, counts_open))
     }
 
-    /// The same for any change. A write need not leave room for others if it has reserved its own, and ends if it is refused.
+    /// Checks a change against the quotas. A write with a reservation need not leave room for other writes.n    /// A refused write is ended.
     pub(super) fn check_change(&mut self, op: &ClientOp, new: &Present) -> Result<(), RefusalKind> {
         let ended: Vec<u64> = match op {
             ClientOp::Finalize { .. } | ClientOp::Compose { .. } => {

@@ -99,7 +99,7 @@ impl Model {
             let found = folder.and_then(|folder| folder.children.get(name));
             found.is_some_and(|found| (found.inode, found.since) == (node.inode, node.since))
         };
-        // Its directory may have been away in between.
+        // The entry's directory may have been absent for a while, so search from the newest tree.
         let last = self.trees.iter().rposition(stands).unwrap();
         let (Some((ended, _)), Some(next)) = (self.trees.get(last + 1), self.whole_trees.get(last + 1))
         else {

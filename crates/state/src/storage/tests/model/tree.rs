@@ -107,7 +107,7 @@ impl Node {
         entry
     }
 
-    /// The same as the state has it, without open writes and without an origin.
+    /// Converts this node to the entry that the state stores, without open writes and without an origin.
     pub fn entry(&self) -> Entry {
         Entry {
             inode: InodeId(self.inode),

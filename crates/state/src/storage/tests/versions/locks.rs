@@ -1,4 +1,4 @@
-//! Object lock: random operations of every door beside a model that knows only which versions must stay.
+//! Tests object lock: compares random operations of every interface with a model of which versions must stay.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
