@@ -154,7 +154,7 @@ mod tests {
             assert_eq!(time(right, &[wrong, right + 900]), right);
             assert_eq!(time(wrong, &[right]), right);
             assert_eq!(time(right, &[wrong]), right);
-            // Nothing contradicts a single clock.
+            // A node without peers uses its own clock, even if that clock is wrong.
             assert_eq!(time(wrong, &[]), wrong);
         }
     }

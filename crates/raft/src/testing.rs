@@ -1,5 +1,5 @@
-//! For tests of this module and of the store actor: openraft's storage suite, and a state in memory that handles the messages
-//! of [`ports`](super::ports) with real snapshot files.
+//! Helpers for the tests of this crate and of the store actor: openraft's storage suite, and an in-memory state that
+//! handles the messages of [`ports`](super::ports) with real snapshot files.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::Message;
 use minfs_state::domain::apply::state_hash::{Hashes, StateHash};
 
-/// It is time to compare the state hashes of this node with those of its peers.
+/// A timer message that makes the auditor compare this node's state hashes with those of its peers.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct CompareDue;

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::testing::{create, member, node_status, wait_until};
 
-/// Answers with these members.
+/// A stand-in for the Raft node, whose status lists these members.
 struct Status(Vec<MemberStatus>);
 
 impl Actor for Status {
@@ -268,7 +268,7 @@ async fn a_comparison_covers_an_undecided_difference_again_until_it_is_gone() {
     fixture.tell(2, from(&own, 7, 1));
     fixture.tell(3, own.clone());
     fixture.compare(1).await;
-    // The peer stopped and was filled again.
+    // The peer has stopped, and received a correct state again.
     fixture.tell(2, own);
     fixture.compare(2).await;
     assert_eq!(

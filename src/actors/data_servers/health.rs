@@ -45,7 +45,7 @@ impl Space {
 }
 
 impl LastHeartbeat {
-    /// For how long this leader has received no heartbeat.
+    /// Returns how long this leader has gone without a heartbeat from the DataServer.
     pub fn silence(self, now: Instant) -> Duration {
         match self {
             LastHeartbeat::At(at) | LastHeartbeat::NoneSince(at) => now.saturating_duration_since(at),

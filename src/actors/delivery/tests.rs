@@ -1,4 +1,4 @@
-//! Gives contents to DataServers of the client's tests, and records it in a state on disk.
+//! Tests delivery with the test DataServers of the client crate, and a real state on disk.
 
 use std::ops::Range;
 
@@ -123,7 +123,7 @@ async fn many_blocks_share_calls_and_one_command() {
     assert_eq!(rig.deliveries.next(&mut position).await.unwrap(), INTERVAL);
     assert_eq!((rig.held(), rig.waiting()), (vec![41, 41, 0], (0, 41)));
 
-    // What DataServers have may go, the oldest first.
+    // Inline content that was delivered may be dropped, oldest first.
     rig.put(41..42);
     rig.deliveries.kept_bytes = 0;
     rig.deliveries.next(&mut position).await.unwrap();
@@ -169,7 +169,7 @@ async fn later_blocks_do_not_wait_for_one_that_nobody_takes() {
     for server in &rig.data {
         server.fail_always(DataFault::Refuse(Code::Unavailable));
     }
-    // These cannot take the first block.
+    // These two DataServers accept only blocks from number 2 on, so they cannot store the first block.
     (0..2).for_each(|_| rig.add(Some(BlockId(2))));
     rig.put(0..1);
     rig.put_on(1..MAX_RECORDS as u32 + 10, [3, 4]);

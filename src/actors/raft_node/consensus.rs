@@ -1,7 +1,7 @@
 //! The interface between the Raft node actor and openraft.
 //!
-//! It is small, so tests replace openraft and check the actor's own rules (batching, forwarding, answers) without a
-//! cluster.
+//! The interface is small, so that tests can replace openraft and check the actor's own logic (batching, forwarding,
+//! answers) without a cluster.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

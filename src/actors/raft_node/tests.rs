@@ -308,7 +308,7 @@ async fn commands_that_wait_together_share_a_log_entry() {
     let answers: Vec<_> = ["/a", "/b", "/c"]
         .map(|path| fixture.propose(create(path)))
         .into();
-    // They wait because there is no leader. Then this node becomes the leader.
+    // The proposals wait because there is no leader. Then this node becomes the leader.
     fixture.node.send(GetStatus).await.unwrap();
     fixture.lead(1).await;
     let write = next_write(&mut fixture).await;
@@ -525,7 +525,7 @@ async fn the_leader_plans_an_allocation_or_refuses_it() {
     assert_eq!(plan.servers, [ServerId(1)]);
 }
 
-/// The client sends their blocks in one call then.
+/// A shared placement lets the client send the blocks of all these files in one call.
 #[actix::test]
 async fn the_small_files_of_a_request_go_to_the_same_data_servers() {
     let mut fixture = fixture(ReadMode::Linearizable);
@@ -560,7 +560,7 @@ async fn the_small_files_of_a_request_go_to_the_same_data_servers() {
     assert_eq!(first[2], [4, 5, 1, 4], "large files are spread");
 }
 
-/// Otherwise DataServers would never count as having the block.
+/// With too few DataServers in the plan, the delivery of the block could never complete.
 #[actix::test]
 async fn content_is_taken_only_if_enough_data_servers_can_take_it() {
     let mut fixture = fixture(ReadMode::Linearizable);

@@ -259,7 +259,7 @@ mod tests {
             plan_with(vec![key(1, false, 3, 5)], following(3)),
             Plan::default()
         );
-        // Under another lease, or with another text, it is written again.
+        // The key is written again if it has a different lease or a different value.
         let elsewhere = Key {
             lease: 1,
             ..key(1, false, 3, 5)
@@ -332,7 +332,8 @@ mod tests {
     enum Step {
         /// Raft elects the node.
         Elect(usize),
-        /// The node learns who leads; which may be a term that is over, but none before its own.
+        /// The node learns the leader of some term. That term may be over already, but is not older than the node's
+        /// own.
         Learn(usize, usize),
         /// The node sees etcd as it is now.
         Look(usize),
@@ -399,7 +400,7 @@ mod tests {
             }
         }
 
-        /// As `Link::commit` has it done by etcd.
+        /// Commits a node's pending writes under the same condition that `Link::commit` gives to etcd.
         fn commit(&mut self, node: usize) {
             let Some((view, writes)) = self.pending[node].take() else {
                 return;

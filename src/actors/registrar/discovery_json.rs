@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn a_record_is_written_as_the_clients_read_it() {
         assert_eq!(record().encode(), GOLDEN);
-        // What the Java SDK does.
+        // Find the address by a text search, as the Java SDK does.
         let from = GOLDEN.find(r#""addr":""#).unwrap() + r#""addr":""#.len();
         let addr = &GOLDEN[from..from + GOLDEN[from..].find('"').unwrap()];
         assert_eq!(addr, "localhost:9090");
@@ -186,7 +186,7 @@ mod tests {
             without_claim(GOLDEN.as_bytes()).unwrap(),
             GOLDEN.replace(r#""is_leader":true"#, r#""is_leader":false"#)
         );
-        // Another order, spaces, unknown fields, the words inside another string.
+        // This record has a different field order, spaces, unknown fields, and the text `is_leader` inside a string.
         let foreign = r#"{ "note":"\"is_leader\":true", "is_leader" : true , "weight": 1.50, "addr":"h:1" }"#;
         assert_eq!(
             without_claim(foreign.as_bytes()).unwrap(),

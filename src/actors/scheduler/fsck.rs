@@ -499,7 +499,7 @@ mod tests {
         assert!(!fsck.is_due_for(&reports, Duration::ZERO));
         reports.servers[0].alive = false;
         assert!(fsck.is_due_for(&reports, Duration::ZERO));
-        // Nothing else waits for more than a minute, either.
+        // Even after a very long pass, the next pass waits for at most a minute.
         let minute = Duration::from_secs(60);
         fsck.ended = Instant::now().checked_sub(minute).map(|at| (at, minute));
         assert!(fsck.has_rested(Duration::ZERO));

@@ -10,32 +10,32 @@ use minfs_state::domain::upkeep::balance::ServerUse;
 use minfs_state::domain::upkeep::fsck::FsckCounts;
 use minfs_state::domain::upkeep::gc::{GcCounts, UnrecordedBlocks};
 
-/// It is time to check the health of the DataServers.
+/// A timer message that triggers a health check of the DataServers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct HealthCheckDue;
 
-/// It is time to look for past entries that have expired.
+/// A timer message that triggers the expiry of history, the review of open writes, and the cleanup of sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct ReclaimDue;
 
-/// It is time to look for leases that are not given back.
+/// A timer message that triggers the check for recalled leases which mounts have not given back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct LeaseCheckDue;
 
-/// It is time to compare all replicas with the records.
+/// A timer message that triggers an FSCK pass, which compares the reported replicas with the block records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct FsckDue;
 
-/// It is time to check whether a pass must begin early.
+/// A timer message that makes the scheduler check whether a pass must begin early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct EarlyPassCheckDue;
 
-/// It is time to collect garbage.
+/// A timer message that triggers a garbage collection pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct GcDue;

@@ -190,7 +190,7 @@ mod tests {
         let sessions = [session(1, false), session(2, false), session(3, true)];
         assert_eq!(state.plan(&[], Stamp(9)), (vec![], Stamp(9)));
         assert_eq!(state.plan(&sessions, Stamp(9)), (vec![SessionId(3)], Stamp(0)));
-        // The first one is renewed, but acknowledges nothing new. The second one is silent.
+        // The first session is renewed, but acknowledges nothing new. The second session is silent.
         let mut after_minute = |stamp| {
             state.poll(minute, Stamp(stamp));
             let (silence, acknowledged) = (Duration::ZERO, Stamp(5));

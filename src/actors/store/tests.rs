@@ -114,7 +114,7 @@ async fn a_backup_gets_the_state_as_it_was_at_its_snapshot() {
         copy.counters().unwrap().last_stamp
     );
 
-    // The records of the copy make the same state.
+    // Loading the copied records produces an identical state.
     let other = TempDir::new().unwrap();
     let mut storage = Storage::open(&StorageOptions {
         dir: other.path().to_owned(),

@@ -81,7 +81,7 @@ async fn each_answer_is_about_the_servers_that_run_now() {
     })
     .start();
     let ask = async |afresh| {
-        // The wait for a MetaServer that is behind takes all the time.
+        // The surveyor waits the whole timeout for a lagging MetaServer, so keep the timeout short in that case.
         let within = Duration::from_millis(if matched.get() == 7 { 20_000 } else { 100 });
         let question = GetTolerance {
             afresh,

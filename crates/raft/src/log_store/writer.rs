@@ -28,7 +28,7 @@ use super::{LogLimits, chunks, in_dir};
 
 /// The maximum number of zero bytes that are prefilled after the last record.
 const MAX_RESERVE: u64 = 2 << 20;
-/// For small files, the prefill is limited to this many bytes per record that a file may hold.
+/// The prefill is also limited to this many bytes for each record that one log file may hold.
 const RESERVE_PER_RECORD: u64 = 256;
 
 /// The zeros are prefilled in this many steps, so that a new job waits for at most one step.

@@ -1,4 +1,4 @@
-//! Which calls the peers' port admits. The service behind it only counts them.
+//! Tests which calls the port for peers admits. The service behind the admission layer only counts the calls.
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
@@ -111,7 +111,7 @@ impl Scene {
         self.service.call(request)
     }
 
-    /// The status of such a call if it is answered at once.
+    /// Makes a call like `call`, and returns its status if it is answered immediately.
     fn status(&mut self, method: &str, stamped: bool, bytes: u32) -> Option<Code> {
         let response = self.call(method, stamped, bytes).now_or_never()?.unwrap();
         Some(Status::from_header_map(response.headers()).unwrap().code())

@@ -1,4 +1,4 @@
-//! Which calls of peers a node refuses, and what a node makes of a peer's refusal.
+//! Tests which calls from peers a node refuses, and how a node handles a peer's refusal.
 
 use std::time::Duration;
 
@@ -289,7 +289,7 @@ async fn invalid_requests_are_refused() {
         let refused = caller.append(bad.clone()).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument, "{bad:?}");
 
-        // The valid request before it is answered.
+        // The valid request that precedes the invalid one is still answered.
         let request = caller.stamped(futures::stream::iter([good.clone(), bad.clone()]));
         let mut answers = caller.client.append_stream(request).await.unwrap().into_inner();
         let first = answers.message().await.unwrap().unwrap();

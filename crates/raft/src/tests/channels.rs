@@ -1,4 +1,4 @@
-//! To which address a connection to a peer goes, and when it closes.
+//! Tests which address a connection to a peer uses, and when the connection closes.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl PeerAddress {
 
     async fn connected(&self) -> TcpStream {
         let stream = timeout(LONG, self.listener.accept()).await.unwrap().unwrap().0;
-        // The client knows of its connection when it sends.
+        // Wait for the client's first byte, which shows that it has registered the connection.
         timeout(LONG, stream.peek(&mut [0])).await.unwrap().unwrap();
         stream
     }
@@ -70,7 +70,7 @@ async fn a_connection_closes_when_its_peer_gets_another_address() {
     next.abort();
 }
 
-/// The connection has ended, although its address still accepts others.
+/// Waits until the client has closed this connection.
 async fn closed(mut connection: TcpStream) {
     let mut sent = Vec::new();
     let ended = timeout(LONG, connection.read_to_end(&mut sent)).await;
@@ -103,7 +103,7 @@ async fn a_peer_that_has_moved_is_found_where_it_says() {
     channels.announce(PEER, &new.address);
     closed(connection).await;
     timeout(LONG, under_way).await.unwrap().unwrap().unwrap_err();
-    // The membership follows later.
+    // The membership is updated only later, so it still has the old address.
     channels.update_members([&old.node()]);
     let next = call(&channels);
     new.connected().await;

@@ -30,7 +30,7 @@ use crate::testing::{Batches, MemStore};
 use crate::types::{Batch, Node, NodeId, TypeConfig};
 use crate::{log_dir, snapshot_dir};
 
-/// How long a test waits for a fact, also on a busy machine. It fails after that.
+/// How long a test waits for a condition before it fails. The limit allows for a busy machine.
 pub(super) const LONG: Duration = Duration::from_secs(30);
 
 pub(super) struct TestNode {
@@ -171,7 +171,7 @@ impl TestNode {
     }
 }
 
-/// Polls until there is a fact, because no event announces it.
+/// Polls `fact` until it returns a value. Use this for conditions that no event announces.
 pub(super) async fn until<T, F: Future<Output = Option<T>>>(mut fact: impl FnMut() -> F) -> T {
     let wait = async {
         loop {
@@ -203,7 +203,7 @@ impl Cluster {
         Cluster { id, nodes }
     }
 
-    /// The leader, when all nodes know it and it can commit.
+    /// Waits until all nodes know the leader and the leader can commit, and returns it.
     pub(super) async fn leader(&self) -> &TestNode {
         let find = || async {
             let leaders: Vec<_> = self

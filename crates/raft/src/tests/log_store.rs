@@ -282,7 +282,7 @@ async fn an_idle_log_fills_space_and_small_writes_rarely_change_its_size() {
     let mut log = open(dir.path());
     super::cluster::until(|| async { (size() > 2 << 20).then_some(()) }).await;
     let mut sizes = Vec::new();
-    // More than the reserve.
+    // Write more bytes than the writer prefills with zeros.
     for i in 0..800 {
         log.blocking_append([batch(i, vec![1; 4096])]).await.unwrap();
         sizes.push(size());
@@ -362,7 +362,7 @@ async fn random_changes_and_restarts_agree_with_a_list() {
                         .unwrap();
                 }
                 2 => {
-                    // Or a snapshot that is beyond the log.
+                    // Purge up to an existing entry, or beyond the end of the log, as installing a snapshot does.
                     let id = list
                         .get(some)
                         .map_or(log_id(term, 1, next + 3), |entry| entry.log_id);
@@ -398,7 +398,7 @@ async fn random_changes_and_restarts_agree_with_a_list() {
 
 // --- the format on the disk: running clusters have these bytes ---
 
-/// The crate raft-log has written these files.
+/// The files in this test were written by an earlier release, which used the crate raft-log.
 #[test]
 fn the_records_of_an_earlier_release_are_written_with_the_same_bytes() {
     let files = chunks(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/data/raft/log"));

@@ -129,7 +129,7 @@ async fn an_unfinished_record_at_the_end_is_removed() {
             let expected = if whole { good.len() } else { before };
             match kept(dir.path()) {
                 Ok(kept) => assert_eq!(kept as usize, expected, "{left}, {length}"),
-                // A few zeros that begin inside a sector are damage: no disk writes so.
+                // A few zeros that begin inside a sector count as damage, because disks write whole sectors.
                 Err(error) => assert!(
                     length > left && good.len() - left < 4 && left % 512 != 0,
                     "{left}, {length}: {error}"
@@ -289,7 +289,7 @@ async fn the_only_file_of_a_used_log_must_not_be_empty() {
     assert!(refusal(dir.path()).contains("move its data directory away"));
 }
 
-/// The last write begins at each byte of a sector, and each subset of its sectors reaches the disk.
+/// Tries every start offset of the last write within a sector, and every subset of its sectors reaching the disk.
 #[actix_rt::test]
 async fn zeros_behind_the_last_write_hide_no_damage_and_prevent_no_start() {
     for shift in 0..512 {
@@ -327,7 +327,7 @@ async fn zeros_behind_the_last_write_hide_no_damage_and_prevent_no_start() {
     }
 }
 
-/// A follower gets a new commit index only now and then.
+/// This case is common on followers, which receive a new commit index only occasionally.
 #[actix_rt::test]
 async fn a_missing_sector_is_refused_also_if_the_commit_index_has_not_changed_since() {
     let dir = TempDir::new().unwrap();
@@ -343,7 +343,7 @@ async fn a_missing_sector_is_refused_also_if_the_commit_index_has_not_changed_si
     assert!(refusal(dir.path()).contains("move its data directory away"));
 }
 
-/// An entry whose command has `content`, as that of a small file has.
+/// Returns an entry whose command carries `content`, like the command that stores a small file.
 fn entry_with(index: u64, content: &[u8]) -> Entry {
     let command = pb::Command {
         request_id: [&[7; 600], content, &[7; 600]].concat(),
@@ -379,7 +379,8 @@ async fn log_file(term: u64, entries: u64) -> Vec<u8> {
 #[actix_rt::test]
 async fn log_records_in_a_file_do_not_make_an_unfinished_write_look_like_damage() {
     let (own, later) = (log_file(1, 4).await, log_file(9, 12).await);
-    // Only the header of the entry tells a part of a later log from this one.
+    // If the content comes from a later log, only the entry's header shows that those records do not belong to this
+    // log.
     for (content, needs_header) in [
         (&own[..], false),
         (&own[100..], false),

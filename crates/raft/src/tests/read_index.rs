@@ -23,11 +23,12 @@ use crate::types::{EntryPayload, Node, TypeConfig};
 
 #[derive(Default)]
 struct Progress {
-    /// It has got an entry with commands. It answers nothing after that: another node leads.
+    /// Whether the follower has received an entry with commands. After that it answers nothing, as if another node had
+    /// become the leader.
     has_entry: bool,
-    /// The response to this entry arrives at the leader.
+    /// Whether the delayed response to that entry has been released to the leader.
     is_delivered: bool,
-    /// It was told that this entry is committed.
+    /// Whether the follower has been told that the entry is committed.
     has_commit: bool,
 }
 
@@ -122,7 +123,8 @@ impl RaftService for Follower {
     }
 }
 
-/// So it is when a paused leader wakes up: responses wait in its sockets, and another node leads.
+/// Simulates a suspended leader that wakes up: old responses are waiting in its sockets, while another node already
+/// leads.
 #[actix_rt::test]
 async fn responses_to_requests_from_before_a_read_do_not_confirm_it() {
     let leader = TestNode::start("leader", Some(ClusterId::random())).await;
@@ -142,7 +144,7 @@ async fn responses_to_requests_from_before_a_read_do_not_confirm_it() {
         first.until(|progress| progress.has_entry).await;
         second.until(|progress| progress.has_entry).await;
         let old_responses_arrive = async {
-            // openraft answers in order, so it has the read after this.
+            // openraft handles messages in order, so it has received the read when this call returns.
             leader.raft.with_raft_state(|_| ()).await.unwrap();
             first.deliver();
             second.until(|progress| progress.has_commit).await;

@@ -38,7 +38,7 @@ async fn a_follower_with_a_full_disk_refuses_writes_until_there_is_space() {
     for i in 0..20 {
         last = leader.write(format!("without it {i}")).await;
     }
-    // Meanwhile it gets many heartbeats. It stays a follower.
+    // Meanwhile the full node receives many heartbeats, and remains a follower.
     for node in cluster.nodes.iter().filter(|n| n.id() != follower.id()) {
         node.applied(last).await;
     }
@@ -81,7 +81,7 @@ async fn a_cluster_with_full_disks_elects_a_leader_and_serves_reads() {
         node.metrics("another leader", |m| m.current_leader.is_some_and(|id| id != old))
             .await;
     }
-    // It returns only when a majority has the first entry of the new leader.
+    // `leader` returns only once a majority has the new leader's first entry.
     let leader = cluster.leader().await;
     assert_eq!(leader.batches().await, ["before"]);
 }
@@ -95,7 +95,7 @@ async fn a_node_applies_nothing_while_its_disk_is_full_and_does_not_stop() {
     follower.applied(index).await;
     follower.disk_is_full(true).await;
     let index = leader.write("after").await;
-    // It retries.
+    // The follower keeps trying to apply the entry.
     until(|| async { (follower.disk_is_full(true).await > 1).then_some(()) }).await;
     assert!(follower.now().last_applied.is_some_and(|id| id.index < index));
     follower.disk_is_full(false).await;

@@ -1,4 +1,4 @@
-//! Which orders go out, and when.
+//! Tests which orders are sent to DataServers, and when.
 
 use proptest::prelude::*;
 
@@ -168,7 +168,7 @@ fn the_total_of_copies_is_bounded_and_urgent_ones_keep_their_places() {
     );
     assert_eq!(harness.heartbeat(3), [copy(3, 1)]);
 
-    // Copies to DataServers that are not alive keep no places.
+    // No capacity is reserved for copies to DataServers that are not alive.
     let mut harness = Harness::new(1, [live(1, &[1, 2], &[]), live(3, &[], &[])]);
     harness.repair(plan(), vec![]);
     assert_eq!(harness.heartbeat(3), [copy(2, 1)]);
@@ -178,7 +178,7 @@ fn the_total_of_copies_is_bounded_and_urgent_ones_keep_their_places() {
 fn a_heartbeat_looks_only_at_the_first_copies_for_others() {
     let blocks: Vec<u64> = (1..=1000).collect();
     let mut harness = Harness::new(20, [live(1, &blocks, &[]), live(2, &[], &[]), live(3, &[], &[])]);
-    // The copies for the second one would take all the room.
+    // If capacity were reserved for all copies to DataServer 2, none would be left.
     let small = |block: &u64| Repair {
         bytes: 1,
         ..repair(*block, if *block == 1000 { 3 } else { 2 }, &[1])
@@ -243,7 +243,8 @@ fn a_thousand_small_blocks_go_out_at_once_and_do_not_overtake_large_ones() {
         }
         rounds += 1;
     }
-    // The last round reports the last copies. With 16 copies in each answer it took 158 rounds.
+    // The last round of heartbeats only reports the final copies. A limit of 16 copies per answer would need 158
+    // rounds.
     assert!(rounds <= 5, "{rounds} heartbeats of each");
 
     // There is room for one full block.
@@ -497,7 +498,7 @@ proptest! {
 
 #[test]
 fn relocations_come_last_and_at_a_rate() {
-    // The rate is one block a second. Two seconds go out in advance.
+    // The rate is one block per second, and the copies for two seconds are ordered in advance.
     let held: Vec<u64> = (1..=20).collect();
     let mut harness = Harness::new(100, [live(1, &held, &[]), live(2, &[], &[])]);
     let relocation = |block| Repair {

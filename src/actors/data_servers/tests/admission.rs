@@ -33,7 +33,7 @@ async fn the_second_live_server_with_the_same_id_is_refused() {
     harness.becomes(1, Role::Leader).await;
     harness.receive(at("a:1", 1, vec![])).await.unwrap();
     harness.proposed().await;
-    // The second one does not sign the first one off.
+    // A shutdown notice from the duplicate does not make the registered DataServer count as having left.
     let stops = DataServerLeft {
         id: "ds-1".to_owned(),
         addr: Some("b:1".to_owned()),
@@ -44,7 +44,7 @@ async fn the_second_live_server_with_the_same_id_is_refused() {
     let why = refused(harness.receive(at("b:1", 1, vec![])).await);
     assert!(why.contains("it waits") && !why.contains("remove"), "{why}");
     assert_eq!(harness.conflicts().await, [why]);
-    // Only a later heartbeat of the first one proves that there are two.
+    // Only a later heartbeat from the registered DataServer proves that two DataServers exist.
     harness.receive(at("a:1", 1, vec![])).await.unwrap();
     let why = refused(harness.receive(at("b:1", 1, vec![])).await);
     assert!(
@@ -56,7 +56,7 @@ async fn the_second_live_server_with_the_same_id_is_refused() {
     assert_eq!(harness.proposed().await, []);
     assert_eq!(harness.state.servers()[0].addr, "a:1");
 
-    // The first one has left: the second one replaces it.
+    // Once the registered DataServer has left, the second one replaces it.
     let gone = DataServerLeft {
         id: "ds-1".to_owned(),
         addr: None,
@@ -246,7 +246,7 @@ async fn a_blank_directory_registers_nothing_and_takes_no_known_place_without_an
     let mut harness = Harness::new().with_three();
     harness.becomes(1, Role::Leader).await;
     assert_eq!(harness.receive(blank("new:1", 7)).await, Ok(vec![]));
-    // One has its configured id. The other has drawn a new one.
+    // One blank directory has the DataServer's configured id. The other has a new random id.
     let (same_id, new_id) = (blank("host-1:8001", 1), blank("host-2:8002", 8));
     for (beat, known) in [(&same_id, "ds-1"), (&new_id, "ds-2")] {
         let why = refused(harness.receive(beat.clone()).await);
@@ -263,7 +263,7 @@ async fn a_blank_directory_registers_nothing_and_takes_no_known_place_without_an
     refused(harness.receive(same_id).await);
     harness.receive(at("host-2:8002", 8, vec![])).await.unwrap();
     assert_eq!(harness.plan(1).unwrap().servers.len(), 2);
-    // The admission was for one directory.
+    // The operator's admission applied to one blank directory only.
     refused(harness.receive(blank("host-2:8002", 8)).await);
 }
 

@@ -1,9 +1,12 @@
-//! Runs the leader's passes and orders on a real state, beside simulated DataServers, while the scheme of erasure coding changes.
+//! Runs the leader's passes and orders on a real state with simulated DataServers, while the erasure coding scheme
+//! changes.
 //!
-//! In half of the runs a client writes the file as shards. Its writes end after any number of shards, and the missing ones may come late.
+//! In half of the runs, a client writes the file as shards. Its writes stop after any number of shards, and the missing
+//! shards may arrive late.
 //!
-//! Orders are carried out late, and in any order. Disks are wiped, the leader changes, and the state goes back to a backup. After
-//! each step every block must be readable, and a delete must leave it a whole form. At rest each has the wanted form and no other.
+//! Orders are carried out late and in any order. Disks are wiped, the leader changes, and the state is restored from a
+//! backup. After each step every block must be readable, and after each deletion it must still have a complete set of
+//! replicas or shards. In the end, each block must be stored only in the wanted form.
 
 use std::collections::BTreeMap;
 
@@ -33,29 +36,29 @@ const SERVERS: u32 = 7;
 const BLOCKS: u64 = 2;
 const SIZE: u64 = 1 << 20;
 
-/// What the simulation must find: one for each rule of `docs/decisions/0043-erasure-coding.md` that a plan or a report keeps.
+/// The planted bugs that the simulation must detect. Each breaks one rule of `docs/decisions/0043-erasure-coding.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
-    /// Replicas go as soon as the record names shards.
+    /// Replicas are deleted as soon as the block's record lists shards.
     TrustsTheRecord,
-    /// Shards on one host count as spread.
+    /// Shards count as well distributed even if they are on one host.
     IgnoresHosts,
-    /// A record that names only deleted replicas stays so.
+    /// A record that lists only deleted replicas is not switched to the shards that exist.
     IgnoresOtherForms,
-    /// A report shows what is about to be deleted.
+    /// A block report includes blocks that the DataServer is about to delete.
     ReportsDoomed,
-    /// A writer is content with as many shards as a reader needs.
+    /// A write succeeds with only the minimum number of shards that a reader needs.
     AcknowledgesTooEarly,
     /// A writer's shards are placed without regard to hosts.
     WritesIgnoreHosts,
-    /// A shard that its writer has left out is awaited for ever.
+    /// The leader waits forever for a shard that the writer has skipped.
     AwaitsUnwritten,
 }
 
 #[derive(Default)]
 struct Simulated {
     disk: BTreeSet<u64>,
-    /// The last order for a number wins.
+    /// The pending orders, by block or shard number. A later order replaces an earlier one.
     orders: BTreeMap<u64, DataServerCommand>,
     /// Deletes that have begun, and that no order can stop.
     deleting: BTreeSet<u64>,
@@ -64,18 +67,18 @@ struct Simulated {
 
 struct World {
     state: TestState,
-    /// All commands. A backup is a beginning of them.
+    /// All commands so far. A backup is modelled as a prefix of this list.
     log: Vec<Op>,
     servers: BTreeMap<ServerId, Simulated>,
     view: LeaderView,
     ledger: Ledger,
-    /// How many commands have made the file. Each backup has these.
+    /// The number of commands up to the creation of the file. Every backup includes them.
     written: usize,
     /// The first block of the file.
     first: u64,
     /// Shards that a writer has given up, and that may still arrive.
     late: Vec<(ServerId, u64)>,
-    /// A plan on its way, and whether something was lost since it was made.
+    /// A plan that has not been carried out yet, and whether a replica or shard was lost since it was made.
     planned: Option<(FsckPlan, bool)>,
     /// Whether a disk was wiped, and its blocks may not have been repaired.
     is_hurt: bool,
@@ -85,7 +88,7 @@ struct World {
     bug: Option<Bug>,
 }
 
-/// The first three DataServers share a host, and the next two.
+/// Returns the host of a DataServer. DataServers 1 to 3 share one host, and 4 and 5 share another.
 fn host_of(server: ServerId) -> u32 {
     [0, 1, 1, 1, 2, 2, 3, 4][server.0 as usize]
 }
@@ -196,7 +199,7 @@ impl World {
             self.apply(finalize("/f", inode, BLOCKS * SIZE)).unwrap();
             self.now_ms = self.now_ms.max(self.written_ms());
         } else {
-            // Its shards are garbage, which another simulation collects.
+            // The shards of the failed write become garbage. Garbage collection is covered by another simulation.
             self.apply(UpkeepOp::AbandonWrites {
                 runs: vec![blocks.first],
             });
@@ -261,7 +264,8 @@ impl World {
         (scheme, servers.into_iter().enumerate().map(number).collect())
     }
 
-    /// How many further disks a block may lose in its best form, without those that `is_lost` names. `None`: it is lost.
+    /// Returns how many more disks a block could lose after the DataServers that `is_lost` selects, in its most
+    /// redundant form. Returns `None` if the block is already unreadable.
     fn margin(&self, block: BlockId, is_lost: impl Fn(ServerId) -> bool) -> Option<usize> {
         let holders = |number: BlockId| {
             self.servers
@@ -352,7 +356,7 @@ impl World {
         }
         let live = self.live();
         for order in self.view.orders.hand_out(server, &live, self.now) {
-            // It arrives at any time, or never.
+            // A delivered shard may arrive at any later time, or never.
             if let DataServerCommand::Deliver { shard, to } = order {
                 self.late.push((ServerId(to.parse().unwrap()), shard.0));
                 continue;
@@ -367,7 +371,7 @@ impl World {
         }
     }
 
-    /// A DataServer carries out the orders that wait. Deletes only begin.
+    /// Makes a DataServer carry out its pending orders. Deletions are only started, not finished.
     fn work(&mut self, server: ServerId) {
         for (number, order) in std::mem::take(&mut self.server(server).orders) {
             let has = |(server, number): &(ServerId, u64)| {
@@ -508,7 +512,8 @@ impl World {
                 self.log.iter().for_each(|op| drop(self.state.apply(op.clone())));
                 self.change_leader();
             }
-            // The leader hears of it before it orders the next delete. Otherwise no rule could tell it from a second loss.
+            // The leader learns of the wiped disk before it orders the next deletion. Otherwise that deletion would
+            // amount to a second loss, which no rule could prevent.
             21..23
                 if self
                     .servers
@@ -562,7 +567,7 @@ impl World {
     fn run(mut self) -> Result<(), String> {
         self.check_write()?;
         for _ in 0..4 {
-            // Its deletes hang.
+            // Pick one DataServer whose deletions hang.
             let slow = ServerId(self.dice.random_range(1..=SERVERS));
             (0..400).try_for_each(|_| self.step(slow))?;
         }
@@ -588,7 +593,7 @@ impl World {
     }
 }
 
-/// `MINFS_SIMULATED_SEEDS` asks for more seeds.
+/// Set `MINFS_SIMULATED_SEEDS` to run more random seeds.
 #[test]
 fn no_block_is_lost_and_each_gets_the_wanted_form() {
     let seeds = std::env::var("MINFS_SIMULATED_SEEDS").map_or(10, |seeds| seeds.parse().unwrap());

@@ -16,7 +16,7 @@ impl Harness {
         self.actor.send(decided).await.unwrap().unwrap();
     }
 
-    /// The DataServers that eight allocations name.
+    /// Plans eight allocations, and returns all DataServers that they use.
     fn eight_targets(&self) -> BTreeSet<u32> {
         let plans = (0..8).map(|_| self.plan(1).unwrap());
         plans
@@ -66,7 +66,7 @@ async fn who_assembles_is_recorded_as_soon_as_the_format_allows_it() {
         .await
         .unwrap();
     wait_until("it is recorded", || assemblers() == [2]).await;
-    // It goes back to an older release.
+    // The DataServer is downgraded to a release that cannot assemble patched blocks.
     while !assemblers().is_empty() {
         harness.receive(beat(false)).await.unwrap();
     }
@@ -127,7 +127,7 @@ async fn drained_servers_and_those_in_maintenance_get_no_blocks() {
         .collect();
     assert_eq!(takes_blocks, [false, false, true, true, true]);
 
-    // The one in maintenance is silent for a long time, as one other is.
+    // Two DataServers are silent for a long time, and one of them is in maintenance.
     let later = Instant::now() + settings().permanent_down_threshold;
     harness.check_health(later).await;
     harness.reaches(3, ServerStatus::Down).await;

@@ -204,7 +204,7 @@ async fn the_timeout_starts_with_the_registration() {
     let registered_after = Instant::now();
     gate.add_permits(1);
     harness.reaches(1, ServerStatus::Healthy).await;
-    // The timeout does not start with the leadership, which is older.
+    // The timeout counts from the registration, not from the earlier start of the leadership.
     harness
         .check_health(registered_after + TIMEOUT - Duration::from_nanos(1))
         .await;

@@ -14,7 +14,7 @@ async fn leader_of_four() -> Harness {
 }
 
 impl Harness {
-    /// The DataServers that four allocations name.
+    /// Plans four allocations, and returns all DataServers that they use.
     async fn targets(&self) -> Vec<u32> {
         let mut targets = BTreeSet::new();
         for _ in 0..4 {

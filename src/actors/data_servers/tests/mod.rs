@@ -139,7 +139,7 @@ impl Harness {
                 .any(|known| known.server == ServerId(server) && known.status == status)
         })
         .await;
-        // The answer of the Raft node is in the mailbox by now. The actor takes it before the second question.
+        // The Raft node's answer is already in the mailbox. Two round trips ensure that the actor has handled it.
         self.reports().await;
         self.reports().await;
     }

@@ -1,4 +1,4 @@
-//! Files that DataServers write anew.
+//! Tests the orders that tell DataServers to rewrite files.
 
 use minfs_state::domain::command::{AttributeChange, ClientOp, Condition, Outcome, Part};
 use minfs_state::domain::state::{Checksums, Stamp};
@@ -24,7 +24,7 @@ impl Harness {
         self.state.apply(Op::Client(compose)).unwrap();
     }
 
-    /// The file that a DataServer is told to write anew.
+    /// Sends a heartbeat, and returns the path of the file that the DataServer is told to rewrite.
     async fn rewrite_of(&self, n: u32) -> Option<String> {
         let mut orders = self.receive(heartbeat(n, vec![1])).await.unwrap();
         assert!(orders.len() <= 1, "{orders:?}");
@@ -61,7 +61,7 @@ async fn each_data_server_writes_one_file_anew_at_a_time() {
     for n in 1..=3 {
         assert_eq!(harness.rewrite_of(n).await, None, "{n}");
     }
-    // The first one is done.
+    // The first file does not need a rewrite any more.
     harness.state.apply(delete("/a")).unwrap();
     harness.join("/c");
     assert_eq!(harness.rewrite_of(1).await.as_deref(), Some("/c"));

@@ -1,7 +1,8 @@
-//! Runs the leader's reports, passes and orders on a real state, beside simulated DataServers on a bad network.
+//! Runs the leader's reports, passes and orders on a real state, with simulated DataServers on an unreliable network.
 //!
-//! Reports get lost, repeated and late; DataServers lose blocks, stop and return; the leader changes. Each plan must be that of a
-//! pass over all blocks, no removal may take a needed replica, and at rest all blocks have their replicas.
+//! Reports are lost, repeated and delayed. DataServers lose blocks, stop and return, and the leader changes. Each plan
+//! must equal the plan of a full pass over all blocks. No removal may delete a needed replica, and in the end all
+//! blocks must have their replicas.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ use crate::testing::{allocate, delete, expire_all, finalize, register_data_serve
 const SERVERS: u32 = 5;
 const PAGE: usize = 8;
 
-/// Few copies, so that a plan must choose.
+/// Settings that allow only a few copies per plan, so that a plan must prioritize.
 const FSCK: FsckSettings = FsckSettings {
     policy: Policy::OFF,
     max_copies: 4,
@@ -46,12 +47,12 @@ const GC: GcSettings = GcSettings {
     max_orphans: 1000,
 };
 
-/// What the simulation must find.
+/// The planted bugs that the simulation must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
-    /// The leader does not compare digests, so it takes half a list for all, and misses lost reports.
+    /// The leader does not compare digests, so it treats a partial list as complete, and does not notice lost reports.
     TrustsItsList,
-    /// It takes a late report.
+    /// The leader applies a report that arrives out of order.
     TakesLateReports,
     /// The passes get no notice of changed records.
     MissesRecords,
@@ -69,7 +70,7 @@ struct Simulated {
     list_from: Option<u64>,
     sequence: u64,
     is_down: bool,
-    /// The disk at the newest report that this leader has got.
+    /// The sequence number of the newest report that this leader has received, and the disk's content at that time.
     told: (u64, Disk),
 }
 
@@ -495,7 +496,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets all work without faults, until nothing is left to do.
+    /// Runs the simulation without faults until nothing is left to do.
     fn settle(&mut self) -> Result<(), String> {
         self.servers.values_mut().for_each(|it| it.is_down = false);
         self.now_ms += 60_000;
@@ -540,7 +541,7 @@ fn removals(replicas: &[minfs_state::domain::upkeep::fsck::Replica], are_valid: 
         .collect()
 }
 
-/// `MINFS_SIMULATED_SEEDS` asks for more seeds.
+/// Set `MINFS_SIMULATED_SEEDS` to run more random seeds.
 #[test]
 fn plans_are_those_of_a_full_pass_and_remove_no_needed_replica() {
     let seeds = std::env::var("MINFS_SIMULATED_SEEDS").map_or(40, |seeds| seeds.parse().unwrap());

@@ -226,7 +226,7 @@ async fn every_file_is_in_exactly_one_page() {
     })
     .await;
 
-    // No DataServer has any block: all blocks are missing, and every page names its own.
+    // No DataServer has any block, so every page reports the blocks of its files as missing.
     let pages = rig.check_all("", u32::MAX).await;
     assert!(pages.len() > 1);
     let mut seen = Vec::new();

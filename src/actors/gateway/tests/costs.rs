@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::*;
 
-/// A file with the most bytes of attributes.
+/// Returns an operation that creates a file with attributes of the maximum size.
 fn fat(path: &str) -> Operation {
     Operation::Create(v1::Create {
         target: Some(path.into()),

@@ -73,7 +73,7 @@ async fn a_drain_needs_other_data_servers_and_space() {
         draining,
         (Code::FailedPrecondition, "ds-1 is being drained".into())
     );
-    // The blocks of both need space.
+    // The blocks of both draining DataServers need space.
     rig.edit(1, |report, _| report.takes_blocks = false).await;
     rig.edit(2, |_, found| found.placed_bytes = 1 << 20).await;
     let (_, why) = rig.refused("ds-2", Drain(true)).await;

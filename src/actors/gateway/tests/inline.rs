@@ -32,7 +32,7 @@ impl Rig {
         Ok(self.files().locate(request).await?.into_inner())
     }
 
-    /// DataServers have taken this block.
+    /// Records that `block` was delivered to DataServers.
     async fn deliver(&self, block: u64, dropped: bool) {
         let blocks = vec![BlockId(block)];
         let delivery = UpkeepOp::RecordDelivery {

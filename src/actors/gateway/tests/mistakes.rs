@@ -358,7 +358,8 @@ async fn a_full_queue_is_resource_exhausted() {
 async fn deprecated_rpcs_fail_with_the_message_of_the_contract() {
     let rig = Rig::leading().await;
     let words = "deprecated, Raft handles log replication automatically";
-    // The stream never ends and its first message is no LogEntry of today: it is not read.
+    // The stream never ends, and its first message is not a valid `LogEntry`. The server must answer without reading
+    // it.
     let mut client = rig.client.clone();
     let entries =
         tokio_stream::StreamExt::chain(tokio_stream::iter([LogEntry::default()]), tokio_stream::pending());

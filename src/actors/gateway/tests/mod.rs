@@ -60,7 +60,7 @@ mod rights;
 mod staged;
 mod upkeep;
 
-/// Bytes a block, replicas a block, and the largest file, in these tests.
+/// The block size in these tests, in bytes.
 const BLOCK: u64 = 4;
 const REPLICAS: Replicas = Replicas {
     wanted: 3,
@@ -71,11 +71,11 @@ const LARGEST: u64 = 1 << 20;
 /// How the scripted actor answers a question.
 #[derive(Clone)]
 enum Script<T> {
-    /// As the real actor does.
+    /// Behave like the real actor.
     Work,
-    /// With this answer.
+    /// Return this fixed answer.
     Answer(T),
-    /// As the real actor does, when it has a permit.
+    /// Wait for a permit from the semaphore, and then behave like the real actor.
     Hold(Arc<Semaphore>),
 }
 
@@ -89,7 +89,7 @@ struct Neighbour {
     on_beat: Script<Result<Vec<DataServerCommand>, HeartbeatError>>,
     proposals: Vec<Propose>,
     reads: Vec<AwaitRead>,
-    /// How long each question for the leader waited at most.
+    /// The timeout of each `AwaitLeader` message that was received.
     waits_for_leader: Vec<Duration>,
     beats: Vec<HeartbeatReceived>,
     left: Vec<DataServerLeft>,
@@ -105,7 +105,7 @@ struct Neighbour {
     verification: VerifyStatus,
     cluster_id: Option<String>,
     statuses_asked: usize,
-    /// Committed elsewhere, and applied here when the read of this number is allowed.
+    /// Simulates a lagging node: these operations are applied when the read permit with this number is granted.
     catch_up: Option<(usize, Vec<Op>)>,
     _dir: tempfile::TempDir,
 }
@@ -179,7 +179,7 @@ impl Neighbour {
         self.apply(ops.into_iter().map(command).collect())
     }
 
-    /// As the leader does it.
+    /// Plans and applies a proposal the way a leader does.
     fn commit(&mut self, mut proposal: Propose) -> Result<Applied, ProposeError> {
         let wanted = match &mut proposal.op {
             Op::Client(ClientOp::Allocate { size, plan, .. }) => Some((*size, plan)),
@@ -476,7 +476,7 @@ fn news(term: u64, role: Role, leader: Option<Leader>) -> LeadershipChanged {
     LeadershipChanged { term, role, leader }
 }
 
-/// Of a gateway with two peers that nobody has ever seen.
+/// Returns the settings of a gateway whose two configured peers do not exist.
 fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
     GatewaySettings {
         node_name: name.into(),
@@ -544,7 +544,7 @@ fn neighbours(
 }
 
 impl Rig {
-    /// `meta-1`, which leads two others that nobody has ever seen.
+    /// Starts `meta-1` as the leader. Its two configured peers do not exist.
     async fn leading() -> Rig {
         let rig = Rig::start("meta-1", |_| {}).await;
         let myself = leader("meta-1", &rig.addr.to_string());
@@ -739,7 +739,7 @@ fn registrations(numbers: impl Iterator<Item = u32>) -> Vec<Op> {
     numbers.map(registration).collect()
 }
 
-/// What a DataServer reported after everything that was written.
+/// Returns a block report whose time is later than all writes of the test.
 fn report(server: u32, blocks: &[u64]) -> DataServerReport {
     DataServerReport {
         takes_shards: true,
@@ -782,7 +782,7 @@ fn refused<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (Code, String) {
     (code, message)
 }
 
-/// Waits for a fact.
+/// Waits until `fact` returns true, for at most 20 seconds.
 async fn until(what: &str, mut fact: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !fact().await {

@@ -110,7 +110,7 @@ async fn a_file_is_written_read_and_overwritten() {
     assert_eq!(blocks[0].locations, ["ds-1:8000", "ds-2:8000", "ds-3:8000"]);
     assert_eq!(blocks[1].locations, ["ds-2:8000", "ds-3:8000", "ds-4:8000"]);
 
-    // Size 0 and the stored size read; nothing is proposed.
+    // A request with size 0 or with the file's size is a read, so nothing is proposed.
     let proposals = rig.with(|neighbour, _| neighbour.proposals.len()).await;
     assert_eq!(rig.blocks("/d/f", 0).await.unwrap(), written);
     assert_eq!(rig.blocks("/d/f", 9).await.unwrap(), written);

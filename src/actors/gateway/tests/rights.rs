@@ -31,7 +31,7 @@ struct Secured {
     dir: tempfile::TempDir,
 }
 
-/// What a request shows.
+/// The credentials that a request presents.
 #[derive(Clone, Debug)]
 enum Shown {
     Nothing,
@@ -334,7 +334,7 @@ impl Secured {
             .map_or_else(|status| status.code(), |()| Code::Ok)
     }
 
-    /// Everything but the applied index.
+    /// Returns a summary of the state that leaves out the applied index.
     async fn state(&self) -> Vec<(String, usize)> {
         let read = |neighbour: &mut Neighbour, _: &mut Context<Neighbour>| {
             let tables = neighbour.reader().read(|view| view.dump()).unwrap();
@@ -370,7 +370,7 @@ impl Secured {
         Token::new(user, key, SECRET)
     }
 
-    /// The lines of the record, when there are so many.
+    /// Waits until the audit log has `count` lines, and returns them.
     async fn record(&self, count: usize) -> Vec<serde_json::Value> {
         let path = self.dir.path().join("record");
         until("the record is written", async || lines(&path).len() >= count).await;
@@ -422,7 +422,7 @@ async fn no_call_gets_anything_with_a_wrong_identity() {
                 Shown::Identity("gateway s3") => matches!(rule, Rule::Status | Rule::Gateway),
                 _ => false,
             };
-            // It does not look at who asks.
+            // An RPC that is open to anybody admits every caller, except one with an invalid token.
             let is_token = matches!(shown, Shown::Token(_));
             let found = secured.code(&shown, rpc, "/secret").await;
             if (is_open && !is_token) || allowed {
@@ -593,7 +593,7 @@ async fn a_token_allows_what_is_left_of_its_users_rights_until_its_key_is_delete
         (&wider, Rpc::Stat, "/secret", Code::PermissionDenied),
         (&expired, Rpc::Stat, "/a", Code::PermissionDenied),
         (&whole, Rpc::CreateNode, "/a/x", Code::Ok),
-        // Otherwise the key could be deleted in vain.
+        // A token must not create keys. Otherwise its holder could keep access after the token's own key is deleted.
         (&whole, Rpc::AddKey, "", Code::PermissionDenied),
         (&whole, Rpc::Heartbeat, "", Code::PermissionDenied),
     ] {
@@ -706,7 +706,7 @@ async fn many_wrong_tokens_are_not_looked_at() {
     }
     assert_eq!(codes[..10], [Code::Unauthenticated; 10]);
     assert_eq!(codes[10], Code::ResourceExhausted);
-    // It does not help to name another address.
+    // Claiming another client address in the forwarding headers does not avoid the lockout.
     let mut request = secured.request(&wrong, v1::StatRequest::default());
     for (name, value) in [(metadata::FORWARDED, "meta-2"), (metadata::PEER, "10.0.0.1")] {
         request.metadata_mut().insert(name, value.parse().unwrap());

@@ -184,7 +184,7 @@ fn the_new_address_of_a_member_is_recorded() {
     );
 }
 
-/// The same metrics after an operator's decision about a member.
+/// Returns a copy of `metrics` in which the member `id` is marked as `leaving`.
 fn decided(metrics: &RaftMetrics<TypeConfig>, id: NodeId, leaving: Leaving) -> RaftMetrics<TypeConfig> {
     let mut metrics = metrics.clone();
     let membership = metrics.membership_config.membership();

@@ -103,7 +103,7 @@ fn a_leader_without_space_hands_over_to_a_node_with_space_and_all_committed_entr
         decision(low_space(), &[10, 9, 10], &[(2, true), (3, true)]),
         hand_over(&[2])
     );
-    // One of a majority has all committed entries, but the leader does not know it yet.
+    // Some other voter must have all committed entries, but the leader does not know yet which one.
     assert_eq!(
         decision(low_space(), &[10, 9, 9], &[(2, true), (3, true)]),
         SpaceDecision::Wait
@@ -321,7 +321,7 @@ fn create(path: &str) -> Propose {
 }
 
 impl Fixture {
-    /// A node that leads or, with `leader_answer`, follows a leader that answers so.
+    /// Starts a leader or, if `leader_answer` is given, a follower whose leader returns that error.
     async fn start(leader_answer: Option<ProposeError>) -> Fixture {
         let (written_tx, written) = mpsc::unbounded_channel();
         let (hand_overs_tx, hand_overs) = mpsc::unbounded_channel();
@@ -480,7 +480,7 @@ async fn a_follower_passes_on_the_leaders_answer_even_if_its_own_disk_is_low() {
     let answer = ProposeError::NoSpace("nothing was changed: x".into());
     let fixture = Fixture::start(Some(answer.clone())).await;
     assert_eq!(fixture.propose("/a").await, Err(answer.clone()));
-    // Its own shortage is only shown to operators.
+    // A follower's own shortage is only reported to operators.
     fixture.measured(low_space()).await;
     assert_eq!(fixture.status().await.writes_refused, low_space().shortage());
     assert_eq!(fixture.propose("/a").await, Err(answer));

@@ -1,4 +1,4 @@
-//! Whether the past expires early while DataServers are away.
+//! Tests whether the history expires early while DataServers are unreachable.
 
 use minfs_state::domain::state::ServerMode;
 

@@ -292,7 +292,7 @@ async fn a_garbage_record_stays_while_a_ticket_can_store_its_blocks() {
     harness.gc().await;
     assert_eq!(harness.proposed().await, []);
 
-    // So many orphans would be held back.
+    // If these blocks counted as orphans, there would be so many that their deletion would be held back.
     let late: Vec<u64> = (1..=100).collect();
     harness.reports(1, &late);
     harness.gc().await;

@@ -29,7 +29,8 @@ mod reclaim;
 mod sessions;
 mod slices;
 
-/// The timers are slow: tests send their messages. The past expires at once.
+/// Returns settings whose timers are so slow that tests must send the timer messages themselves. The history expires at
+/// once.
 fn settings() -> SchedulerSettings {
     let slow = Duration::from_secs(3600);
     SchedulerSettings {
@@ -73,7 +74,7 @@ struct Harness {
 }
 
 impl Harness {
-    /// The state has had a command: its root has a time.
+    /// Creates the harness with a state that has already applied a command, so that the time of its root is set.
     fn new(settings: SchedulerSettings) -> Self {
         let state = TestState::empty();
         state
@@ -221,14 +222,14 @@ impl Harness {
         }
     }
 
-    /// The same, finalized.
+    /// Allocates blocks like `allocate`, and also finalizes the write.
     fn write(&self, path: &str, blocks: u64, servers: &[u32]) -> BlockRun {
         let (inode, run) = self.allocated(path, blocks, servers);
         self.state.apply(finalize(path, inode, blocks * 4)).unwrap();
         run
     }
 
-    /// Deletes a file for good: it has expired, too.
+    /// Deletes a file permanently, by also expiring its history.
     fn delete(&self, path: &str) {
         self.state.apply(delete(path)).unwrap();
         self.state.apply(expire_all()).unwrap();
@@ -361,7 +362,7 @@ async fn the_timers_do_not_keep_the_actor_alive() {
     let Harness { actor, .. } = harness;
     let gone = actor.downgrade();
     drop(actor);
-    // The timers have the only address of the actor. They stop it.
+    // Only the timers still refer to the actor, and they must not keep it alive.
     wait_until("the actor is gone", || {
         !gone.upgrade().is_some_and(|actor| actor.connected())
     })

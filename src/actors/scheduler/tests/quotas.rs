@@ -1,4 +1,4 @@
-//! The upkeep of quotas: whose past goes first, and when the write of an old client counts.
+//! Tests which directory's history expires first, and when the write of an old client counts against a quota.
 
 use minfs_state::domain::formats::WITH_LIMITS;
 use minfs_state::domain::state::Quota;

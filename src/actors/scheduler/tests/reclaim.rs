@@ -1,4 +1,4 @@
-//! Lets the past expire, and frees the records of deleted directories.
+//! Tests the expiry of history, and the freeing of the records of deleted directories.
 
 use minfs_state::domain::history::expiry::is_due;
 use minfs_state::space::Measurement;
@@ -14,7 +14,7 @@ fn reclaim(horizon: Stamp) -> Op {
     })
 }
 
-/// Goes on with what has expired already.
+/// Returns the command that continues to free what has already expired, without expiring more.
 fn go_on() -> Op {
     reclaim(Stamp::default())
 }
@@ -51,7 +51,7 @@ impl Harness {
             .unwrap()
     }
 
-    /// Creates and deletes a file. Returns when it ended.
+    /// Creates and deletes a file. Returns the stamp of the deletion.
     pub(super) fn delete_a_file(&self, path: &str) -> Stamp {
         self.state.apply(create(path)).unwrap();
         self.state.apply(delete(path)).unwrap();
@@ -87,7 +87,7 @@ impl Harness {
         self.proposed().await
     }
 
-    /// This node's state has so many bytes, and may have `limit`.
+    /// Reports that this node's state has `state` bytes, out of a maximum of `limit`.
     fn state_has(&self, state: u64, limit: u64) {
         let measured = Measurement {
             dir: "/data".into(),
@@ -295,7 +295,7 @@ async fn the_snapshot_of_a_copy_outlasts_the_past_and_goes_when_nobody_renews_it
 
 #[actix::test]
 async fn the_time_served_is_recorded_when_that_is_due() {
-    // A tenth of it passes between two records.
+    // The served time is recorded at intervals of a tenth of `keep`.
     let keep = Duration::from_millis(50);
     let mut harness = Harness::new(keeping(keep));
     let begun = Instant::now();
@@ -320,7 +320,7 @@ async fn the_time_served_is_recorded_when_that_is_due() {
     let second = record(&mut harness).await;
     assert!(second >= keep / 10 && second <= answered.elapsed(), "{second:?}");
 
-    // Neither does the time in which another node leads.
+    // The time during which another node leads is not counted as served by this node.
     harness.becomes(2, Role::Follower).await;
     let left = Instant::now();
     wait_until("another record would be due", || left.elapsed() > keep).await;
@@ -333,7 +333,7 @@ async fn the_time_served_is_recorded_when_that_is_due() {
 #[actix::test]
 async fn the_oldest_expires_early_when_the_data_servers_lack_space() {
     let mut harness = Harness::leading(keeping(LONG), 2).await;
-    // One every two milliseconds.
+    // Delete one file every two milliseconds.
     for name in 0..10 {
         harness.delete_a_file(&format!("/{name}"));
     }

@@ -1,4 +1,4 @@
-//! Which files are ordered, and how often.
+//! Tests for which files a rewrite is ordered, and how often.
 
 use minfs_state::domain::command::{AllocationPlan, AttributeChange, ClientOp, Condition, Op, Outcome, Part};
 use minfs_state::domain::state::Checksums;
@@ -32,7 +32,8 @@ impl Leader {
         }
     }
 
-    /// Makes a file whose last block lacks a byte, and at `path` one that has it so many `times`.
+    /// Creates a file whose last block is one byte short, and at `path` a second file that repeats the first one
+    /// `times` times.
     fn repeat(&self, path: &str, blocks: u64, block_size: u64, times: usize) {
         let (part, size) = (format!("{path}.part"), blocks * block_size - 1);
         let plan = AllocationPlan {
@@ -60,7 +61,7 @@ impl Leader {
         self.state.apply(Op::Client(compose)).unwrap();
     }
 
-    /// The order for a heartbeat so many seconds after the start.
+    /// Returns the path to rewrite, if any, for a heartbeat that arrives `seconds` after the start.
     fn order_at(&mut self, seconds: u64) -> Option<String> {
         let now = self.start + Duration::from_secs(seconds);
         let next = |state: &StateView<'_>| self.rewrites.next(state, &self.stock, ServerId(1), now);
