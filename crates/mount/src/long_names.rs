@@ -46,7 +46,7 @@ impl Place {
 mod tests {
     use super::*;
 
-    /// These names are stored in clusters, so they never change.
+    /// Clusters store the shortened names, so the way of shortening a name must never change.
     #[test]
     fn a_name_of_255_escaped_bytes_fits_and_comes_back() {
         let local = OsStr::from_bytes(&[0xff; 255]);

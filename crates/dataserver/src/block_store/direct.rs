@@ -103,7 +103,7 @@ mod tests {
         const SIZE: usize = BUFFERS * Buffer::SIZE;
         static ONE: Semaphore = Semaphore::const_new(1);
         let data = Vec::from_iter((0..2 * SIZE + 5000).map(|n| (n % 251) as u8));
-        // Behind a byte of its own, no write is aligned.
+        // If the file already contains one byte, every following write is misaligned.
         for (before, length) in [(0, 0), (0, 100), (0, SIZE), (0, data.len()), (1, data.len())] {
             for size in [70_001, 200_000, Buffer::SIZE] {
                 let mut file = tempfile::NamedTempFile::new().unwrap();

@@ -14,7 +14,7 @@ async fn connect(tls: &Tls, node: &Node) -> Stream {
     stream
 }
 
-/// Reads a block. `None`: it is refused.
+/// Reads a block. Returns `None` if the server refuses the direct read.
 async fn read_directly(stream: &mut Stream, block: u64) -> Option<Vec<u8>> {
     stream.write_all(&request(block, b"").unwrap()).await.unwrap();
     let length = stream.read_u64().await.unwrap();
@@ -39,7 +39,7 @@ async fn reads_blocks_of_every_size(tls: &Tls, node: &Node) {
         assert!(write(&node.peer, metadata(id, &[]), &data).await.unwrap().success);
         assert!(read_directly(&mut stream, id).await.unwrap() == data, "{size}");
     }
-    // gRPC says that one is missing, and sends the other, which is in a pack.
+    // A missing block and a packed block are both refused, so the client must use gRPC for them.
     assert!(
         write(&node.peer, metadata(4, &[]), b"small")
             .await
@@ -53,7 +53,7 @@ async fn reads_blocks_of_every_size(tls: &Tls, node: &Node) {
         read_directly(&mut stream, 1).await.is_some(),
         "it can still be used"
     );
-    // Outside the block, backwards, long but not of whole chunks, and of a block that is missing.
+    // Refused ranges: outside the block, reversed, long but not chunk-aligned, and in a missing block.
     let end = 5 << 20;
     for (id, start, end) in [
         (3, end - 1, end + 1),

@@ -81,7 +81,7 @@ async fn wrong_and_incomplete_data_are_stored_nowhere() {
             code
         );
     }
-    // The last one lacks only the byte that commits it.
+    // The last request is complete except for its final commit byte.
     for length in [0, 300_000, data.len()] {
         let mut stream = TcpStream::connect(nodes[0].addr()).await.unwrap();
         stream

@@ -1,4 +1,4 @@
-//! Disks that fail, and destinations that hang or are only slow. `tests/faults/data_disks.rs` has the same with processes.
+//! Tests failing disks, and hanging or slow destinations. `tests/faults/data_disks.rs` does so with real processes.
 
 use futures::FutureExt;
 use minfs_proto::ids::BlockId;
@@ -65,7 +65,7 @@ async fn an_idle_server_notices_that_its_disk_is_gone_and_forgets_no_block() {
 async fn only_a_destination_that_hangs_and_is_not_needed_is_left_out() {
     let meta = MetaServer::start();
     let [own, slow, _] = three(&meta).await;
-    // It accepts connections and never answers.
+    // This listener accepts connections and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_addr = silent.local_addr().unwrap().to_string();
     let own_address = OwnAddress {
@@ -75,7 +75,7 @@ async fn only_a_destination_that_hangs_and_is_not_needed_is_left_out() {
     let peers = Peers::new(own_address, Tls::off(), Members::default());
     let liveness = Liveness::new(own.server.store().disk().clone(), &peers);
     let waits_for = async |addr: &str, is_needed: bool| {
-        // Twice the time in which a hang is found.
+        // This is twice the time that it takes to detect a hang.
         let work = tokio::time::sleep(Duration::from_secs(2)).boxed();
         liveness.join(vec![(addr, work)], |_| !is_needed).await == [Some(())]
     };

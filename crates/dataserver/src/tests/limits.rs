@@ -1,4 +1,4 @@
-//! What one client can take: each limit is reached, and then exceeded. `tests/cluster/block_tickets.rs` has those of users.
+//! Reaches and then exceeds each per-client limit. `tests/cluster/block_tickets.rs` tests the per-user limits.
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -121,7 +121,7 @@ async fn a_block_that_is_named_again_and_again_fills_one_answer() {
         .iter()
         .map(|result| result.code)
         .collect();
-    // The missing block at the end was not looked for any more.
+    // The server stopped before it looked up the missing block at the end.
     assert_eq!(codes, [vec![0; 4], vec![Code::OutOfRange as u32; 124]].concat());
 }
 
@@ -134,7 +134,7 @@ async fn answers_that_nobody_reads_keep_their_memory_reserved() {
         block_ids: vec![1],
         ..ReadRequest::default()
     };
-    // The window takes only the first byte of each answer.
+    // The flow control window admits only the first byte of each response.
     let deaf: Channel = endpoint(&a).initial_stream_window_size(1).connect_lazy();
     let mut unread = Vec::new();
     let refused = loop {

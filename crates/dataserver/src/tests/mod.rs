@@ -470,12 +470,12 @@ async fn a_silent_client_is_disconnected() {
     assert_eq!((a.blocks().0, b.blocks().0), (vec![], vec![]));
 }
 
-/// A DataServer that soon gives up a reader, and the data of its block 1: more than the buffers of a connection hold.
+/// Starts a DataServer with a short stall timeout. Also returns its block 1, which exceeds a connection's buffers.
 async fn impatient(meta: &MetaServer) -> (Node, Vec<u8>) {
     let short = |settings: &mut Settings| settings.stall_timeout = Duration::from_millis(200);
     let node = Node::with(meta, short).await;
     let data = some_bytes(24 << 20, 0);
-    // Not through the server, whose short timeout a busy machine would reach.
+    // Write to the store directly, because a busy machine could exceed the server's short timeout.
     let block = minfs_proto::ids::BlockId(1);
     let writer = node.server.store().write(block, data.len() as u64).unwrap();
     let writer = writer.append(vec![data.clone().into()]).await.unwrap();
@@ -483,7 +483,7 @@ async fn impatient(meta: &MetaServer) -> (Node, Vec<u8>) {
     (node, data)
 }
 
-/// Whether the file of a block is open. It is while a client reads it.
+/// Returns whether a block's file is open, which is the case while a client is reading it.
 fn is_open(node: &Node, block: u64) -> bool {
     let file = std::fs::canonicalize(block_file(node.path(), block)).unwrap();
     let open = std::fs::read_dir("/proc/self/fd").unwrap();

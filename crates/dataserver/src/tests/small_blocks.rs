@@ -116,7 +116,7 @@ async fn a_block_that_fails_does_not_harm_the_others() {
     meta.reported(a.server.id(), &[1], &[3]).await;
 }
 
-/// A DataServer of the release before, without the new service.
+/// An older DataServer that lacks the batch service for small blocks.
 async fn old_server(dir: &Path) -> (String, BlockStore) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let listening = listener.local_addr().unwrap();
@@ -190,7 +190,7 @@ async fn the_size_and_the_number_of_calls_are_limited() {
         Code::OutOfRange as u32
     );
 
-    // A call that sends nothing takes the only permit. The next one is refused before it has sent anything, either.
+    // An idle call holds the only permit, so the next call is rejected before it sends any data.
     let mut one = client(a.addr());
     // If a call below was faster, this one is refused and tries again.
     let waits = tokio::spawn(async move { while one.write(stream::pending()).await.is_err() {} });

@@ -1,4 +1,4 @@
-//! Writes without a ticket, of a block that is here already or whose write has ended.
+//! Tests writes without a ticket to blocks that are already stored or already finalized.
 
 use futures::channel::mpsc;
 

@@ -243,15 +243,15 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Event {
-        /// Another client gives the file this size, and other bytes.
+        /// Another client replaces the file's content with new content of this size.
         Foreign(u64),
         /// A call that asks for attributes.
         Stat,
-        /// The timer, an `open` or a lock.
+        /// A revalidation without a reply: by the background poll, an `open` or a lock.
         Notice,
-        /// A read that asks for none.
+        /// A read that does not request the attributes first.
         Read,
-        /// A direct write of the file's last byte, and one more.
+        /// A direct write that overwrites the file's last byte and appends one byte.
         Extend,
     }
 
@@ -266,7 +266,7 @@ mod tests {
         ]
     }
 
-    /// A kernel with the habits of the module's header, and a file of one page. A version is its number and its size.
+    /// A model of the kernel, as the module header describes it, with a one-page file. A version is `(number, size)`.
     #[derive(Default)]
     struct Kernel {
         size: u64,

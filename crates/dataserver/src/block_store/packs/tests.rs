@@ -19,7 +19,7 @@ const PACKED_BELOW: u64 = 2000;
 /// A pack is full at this size, so that a few blocks need several.
 const PACK_SIZE: u32 = 8000;
 
-/// The directories of packs that fail next: the write because the disk is full, or else the flush.
+/// The pack directories in which to inject a failure: either a full disk on write, or a failed flush.
 static FAILING: Mutex<BTreeSet<(PathBuf, io::ErrorKind)>> = Mutex::new(BTreeSet::new());
 
 pub(super) fn fail_if_asked(pack: &Path, kind: io::ErrorKind) -> io::Result<()> {
@@ -42,7 +42,7 @@ fn open(dir: &TempDir) -> BlockStore {
     BlockStore::open_with(dir.path(), Some(0), PACKED_BELOW, Some(PACK_SIZE)).unwrap()
 }
 
-/// What a disk has after a crash now: all that was flushed, and no footer of the newest pack.
+/// Simulates the disk after a crash: all flushed data is present, but the newest pack has no footer.
 fn crashed(dir: &TempDir) -> TempDir {
     let copy = TempDir::new().unwrap();
     copy_dir(dir.path(), copy.path());
@@ -108,7 +108,7 @@ fn blocks_that_are_put_together_share_a_flush() {
     assert_eq!(store.inventory(), inventory(&[2, 4, 5, 6], &[]));
 }
 
-/// The pack has the disk space of an earlier one. Behind its end are valid records of that one.
+/// A pack may reuse the disk space of an earlier pack, so valid records of that pack can follow its end.
 #[test]
 fn records_of_an_earlier_pack_in_the_same_space_do_not_count() {
     let dirs = [TempDir::new().unwrap(), TempDir::new().unwrap()];
@@ -267,7 +267,7 @@ fn compaction_keeps_blocks_readers_and_needed_tombstones() {
     let expected = inventory(&good, &[damaged.block.0]);
     assert_eq!(store.inventory(), expected);
 
-    // The pack with the tombstones goes, but not before the first one, where the deleted block still is.
+    // The tombstones must outlive the first pack, which still contains the deleted block.
     for id in good.iter().filter(|id| **id > 20) {
         wait(store.delete(BlockId(*id))).unwrap();
     }
@@ -345,7 +345,7 @@ fn a_removed_or_truncated_pack_is_noticed() {
     fs::remove_file(pack(&dir, 1)).unwrap();
     let cut = File::options().write(true).open(pack(&dir, 2)).unwrap();
     cut.set_len(heads[1][3].offset.into()).unwrap();
-    // This one gets new blocks.
+    // This is the pack that receives new blocks.
     fs::remove_file(pack(&dir, 3)).unwrap();
     let found = store.rescan().unwrap();
     assert_eq!(found.vanished, heads[0].len() + heads[2].len());

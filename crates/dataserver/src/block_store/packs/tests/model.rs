@@ -1,4 +1,4 @@
-//! Random histories with crashes: what was acknowledged is there, whatever was under way.
+//! Runs random operations with crashes, and checks that every acknowledged change survives.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ enum Step {
     /// Blocks with these ids and sizes. Some are too large for a pack.
     Put(Vec<(u64, usize)>),
     Delete(Vec<u64>),
-    /// Small blocks, and the flush fails.
+    /// Writes small blocks, with a flush that fails.
     FailedPut(Vec<(u64, usize)>),
     FailedDelete(u64),
     Compact,
@@ -61,7 +61,7 @@ impl Trial {
         self.seed = self.seed.wrapping_add(1);
         let block = |(id, size): &(u64, usize)| (BlockId(*id), vec![bytes(*size, self.seed).into()]);
         let mut blocks: BTreeMap<u64, _> = BTreeMap::new();
-        // Of two blocks with the same id at once, either may win.
+        // If two blocks with the same id are written concurrently, either may win.
         sizes
             .iter()
             .map(block)

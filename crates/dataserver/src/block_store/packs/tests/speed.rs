@@ -1,4 +1,4 @@
-//! Measures blocks in packs beside blocks in files of their own. It checks nothing.
+//! Compares the speed of packed blocks with that of separate block files. It asserts nothing.
 //!
 //! `cargo test --release -p minfs-dataserver -- --ignored --nocapture packs_beside_files`
 
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 
-/// Processor time of this process so far. The kernel's threads are not in it.
+/// Returns the CPU time that this process has used, excluding kernel threads.
 fn processor_time() -> Duration {
     let stat = fs::read_to_string("/proc/self/stat").unwrap();
     // Fields 14 and 15, in hundredths of a second; the second field may have spaces.
@@ -19,7 +19,7 @@ fn processor_time() -> Duration {
     Duration::from_millis(ticks * 10)
 }
 
-/// Writes `count` blocks with 32 writers. Returns blocks per second and microseconds of processor time per block.
+/// Writes `count` blocks with 32 writers. Returns blocks per second and microseconds of CPU time per block.
 async fn write(packed_below: u64, size: usize, count: u64) -> (f64, f64) {
     let dir = TempDir::new().unwrap();
     let store = BlockStore::open_with(dir.path(), Some(0), packed_below, None).unwrap();
