@@ -1,15 +1,20 @@
-//! Room below a quota, for steps that return early. A session *books* it with a write lease, and its steps use it up.
+//! Sets aside shares of quotas for the changes that mounts queue.
+//!
+//! A queued change has already been reported as successful, so a quota must not refuse it later. A session therefore
+//! *books* room when it takes a write lease, and its queued changes use that room up.
 //!
 //! Invariants:
-//! - A booking ends with the last write lease of its session at or below its directory. So [`Need::Flush`](crate::Need) recalls it.
-//! - [`booked`] is the sum of the bookings at and below a directory with a quota.
 //!
-//! The errors of all functions are those of the store.
+//! - A booking ends with its session's last write lease at or below the quota directory. So a recall for
+//!   [`Need::Flush`](crate::Need) also frees the booking.
+//! - [`booked`] is the sum of all bookings at and below a quota directory.
+//!
+//! All functions fail only if the store cannot be read or written.
 
 use crate::records::{BOOKED, BOOKING, Booking, LEASE, Lease, Room, Store, StoreMut, get, put};
 
 impl Room {
-    /// Applies `f` to both units.
+    /// Combines `self` and `other` by applying `f` to their byte counts and to their file counts.
     #[must_use]
     pub fn each(self, other: Room, f: impl Fn(u64, u64) -> u64) -> Room {
         Room {
@@ -18,7 +23,7 @@ impl Room {
         }
     }
 
-    /// What is left after `used`, if that fits.
+    /// Subtracts `used`. Returns `None` if the bytes or the files do not suffice.
     pub fn without(self, used: Room) -> Option<Room> {
         Some(Room {
             bytes: self.bytes.checked_sub(used.bytes)?,
@@ -27,17 +32,19 @@ impl Room {
     }
 }
 
-/// What all sessions have of the quota of a directory.
+/// Returns the total room that all sessions have booked under the quota of `directory`.
 pub fn booked<S: Store>(store: &S, directory: u64) -> Result<Room, S::Error> {
     get(store, (BOOKED, directory, 0))
 }
 
-/// What a session has left in the directories whose nearest quota is that of `directory`.
+/// Returns the unused room of a session's booking. The booking covers the directories whose nearest quota is the one on
+/// `directory`.
 pub fn room<S: Store>(store: &S, session: u64, directory: u64) -> Result<Room, S::Error> {
     Ok(get::<_, Booking>(store, (BOOKING, session, directory))?.room)
 }
 
-/// Sets [`room`] at the first of `quotas`. The others are above it. The session must have a write lease at or below it.
+/// Sets the session's [`room`] under the quota of `quotas[0]`. The other elements of `quotas` are the ancestors that
+/// also have a quota. The session must hold a write lease at or below `quotas[0]`.
 pub fn book<S: StoreMut>(store: &mut S, session: u64, quotas: &[u64], room: Room) -> Result<(), S::Error> {
     let key = (LEASE, session, quotas[0]);
     let mut lease: Lease = get(store, key)?;

@@ -1,9 +1,10 @@
-//! The leases of one session, as its mount knows them. Times are those of a clock that runs while the machine sleeps.
+//! Tracks the leases of one session on the mount's side, and reacts to recalls. All times must come from a clock that
+//! keeps running while the machine is suspended.
 //!
-//! The caller puts each request, and all that it gives back, into the session's [`Queue`](crate::Queue) at once. So the servers
-//! see them in the order of these calls.
+//! The caller must immediately append each lease request, and each lease that it gives back, to the session's
+//! [`Queue`](crate::Queue). So the servers see them in the order of the calls to this module.
 //!
-//! Invariant: within the term, the servers have each lease that is held here.
+//! Invariant: until the current term ends, every lease that is recorded here also exists on the servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,95 +12,103 @@ use std::time::Duration;
 
 use crate::{Mode, Renewal, TERM};
 
-/// A write lease that is not used for so long becomes a read lease.
+/// A write lease that has not been used for this long is downgraded to a read lease.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// A busy mount keeps a recalled lease until its turn has lasted so long. If it has a lock then, it gets as long again.
+/// A busy mount keeps a recalled write lease until its turn has lasted this long. If it then still holds a file lock,
+/// it gets the same time again.
 const TURN: Duration = Duration::from_millis(100);
 
-/// A transaction on slow disks may take longer. While the mount goes on using the lease, its lock gets up to this time instead.
+/// The longest extra time for a file lock at the end of a turn. It applies while the mount keeps using the lease,
+/// because a database transaction on slow disks can take longer than `TURN`.
 const SLOW_LOCK: Duration = Duration::from_millis(400);
 
-/// It is busy if it has used the lease within this time.
+/// A mount counts as busy if it has used the lease within this time.
 const BUSY: Duration = Duration::from_millis(15);
 
 /// A write lease.
 #[derive(Debug, Default)]
 struct Written {
     used: Duration,
-    /// When its turn began. Each lock of the turn has a clone of the second value.
+    /// The start of the current turn, and a token. Each file lock of the turn holds a clone of the token, so its
+    /// reference count shows whether locks exist.
     turn: Option<(Duration, Arc<()>)>,
 }
 
-/// See the module.
+/// A mount's view of the leases that its session holds, and of how long it may rely on them.
 #[derive(Debug, Default)]
 pub struct Holder {
     generation: u64,
     term_ends: Duration,
     held: BTreeSet<u64>,
-    /// Those of `held` that are write leases.
+    /// The directories in `held` that have a write lease.
     written: BTreeMap<u64, Written>,
-    /// The recalls that wait for the end of a turn, and since when.
+    /// A renewal whose recalls are postponed until a turn ends, and the time since which they have waited.
     postponed: Option<(Renewal, Option<Duration>)>,
-    /// The requests whose answers still count.
+    /// The pending lease requests, by directory. The answer to a request that was removed from this map is ignored.
     asked: BTreeMap<u64, Request>,
     requests: u64,
-    /// Their caches are being dropped.
+    /// The directories whose leases are being given up, and whose caches the mount is still dropping.
     leaving: BTreeSet<u64>,
 }
 
 /// A request for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The directory.
+    /// The inode of the directory to lease.
     pub directory: u64,
-    /// The kind.
+    /// Whether a read lease or a write lease is requested.
     pub mode: Mode,
-    /// The servers decline it if they have revoked leases that the mount still counts on.
+    /// The number of revocations that the mount knows of. The servers decline the request if they have revoked leases
+    /// since.
     pub generation: u64,
     number: u64,
 }
 
-/// What a mount must do.
+/// The actions that a mount must take after a call to `Holder`.
 #[derive(Debug, Default)]
 #[must_use]
 pub struct Duties {
-    /// Give back these write leases, and keep read leases.
+    /// The directories whose write leases the mount must give back. It keeps read leases on them.
     pub downgrade: Vec<u64>,
-    /// Drop all caches of these directories. Then call [`Holder::left`], and give their leases back.
+    /// The directories whose leases end. The mount must drop their caches, then call [`Holder::left`], and then give
+    /// the leases back.
     pub leave: Vec<u64>,
 }
 
 impl Holder {
-    /// For how long the cache of a directory is true in any case. `None`: it must not be used now.
+    /// Returns how much longer the cache of `directory` is guaranteed to be valid, or `None` if it must not be used.
     pub fn valid_for(&self, directory: u64, now: Duration) -> Option<Duration> {
         (now < self.term_ends && self.held.contains(&directory)).then(|| self.term_ends - now)
     }
 
-    /// Whether a change in a directory may return before it is committed. That counts as a use.
+    /// Returns whether a change in `directory` may return before it is committed. If so, marks the write lease as
+    /// recently used.
     pub fn may_queue(&mut self, directory: u64, now: Duration) -> bool {
         let used = self.written.get_mut(&directory).filter(|_| now < self.term_ends);
         used.map(|it| it.used = now).is_some()
     }
 
-    /// Begins a [turn](crate::turns) under a write lease, or goes on with it. The turn has a lock while the result lives.
+    /// Starts or continues a [turn](crate::turns) under a write lease. Keep the returned token for as long as the file
+    /// lock is held. Returns `None` without a valid write lease.
     pub fn turn(&mut self, directory: u64, now: Duration) -> Option<Arc<()>> {
         self.may_queue(directory, now).then_some(())?;
         let turn = &mut self.written.get_mut(&directory)?.turn;
         Some(turn.get_or_insert_with(|| (now, Arc::default())).1.clone())
     }
 
-    /// Lets the next recall take the lease at once.
+    /// Ends the turn in `directory`, so that the next recall is obeyed immediately.
     pub fn end_turn(&mut self, directory: u64) {
         self.written.entry(directory).and_modify(|it| it.turn = None);
     }
 
-    /// Whether recalls wait for the end of a turn. Then call [`Self::obey_if_due`] often, and before each first lock.
+    /// Returns whether recalls are postponed until the end of a turn. While they are, call [`Self::obey_if_due`]
+    /// frequently, and before taking the first lock on a file.
     pub fn postpones(&self) -> bool {
         self.postponed.is_some()
     }
 
-    /// The recalled leases that have a turn.
+    /// Iterates over the recalled write leases that are in a turn. Each item is the time of the last use, and the turn.
     fn turns<'h>(
         &'h self,
         renewal: &'h Renewal,
@@ -136,17 +145,18 @@ impl Holder {
         self.obey(&renewal)
     }
 
-    /// [`Request::generation`], for a lease that is held and taken again.
+    /// Returns the current [`Request::generation`]. The caller needs it to request a lease again that it already holds.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// The number of all leases, and that of the write leases.
+    /// Returns the total number of leases, and the number of write leases among them.
     pub fn counts(&self) -> (usize, usize) {
         (self.held.len(), self.written.len())
     }
 
-    /// Begins a request, unless it is useless.
+    /// Starts a request for a lease. Returns `None` if the lease is already held, requested or being given up, or if
+    /// the term has run out.
     pub fn ask(&mut self, directory: u64, mode: Mode, now: Duration) -> Option<Request> {
         let has =
             self.written.contains_key(&directory) || mode == Mode::Read && self.held.contains(&directory);
@@ -167,7 +177,8 @@ impl Holder {
         }))
     }
 
-    /// Ends a request. Returns whether the lease is held: its recall may have come before its answer.
+    /// Processes the answer to a request, and returns whether the mount holds the lease. A granted lease is ignored if
+    /// its recall has arrived before this answer.
     pub fn answered(&mut self, request: Request, is_granted: bool, now: Duration) -> bool {
         if self.asked.get(&request.directory) != Some(&request) && !planted!(LateGrant) {
             return false;
@@ -181,7 +192,8 @@ impl Holder {
         is_granted
     }
 
-    /// A queued change has made this directory. Its write lease comes with it.
+    /// Records the write lease on a directory that a queued change has created. Such a directory inherits the lease
+    /// from its parent.
     pub fn inherit(&mut self, directory: u64, now: Duration) {
         self.held.insert(directory);
         self.written.insert(
@@ -193,14 +205,14 @@ impl Holder {
         );
     }
 
-    /// A queued change has deleted this directory. Its lease goes with it.
+    /// Drops the lease on a directory that a queued change has deleted.
     pub fn forget(&mut self, directory: u64) {
         self.held.remove(&directory);
         self.written.remove(&directory);
         self.asked.remove(&directory);
     }
 
-    /// Takes the answer to a renewal that was `sent` then.
+    /// Processes the answer to a renewal request that was sent at the time `sent`.
     pub fn renewed(&mut self, sent: Duration, renewal: &Renewal) -> Duties {
         let mut duties = Duties::default();
         let has_turn = self.turns(renewal).next().is_some();
@@ -223,7 +235,8 @@ impl Holder {
     fn obey(&mut self, renewal: &Renewal) -> Duties {
         let mut duties = self.give_up(renewal.give_back.iter().copied());
         if !renewal.downgrade.is_empty() {
-            // All of them: the queue may have directories that the servers do not know yet.
+            // Downgrade all write leases, not only the listed ones. The queue may contain new directories that the
+            // servers do not know yet, and so could not list.
             let all = BTreeSet::from_iter(
                 self.stop_queueing()
                     .downgrade
@@ -236,7 +249,7 @@ impl Holder {
         duties
     }
 
-    /// Ends these leases.
+    /// Stops relying on the leases of `directories`, and returns the duties for giving them back.
     pub fn give_up(&mut self, directories: impl IntoIterator<Item = u64>) -> Duties {
         let mut duties = Duties::default();
         for directory in directories {
@@ -248,17 +261,18 @@ impl Holder {
         duties
     }
 
-    /// Ends all.
+    /// Gives up all leases, including those that are only requested.
     pub fn give_up_all(&mut self) -> Duties {
         self.give_up(Vec::from_iter(self.held.iter().chain(self.asked.keys()).copied()))
     }
 
-    /// See [`Duties::leave`].
+    /// Records that the mount has dropped the caches of `directory`, so that a new lease may be requested. See
+    /// [`Duties::leave`].
     pub fn left(&mut self, directory: u64) {
         self.leaving.remove(&directory);
     }
 
-    /// Makes read leases of all write leases.
+    /// Downgrades all write leases to read leases, and cancels pending requests for write leases.
     pub fn stop_queueing(&mut self) -> Duties {
         let mut duties = self.downgrade_idle(Duration::MAX);
         let asked = self
@@ -268,7 +282,7 @@ impl Holder {
         duties
     }
 
-    /// The same for those that are idle.
+    /// Downgrades the write leases that have not been used for a second to read leases.
     pub fn downgrade_idle(&mut self, now: Duration) -> Duties {
         let idle = self.written.extract_if(.., |_, it| it.used + IDLE <= now);
         Duties {

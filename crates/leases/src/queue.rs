@@ -1,47 +1,56 @@
-//! The changes of one session, in order. A step is *awaited* by its caller, or has *returned* under a write lease.
+//! Holds the changes (*steps*) of one session, in order, until the servers have answered them.
+//!
+//! A step is either *awaited*, which means that its caller waits for the answer, or it has *returned*: the mount has
+//! already reported success under a write lease.
 //!
 //! Invariants:
-//! - The servers have a prefix of the returned steps. When one is refused, all behind it are lost.
-//! - A step that meets another session's lease leaves the queue. So nothing that is given back waits behind it.
+//!
+//! - The committed steps are always a prefix of the returned steps. If a returned step is refused, all later steps are
+//!   lost.
+//! - A step that conflicts with another session's lease leaves the queue. So it cannot block a later step that gives a
+//!   lease back, which could deadlock two mounts.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// No further step returns early while so many wait, or so many bytes, or one waits for so long. So a recall ends soon.
+/// The maximum number of uncommitted steps that have already returned. `MAX_BYTES` limits their size, and `MAX_DELAY`
+/// the age of the oldest. These limits keep recalls short, because a recall waits for the queue.
 pub(crate) const MAX_STEPS: usize = 4096;
 const MAX_BYTES: usize = 2 << 20;
 const MAX_DELAY: Duration = Duration::from_millis(500);
 
-/// Beyond so many bytes, only as many wait as were committed in the last [`PACE`]. So that holds on a slow link, too.
+/// The queue may always hold this many bytes. It holds more only if as many bytes were committed within the last
+/// [`PACE`], so that recalls stay short on a slow link, too.
 const MIN_BYTES: usize = 256 << 10;
 const PACE: Duration = Duration::from_secs(1);
 
-/// About what a step has beside its content.
+/// The approximate size of a step without its file content, in bytes.
 const STEP_BYTES: usize = 128;
 
-/// See the module.
+/// The ordered changes of one session that the servers have not answered yet.
 #[derive(Debug)]
 pub struct Queue<T> {
-    /// Each with whether it has returned.
+    /// The steps, each with a flag that tells whether it has already returned to its caller.
     steps: VecDeque<(T, bool)>,
-    /// The time and the bytes of each returned step.
+    /// The queueing time and the size of each uncommitted step that has returned.
     returned: VecDeque<(Duration, usize)>,
     bytes: usize,
-    /// The same of those that were queued and committed lately.
+    /// The queueing time and the size of each returned step that was committed recently.
     recent: VecDeque<(Duration, usize)>,
     recent_bytes: usize,
     committed: u64,
     has_ended: bool,
 }
 
-/// What the servers say about a step. They carry out nothing behind a returned step that is not done.
+/// The servers' answer to one step. If a step that has already returned is not `Done`, they apply none of the later
+/// steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is committed.
+    /// The step is committed.
     Done,
-    /// A lease of another session is in its way.
+    /// The step conflicts with a lease of another session, and was not applied.
     Leased,
-    /// It is refused.
+    /// The step was refused.
     Refused,
 }
 
@@ -60,12 +69,12 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// Adds a step that is awaited.
+    /// Appends a step whose caller waits for the answer.
     pub fn push(&mut self, step: T) {
         self.steps.push_back((step, false));
     }
 
-    /// Whether a further step may return early.
+    /// Returns whether the queue's limits allow one more step to return before it is committed.
     pub fn has_room(&self, now: Duration) -> bool {
         let is_quick = self
             .returned
@@ -77,7 +86,7 @@ impl<T> Queue<T> {
             && self.bytes < self.recent_bytes.clamp(MIN_BYTES, MAX_BYTES)
     }
 
-    /// Adds a step that returns now.
+    /// Appends a step that returns to its caller immediately. `bytes` is the size of its file content.
     pub fn push_returned(&mut self, step: T, bytes: usize, now: Duration) {
         self.steps.push_back((step, true));
         self.returned.push_back((now, STEP_BYTES + bytes));
@@ -88,7 +97,8 @@ impl<T> Queue<T> {
         }
     }
 
-    /// How many steps have returned early. A barrier waits until [`Self::committed`] has reached this number.
+    /// Returns the total number of steps that have returned before their commit. To flush the queue, wait until
+    /// [`Self::committed`] reaches this number.
     pub fn returned(&self) -> u64 {
         self.committed
             + if planted!(NoBarrier) {
@@ -98,25 +108,27 @@ impl<T> Queue<T> {
             }
     }
 
-    /// How many of them are committed.
+    /// Returns how many of the steps counted by `returned` have been committed.
     pub fn committed(&self) -> u64 {
         self.committed
     }
 
-    /// The steps, each with whether it has returned. A request takes the first ones.
+    /// Iterates over the queued steps in order, each with whether it has already returned. The next request must
+    /// consist of the first steps.
     pub fn steps(&mut self) -> impl DoubleEndedIterator<Item = (&mut T, bool)> + ExactSizeIterator {
         self.steps
             .iter_mut()
             .map(|(step, has_returned)| (step, *has_returned))
     }
 
-    /// Removes awaited steps. No request may be under way.
+    /// Removes the steps selected by `is_withdrawn`, except those that have already returned. Must not be called while
+    /// a request is in flight.
     pub fn withdraw(&mut self, is_withdrawn: impl Fn(&T) -> bool) {
         self.steps
             .retain(|(step, has_returned)| *has_returned || !is_withdrawn(step));
     }
 
-    /// Takes the verdict about the first step, and returns that step.
+    /// Processes the servers' verdict on the first step, and removes and returns that step.
     pub fn answer(&mut self, verdict: Verdict) -> Option<T> {
         if verdict == Verdict::Leased && planted!(WaitsInTheQueue) {
             return None;
@@ -134,12 +146,13 @@ impl<T> Queue<T> {
         Some(step)
     }
 
-    /// Whether nothing may be sent any more, in any session: another client may have taken the names.
+    /// Returns whether the queue has ended. Its steps must then never be sent, not even in a new session, because
+    /// another client may have taken their file names.
     pub fn has_ended(&self) -> bool {
         self.has_ended
     }
 
-    /// Ends it. Returns the steps that were left.
+    /// Ends the queue, and returns the steps that were still in it.
     pub fn end(&mut self) -> impl Iterator<Item = T> + use<T> {
         self.has_ended = true;
         std::mem::take(&mut self.steps).into_iter().map(|(step, _)| step)

@@ -6,39 +6,42 @@ use prost::{DecodeError, Message};
 
 use crate::{Mode, Need};
 
-/// The kind of a record, and two numbers. Kinds below [`FIRST_KIND`] are left to others.
+/// The key of a record: its kind, and two numbers whose meaning depends on the kind. Kinds below [`FIRST_KIND`] are
+/// reserved for other users of the same table.
 pub type Key = (u8, u64, u64);
 
-/// The lowest kind.
+/// The lowest record kind that this crate uses.
 pub const FIRST_KIND: u8 = 16;
 
-/// By session and directory: a [`Lease`].
+/// The kind of [`Lease`] records, which are keyed by session and directory.
 pub(crate) const LEASE: u8 = FIRST_KIND;
-/// By session: its [`Account`].
+/// The kind of [`Account`] records, which are keyed by session.
 pub(crate) const ACCOUNT: u8 = 17;
-/// By session and the number of the recall: a `Recall`.
+/// The kind of `Recall` records, which are keyed by session and recall number.
 pub const RECALL: u8 = 18;
-/// By slot and need: a [`Backoff`].
+/// The kind of [`Backoff`] records, which are keyed by slot (the directory's inode modulo `SLOTS`) and `Need`.
 pub(crate) const BACKOFF: u8 = 19;
-/// One record: the number of all [`Lease`] records.
+/// The kind of the single record that counts all [`Lease`] records.
 pub(crate) const TOTAL: u8 = 20;
 
-/// By session and the nearest directory with a quota: a [`Booking`].
+/// The kind of [`Booking`] records, which are keyed by session and nearest quota directory.
 pub(crate) const BOOKING: u8 = 25;
-/// By directory: the [`Room`] of all bookings that count for its quota.
+/// The kind of the records that store the total booked [`Room`] under a quota, keyed by the quota directory.
 pub(crate) const BOOKED: u8 = 26;
 
-/// The [`Waiter`] of a slot of directories. The first request for a turn there creates it, so older formats have none.
+/// The kind of [`Waiter`] records, which are keyed by slot (the directory's inode modulo `SLOTS`). Only a request for a
+/// turn creates such a record, so older formats have none.
 pub(crate) const WAITER: u8 = 27;
 
-/// By directory and session: its leases are in the way of `need`. The value is the number of their recall, or 0.
+/// Returns the kind of the index records for `need`. Such a record is keyed by directory and session, and exists while
+/// that session's leases conflict with `need` there. Its value is the number of the pending recall, or 0.
 pub(crate) fn obstacle(need: Need) -> u8 {
     21 + need as u8
 }
 
-/// Reads records.
+/// Read access to the ordered table that stores the lease records.
 pub trait Store {
-    /// It cannot be read or written.
+    /// The error for a record that cannot be read, decoded or written.
     type Error;
 
     /// The first `limit` records with these keys, in order.
@@ -47,22 +50,22 @@ pub trait Store {
     fn damaged(error: DecodeError) -> Self::Error;
 }
 
-/// Writes them.
+/// Write access to the table that stores the lease records.
 pub trait StoreMut: Store {
-    /// Writes a record, or removes it.
+    /// Writes a record, or removes it if `value` is `None`.
     fn set(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), Self::Error>;
 }
 
 /// The leases of a session on a directory and below it. Each ancestor of a leased directory has such a record.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Lease {
-    /// 0 for the root.
+    /// The inode of the parent directory, or 0 for the root.
     #[prost(uint64, tag = "1")]
     pub parent: u64,
-    /// A [`Mode`], or 0.
+    /// The [`Mode`] of the lease on this directory itself, or 0 if the session has leases only below it.
     #[prost(int64, tag = "2")]
     pub mode: i64,
-    /// The leases of each mode here and below.
+    /// The number of the session's read leases at and below this directory. `writes` counts the write leases.
     #[prost(int64, tag = "3")]
     pub reads: i64,
     #[prost(int64, tag = "4")]
@@ -90,94 +93,96 @@ impl Lease {
 /// An amount of a quota.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Room {
-    /// Of content.
+    /// The bytes of file content.
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
-    /// Files, links and directories.
+    /// The number of files, links and directories.
     #[prost(uint64, tag = "2")]
     pub files: u64,
 }
 
-/// What the steps of a session may add below a quota, after they have returned.
+/// The share of a quota that is set aside for the queued changes of one session.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Booking {
     #[prost(message, required, tag = "1")]
     pub room: Room,
-    /// Its directory, and those with a quota above that. They stay the same while a write lease is below them.
+    /// The quota directory of this booking, followed by its ancestors that have a quota. This list cannot change while
+    /// a write lease exists below them.
     #[prost(uint64, repeated, tag = "2")]
     pub quotas: Vec<u64>,
 }
 
-/// What belongs to a session as a whole.
+/// The lease data that belongs to a whole session rather than to one directory.
 #[derive(Clone, PartialEq, Message)]
 pub struct Account {
-    /// How often its leases were revoked.
+    /// The number of times that the session's leases have been revoked.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// The directories that have a lease of it, or one below them.
+    /// The number of directories that the session has leased, including their ancestors.
     #[prost(uint64, tag = "2")]
     pub directories: u64,
-    /// The number of its last recall.
+    /// The sequence number of the session's most recent recall.
     #[prost(uint64, tag = "3")]
     pub recalls: u64,
-    /// The next of its reserved inode numbers.
+    /// The next unused inode number that the session has reserved.
     #[prost(uint64, tag = "4")]
     pub next_inode: u64,
-    /// How many of them are left.
+    /// How many reserved inode numbers are left.
     #[prost(uint64, tag = "5")]
     pub inodes: u64,
-    /// Who has mounted: a user, an address, or both.
+    /// The caller who owns the mount: a user, an address, or both.
     #[prost(string, tag = "6")]
     pub caller: String,
-    /// What is mounted where, in the words of the mount.
+    /// The mount's own description of what is mounted where.
     #[prost(string, tag = "7")]
     pub description: String,
-    /// The session has ended. The record goes with its last lease.
+    /// Whether the session has ended. This record is then removed together with the session's last lease.
     #[prost(bool, tag = "8")]
     pub has_ended: bool,
 }
 
-/// Somebody waits until a session has no lease that is in the way.
+/// A pending demand that a session gives back the leases that conflict with `need` in `directory`.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Recall {
     #[prost(uint64, tag = "1")]
     pub directory: u64,
     #[prost(uint32, tag = "2")]
     pub need: u32,
-    /// Unix milliseconds. Absent: no back-off follows.
+    /// When the recall began, in Unix milliseconds. If it is absent, no back-off follows this recall.
     #[prost(int64, optional, tag = "3")]
     pub since_ms: Option<i64>,
-    /// Nothing is revoked for it, however long it stands.
+    /// Whether this is a soft recall, which never leads to a revocation, however long it is pending.
     #[prost(bool, tag = "4")]
     pub is_soft: bool,
 }
 
-/// Who has waited for a directory, and so comes before the next turn.
+/// The client that is waiting for a directory. It has priority over any other mount that asks for a turn.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Waiter {
-    /// Unix milliseconds.
+    /// When the waiter loses its priority, in Unix milliseconds.
     #[prost(int64, tag = "1")]
     pub until_ms: i64,
-    /// 0: several, or a client without a session.
+    /// The waiting session. It is 0 if several clients wait, or if the client has no session.
     #[prost(uint64, tag = "2")]
     pub session: u64,
-    /// It wants a turn. Otherwise it is a visitor.
+    /// Whether the waiter wants the write lease itself. Otherwise it is a *visitor*, which only needs the directory to
+    /// be free of leases for a moment.
     #[prost(bool, tag = "3")]
     pub wants_turn: bool,
 }
 
-/// A directory gets no new lease that would be in the way of a need.
+/// A period after a recall in which a directory gets no new lease that would cause the same conflict again.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Backoff {
-    /// Unix milliseconds.
+    /// The end of the back-off, in Unix milliseconds.
     #[prost(int64, tag = "1")]
     pub until_ms: i64,
-    /// The only session that has had this need, or 0. It may get leases.
+    /// The session that is exempt from the back-off because it alone caused the recalls, or 0 if no session is exempt.
     #[prost(uint64, tag = "2")]
     pub except: u64,
 }
 
-/// A record that is missing has the default value.
+/// Reads and decodes a record. Returns the default value if the record does not exist.
 pub(crate) fn get<S: Store, R: Message + Default>(store: &S, key: Key) -> Result<R, S::Error> {
     let bytes = store.scan(key..=key, 1)?.pop().unwrap_or_default().1;
     R::decode(&*bytes).map_err(S::damaged)
@@ -187,7 +192,7 @@ pub(crate) fn put<S: StoreMut>(store: &mut S, key: Key, record: &impl Message) -
     store.set(key, Some(&record.encode_to_vec()))
 }
 
-/// Up to `limit` records of a kind with this `first` number, each with its second number.
+/// Returns up to `limit` records whose keys start with `(kind, first)`, each with the last number of its key.
 pub(crate) fn rows<S: Store, R: Message + Default>(
     store: &S,
     (kind, first): (u8, u64),

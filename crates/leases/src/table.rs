@@ -1,11 +1,35 @@
-//! The rules of leases in the replicated state. Directories and sessions are numbers; session 0 is a client without one.
+//! The MetaServers' rules for granting, recalling and revoking leases. Directories are inode numbers, and session 0
+//! stands for any client without a session.
+//!
+//! Every request must be checked for conflicts, so the check has to be cheap, even for a rename that affects a whole
+//! subtree. A session therefore has a `Lease` record not only for each leased directory, but also for each ancestor,
+//! where it counts the leases below. For each kind of access ([`Need`]) that such a record blocks, there is an index
+//! record, called an *obstacle*. For example, a write lease of session 7 on `/a/b` gives:
+//!
+//! ```text
+//! directory  lease record            obstacles of session 7
+//! /          no lease, writes = 1    Flush, Move
+//! /a         no lease, writes = 1    Flush, Move
+//! /a/b       write,    writes = 1    Read, Change, Flush, Move
+//! ```
+//!
+//! Another client may create `/a/x`, because `/a` has no obstacle for `Change`. If it renames `/a`, [`in_the_way`]
+//! finds the obstacle for `Move` with one lookup. [`recall`] then attaches a numbered `Recall` record to that obstacle,
+//! and [`renewal`] tells the mount to give back `/a/b`. [`give_back`] lowers the counts, which removes the obstacles
+//! and so completes the recall. The price is that taking or returning a lease writes a record for every ancestor.
+//!
+//! A recall also starts a *back-off*, during which no new conflicting lease is granted. Without it, the mount could
+//! take the lease again before the waiting request is retried.
 //!
 //! Invariants:
-//! - A directory with a write lease has no other lease.
-//! - A lease ends only when its holder gives it back, or when a recall of its session has stood for longer than a term.
-//! - A recall stands until nothing of its session is in its way. Meanwhile no renewal of that session is granted.
 //!
-//! The errors of all functions are those of the store.
+//! - A directory with a write lease has no other lease.
+//! - A lease ends only when its holder gives it back, or when a recall of its session has been pending for longer than
+//!   a term.
+//! - A recall stays pending until none of its session's leases conflicts with it. Meanwhile no renewal of that session
+//!   is granted.
+//!
+//! All functions fail only if the store cannot be read or written.
 
 use std::collections::BTreeMap;
 
@@ -15,80 +39,91 @@ use crate::records::{
 };
 use crate::{Manner, Mode, Need, Renewal, bookings, turns};
 
-/// The root directory.
+/// The inode number of the root directory.
 pub const ROOT: u64 = 1;
 
-/// A session gets no further lease when so many directories have one of it, or one below them.
+/// A session gets no more leases once it has lease records for this many directories. The ancestors of leased
+/// directories count, too.
 pub const MAX_OF_SESSION: u64 = 8192;
 
-/// The same for all sessions together. Each can have [`ALWAYS`] beyond that, so that no user takes all.
+/// The limit on the lease records of all sessions together. Each session may still have [`ALWAYS`] records when this
+/// limit is reached, so that one user cannot lock out the others.
 pub const MAX_OF_CLUSTER: u64 = 1 << 20;
 
-/// See [`MAX_OF_CLUSTER`].
+/// The number of lease records that each session may have even when the cluster has reached [`MAX_OF_CLUSTER`].
 pub const ALWAYS: u64 = 64;
 
-/// A deeper directory gets no lease, unless it is made under a write lease.
+/// The maximum depth of a leased directory. A deeper directory gets a lease only by being created under a write lease.
 pub const MAX_DEPTH: usize = 64;
 
-/// The most directories that one change gives back.
+/// The maximum number of leases that one operation gives back.
 pub const MAX_GIVEN_BACK: usize = 32;
 
-/// A back-off lasts ten times as long as its recall took, within these milliseconds.
+/// The minimum and the maximum duration of a back-off, in milliseconds. Within these bounds, it lasts ten times as long
+/// as the recall took.
 const BACKOFF_MS: (i64, i64) = (1000, 30_000);
 
-/// A request in turn passes a back-off that ends within so many milliseconds. A longer one follows a slow recall.
+/// A request for a turn ignores a back-off that ends within this many milliseconds. A longer back-off results from a
+/// slow recall, and applies to turns, too.
 const SHORT_BACKOFF_MS: i64 = 7000;
 
-/// The longest wait for a soft recall, in milliseconds. A request waits 4 s for leases.
+/// How long a change waits for a soft recall, in milliseconds. This is less than the 4 s for which a request waits for
+/// leases in total.
 pub const SOFT_MS: i64 = 3000;
 
-/// The longest wait for a [`flush`], in milliseconds. Without a limit, a slow mount could keep its right.
+/// How long a change of rights waits for a [`flush`], in milliseconds. Without this limit, a slow mount could prevent
+/// the removal of its user's right.
 pub const FLUSH_MS: i64 = 15_000;
 
-/// Its back-off outlasts the pause between two tries of a client.
+/// The duration of the back-off that `flush` starts, in milliseconds. It is longer than the pause between two retries
+/// of a client.
 const FLUSH_BACKOFF_MS: i64 = 3000;
 
-/// Directories share so many records of back-offs. So nobody has to remove these.
+/// The number of slots for back-off records. A directory uses the slot `inode % SLOTS`, so the number of records is
+/// bounded and they never need to be removed.
 pub(crate) const SLOTS: u64 = 1 << 16;
 
-/// A session, and the leader's time in Unix milliseconds. No promise depends on that time.
+/// The session that acts, and the leader's current time. The time only controls back-offs and waiting; consistency
+/// never depends on it.
 #[derive(Clone, Copy, Debug)]
 pub struct By {
-    /// The session.
+    /// The id of the session, or 0 for a client without a session.
     pub session: u64,
-    /// The time.
+    /// The leader's clock, in Unix milliseconds.
     pub now_ms: i64,
 }
 
-/// The oldest recall of a session.
+/// The oldest pending recall of a session, with the facts that the `Watchdog` needs about that session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
     /// The session.
     pub session: u64,
-    /// The number of the recall.
+    /// The number of the session's oldest pending recall.
     pub recall: u64,
-    /// That of its newest one.
+    /// The number of the session's newest recall.
     pub last_recall: u64,
     /// The session has read leases.
     pub has_reads: bool,
-    /// It has ended.
+    /// Whether the session has ended.
     pub has_ended: bool,
-    /// The number of its last request that has carried out a step. The caller knows it, and fills it in.
+    /// The number of the session's last request that applied a step. `standing` returns 0 here, and its caller fills in
+    /// the value.
     pub progress: u64,
 }
 
-/// Takes leases away, if a recall still stands.
+/// The leader's decision to take a session's leases away. It has no effect if the recall has been completed in the
+/// meantime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revocation {
     /// The session.
     pub session: u64,
-    /// The number of the recall.
+    /// The number of the recall that was not obeyed in time.
     pub recall: u64,
-    /// The session ends, and loses its write leases, too.
+    /// If `true`, the session ends and loses all its leases. If `false`, it loses only its read leases.
     pub ends: bool,
 }
 
-/// Whether any lease is in the way of this need, anywhere.
+/// Returns whether any lease in the whole cluster conflicts with this kind of access.
 pub fn any<S: Store>(store: &S, need: Need) -> Result<bool, S::Error> {
     Ok(first_key(store, obstacle(need), 0)?.is_some())
 }
@@ -97,7 +132,7 @@ fn is_foreign(holder: u64, need: Need, session: u64) -> bool {
     holder != session || need == Need::Flush
 }
 
-/// A session whose lease is in the way of `session`.
+/// Returns a session whose leases conflict with the access that `session` needs in `directory`, if there is one.
 pub fn in_the_way<S: Store>(
     store: &S,
     session: u64,
@@ -108,6 +143,7 @@ pub fn in_the_way<S: Store>(
         Need::Move if planted!(MovesIgnoreLeasesBelow) => Need::Change,
         need => need,
     };
+    // Two rows are enough, because at most one of them belongs to `session` itself.
     let holders = rows::<_, u64>(store, (obstacle(need), directory), 2)?.into_iter();
     Ok(holders
         .map(|(holder, _)| holder)
@@ -119,7 +155,8 @@ pub fn account<S: Store>(store: &S, session: u64) -> Result<Account, S::Error> {
     get(store, (ACCOUNT, session, 0))
 }
 
-/// Changes it.
+/// Applies `change` to the account of a session and stores the result. Removes the account if the session has ended and
+/// has no leases left.
 pub fn change_account<S: StoreMut, R>(
     store: &mut S,
     session: u64,
@@ -150,8 +187,11 @@ pub fn has_room<S: Store>(store: &S, session: u64) -> Result<bool, S::Error> {
     Ok(own < ALWAYS || own < MAX_OF_SESSION && get::<_, u64>(store, (TOTAL, 0, 0))? < MAX_OF_CLUSTER)
 }
 
-/// Gives a session a lease on the first directory of `way`, which goes on up to the root. Returns what that needs: the caller
-/// [`recall`]s it, and reverts this, if a lease is [`in_the_way`]. `None`: it is declined.
+/// Grants a session a lease on `way[0]`. The rest of `way` lists that directory's ancestors, up to the root. Returns
+/// `None` if the request is declined.
+///
+/// Otherwise returns the access that the new lease needs, which the caller must still check. If another lease is
+/// [`in_the_way`], the caller must revert this call and [`recall`] that lease.
 pub fn take<S: StoreMut>(
     store: &mut S,
     by: By,
@@ -190,6 +230,7 @@ pub fn take<S: StoreMut>(
                 return Ok(None);
             }
         }
+        // The remaining directories are ancestors. They only count the new lease, and have none themselves.
         new.mode = 0;
     }
     if manner == Manner::InTurn && !turns::begin(store, by, directory)? {
@@ -199,7 +240,7 @@ pub fn take<S: StoreMut>(
     Ok(Some(needed))
 }
 
-/// Gives a session the write lease on a directory that it has made under its write lease on `parent`.
+/// Grants a session the write lease on a directory that it has created under its write lease on `parent`.
 pub fn inherit<S: StoreMut>(store: &mut S, by: By, directory: u64, parent: u64) -> Result<(), S::Error> {
     match lease(store, by.session, parent)?.is(Mode::Write) {
         true => set_mode(store, by, &[directory, parent], Some(Mode::Write)),
@@ -207,7 +248,8 @@ pub fn inherit<S: StoreMut>(store: &mut S, by: By, directory: u64, parent: u64) 
     }
 }
 
-/// Ends a lease, if there is one. `keeps_reading`: a read lease stays.
+/// Ends the session's lease on `directory`, if it has one. With `keeps_reading`, the lease is only downgraded to a read
+/// lease.
 pub fn give_back<S: StoreMut>(
     store: &mut S,
     by: By,
@@ -220,7 +262,8 @@ pub fn give_back<S: StoreMut>(
     }
 }
 
-/// A session has moved a directory below `above`, or deleted it. Its own leases follow. Returns whether they can.
+/// Updates a session's own leases after it has moved or deleted `directory`. `above` lists the new ancestors, or is
+/// `None` after a deletion. Returns `false` if the leases cannot follow, so that the caller must recall them.
 pub fn follow<S: StoreMut>(
     store: &mut S,
     by: By,
@@ -234,7 +277,7 @@ pub fn follow<S: StoreMut>(
     if !old.blocks(Need::Move) {
         return Ok(true);
     }
-    // The new place may allow no write leases.
+    // Only read leases can follow a move, because write leases may not be allowed at the new path.
     let Some(above @ [parent, ..]) = above.filter(|above| old.writes == 0 && above.len() < MAX_DEPTH) else {
         return Ok(false);
     };
@@ -256,7 +299,8 @@ pub fn follow<S: StoreMut>(
     Ok(true)
 }
 
-/// `way` may end where the records of the session go on.
+/// Sets the session's lease on `way[0]`, and updates the counts of its ancestors. `way` may stop at any directory for
+/// which the session already has a record, because records store their parent.
 fn set_mode<S: StoreMut>(store: &mut S, by: By, way: &[u64], mode: Option<Mode>) -> Result<(), S::Error> {
     let old = lease(store, by.session, way[0])?;
     let more = |of| i64::from(mode == Some(of)) - i64::from(old.is(of));
@@ -275,7 +319,7 @@ fn set_mode<S: StoreMut>(store: &mut S, by: By, way: &[u64], mode: Option<Mode>)
     }
 }
 
-/// Adds to the counts of the directories of `way`, and of those above.
+/// Adds `reads` and `writes` to the lease counts of the directories in `way`, and of all their ancestors.
 fn count<S: StoreMut>(
     store: &mut S,
     by: By,
@@ -298,7 +342,7 @@ fn count<S: StoreMut>(
     Ok(())
 }
 
-/// Writes a record with all that follows from it.
+/// Writes or removes a `Lease` record, and updates the booking, the obstacle index and the counters that depend on it.
 fn save<S: StoreMut>(
     store: &mut S,
     by: By,
@@ -341,7 +385,8 @@ fn remove_obstacle<S: StoreMut>(store: &mut S, by: By, key: Key, need: Need) -> 
             directory, since_ms, ..
         } = get(store, of_recall)?;
         store.set(of_recall, None)?;
-        // A snapshot that has met a slow mount must not slow the whole cluster.
+        // A flush does not extend the back-off. Otherwise a snapshot that waited for one slow mount would block write
+        // leases in the whole cluster.
         if let Some(since_ms) = since_ms.filter(|_| need != Need::Flush) {
             let took = by.now_ms.saturating_sub(since_ms);
             let mut longer = backoff(store, by, (directory, need))?.unwrap_or_default();
@@ -361,15 +406,16 @@ fn slot((directory, need): (u64, Need)) -> Key {
     (BACKOFF, directory % SLOTS, need as u64)
 }
 
-/// The back-off that holds now. One that ends too late is from a clock that has gone back since.
+/// Returns the active back-off, if any. A back-off that ends implausibly far in the future is ignored, because the
+/// clock must have gone back since it was set.
 fn backoff<S: Store>(store: &S, by: By, need: (u64, Need)) -> Result<Option<Backoff>, S::Error> {
     let found: Backoff = get(store, slot(need))?;
     let holds = (1..=2 * BACKOFF_MS.1).contains(&found.until_ms.saturating_sub(by.now_ms));
     Ok((holds && !planted!(NoBackoff)).then_some(found))
 }
 
-/// Recalls the leases that are in the way, and keeps new ones away. Who waits repeats this twice a second. Returns how many
-/// leases it has looked at.
+/// Recalls the leases that conflict with `need` in `directory`, and starts a back-off against new ones. A waiting
+/// request repeats this call twice a second. Returns the number of lease holders that were examined.
 pub fn recall<S: StoreMut>(store: &mut S, by: By, (directory, need): (u64, Need)) -> Result<usize, S::Error> {
     let before = backoff(store, by, (directory, need))?;
     let is_alone =
@@ -396,7 +442,8 @@ pub fn recall<S: StoreMut>(store: &mut S, by: By, (directory, need): (u64, Need)
     Ok(holders.len())
 }
 
-/// Whether a write lease at or below a directory is not recalled yet, or since less than [`SOFT_MS`]. Its mount may still answer.
+/// Returns whether a write lease at or below `directory` is still worth waiting for: it has not been recalled yet, or
+/// was recalled less than [`SOFT_MS`] ago.
 pub fn may_return<S: Store>(store: &S, now_ms: i64, directory: u64) -> Result<bool, S::Error> {
     for (holder, number) in rows::<_, u64>(store, (obstacle(Need::Flush), directory), usize::MAX)? {
         let since_ms = get::<_, Recall>(store, (RECALL, holder, number))?.since_ms;
@@ -407,7 +454,8 @@ pub fn may_return<S: Store>(store: &S, now_ms: i64, directory: u64) -> Result<bo
     Ok(false)
 }
 
-/// Recalls the write leases at and below a directory, and keeps new ones away. A mount that does not answer keeps its session.
+/// Recalls the write leases at and below `directory`, and starts a back-off against new ones. The recall is soft: a
+/// mount that does not answer keeps its leases and its session.
 pub fn recall_softly<S: StoreMut>(store: &mut S, now_ms: i64, directory: u64) -> Result<(), S::Error> {
     let (need, by) = ((directory, Need::Flush), By { session: 0, now_ms });
     let mut longer = backoff(store, by, need)?.unwrap_or_default();
@@ -421,8 +469,9 @@ pub fn recall_softly<S: StoreMut>(store: &mut S, now_ms: i64, directory: u64) ->
     Ok(())
 }
 
-/// Recalls the write leases of `sessions` at and below `directories`, and keeps new ones away. Who waits repeats this. Returns a
-/// directory to wait for, unless there is none or a recall has stood for [`FLUSH_MS`].
+/// Recalls the write leases of `sessions` at and below `directories`, and starts a back-off against new ones. A waiting
+/// request repeats this call. Returns a directory to wait for, or `None` if no such lease is left or a recall has been
+/// pending for [`FLUSH_MS`].
 pub fn flush<S: StoreMut>(
     store: &mut S,
     now_ms: i64,
@@ -434,7 +483,7 @@ pub fn flush<S: StoreMut>(
         let holders = rows::<_, u64>(store, (obstacle(need), directory), usize::MAX)?;
         for (holder, number) in holders.into_iter().filter(|it| sessions.contains(&it.0)) {
             match get::<_, Recall>(store, (RECALL, holder, number))?.since_ms {
-                // A clock that has gone back must not prolong it.
+                // Use the absolute difference, so that a clock that has gone far back does not prolong the wait.
                 Some(since_ms) if (now_ms - since_ms).abs() >= FLUSH_MS => return Ok(None),
                 _ if number == 0 => recall_from(store, holder, (directory, need), Some(now_ms), false)?,
                 _ => {}
@@ -483,7 +532,8 @@ pub fn recall_all<S: StoreMut>(store: &mut S, session: u64) -> Result<(), S::Err
     }
 }
 
-/// A session has ended. Its mount may not know that, so its leases stay for a term.
+/// Marks a session as ended, and recalls all its leases. The leases stay until they are revoked, because the mount may
+/// not know of the end and may rely on them for another term.
 pub fn end<S: StoreMut>(store: &mut S, session: u64) -> Result<(), S::Error> {
     if planted!(LeasesEndWithTheirSession) {
         remove_all(store, By { session, now_ms: 0 }, true)?;
@@ -492,7 +542,8 @@ pub fn end<S: StoreMut>(store: &mut S, session: u64) -> Result<(), S::Error> {
     change_account(store, session, |account| account.has_ended = true)
 }
 
-/// Returns whether the recall still stood. Then the caller ends the session, if the revocation says so.
+/// Revokes a session's leases if the recall is still pending, and returns whether it was. In that case the caller must
+/// also end the session if `revocation.ends` is set.
 pub fn revoke<S: StoreMut>(store: &mut S, revocation: Revocation, now_ms: i64) -> Result<bool, S::Error> {
     let Revocation {
         session,
@@ -507,7 +558,7 @@ pub fn revoke<S: StoreMut>(store: &mut S, revocation: Revocation, now_ms: i64) -
     Ok(true)
 }
 
-/// Removes the read leases of a session, or all.
+/// Removes the read leases of a session, and with `also_writes` its write leases, too.
 fn remove_all<S: StoreMut>(store: &mut S, by: By, also_writes: bool) -> Result<(), S::Error> {
     for (directory, old) in rows::<_, Lease>(store, (LEASE, by.session), usize::MAX)? {
         let mode = if old.is(Mode::Write) { old.mode } else { 0 };
@@ -525,7 +576,8 @@ fn remove_all<S: StoreMut>(store: &mut S, by: By, also_writes: bool) -> Result<(
     Ok(())
 }
 
-/// The answer to a renewal. The store must have all that was committed before the request was sent.
+/// Computes the answer to a session's renewal request. The read must be linearizable: `store` must contain everything
+/// that was committed before the request was sent.
 pub fn renewal<S: Store>(store: &S, session: u64) -> Result<Renewal, S::Error> {
     let recalls = rows::<_, Recall>(store, (RECALL, session), usize::MAX)?;
     let mut renewal = Renewal {
@@ -542,7 +594,7 @@ pub fn renewal<S: Store>(store: &S, session: u64) -> Result<Renewal, S::Error> {
     Ok(renewal)
 }
 
-/// The directories at and below `tops` where a session's lease is in the way of `need`.
+/// Returns the directories at and below `tops` on which the session has a lease that conflicts with `need`.
 fn below<S: Store>(store: &S, session: u64, mut tops: Vec<u64>, need: Need) -> Result<Vec<u64>, S::Error> {
     if tops.is_empty() {
         return Ok(tops);

@@ -1,27 +1,54 @@
-//! Hands a write lease from mount to mount. A back-off would leave both without one, and each lock would cost a round of Raft.
+//! Passes a write lease back and forth between mounts that all want it.
 //!
-//! A request *in turn* passes a short back-off. So that nobody starves, a directory remembers who has waited for it: a mount that
-//! wants the next turn, or a *visitor*, who only needs a moment without the lease. [`Holder`](crate::Holder) decides when a turn ends.
+//! Suppose that two mounts use the same SQLite database. With the write lease, a mount can take file locks without
+//! waiting for the servers. Under the ordinary rules, their recalls would start a back-off that leaves both mounts
+//! without the lease, and every lock would then cost a Raft commit.
 //!
-//! Invariant: this only decides who may try. [`table`](crate::table) keeps the leases apart, whatever the times here are.
+//! So such mounts ask for the lease *in turn*. This kind of request ignores a short back-off, and the holder keeps a
+//! recalled lease for a short time, its *turn*, to get some work done. [`Holder`](crate::Holder) decides when a turn
+//! ends.
 //!
-//! The errors of all functions are those of the store.
+//! Without the back-off, the last holder could take the lease again at once and starve the others. So the directory
+//! records a *waiter*, which has priority. For example:
+//!
+//! ```text
+//!   0 ms  A gets the lease and starts its turn.
+//!  10 ms  B asks in turn. A's lease is recalled, and B becomes the waiter.
+//! 100 ms  A's turn is over, and A gives the lease back.
+//! 101 ms  A asks again, but must wait, because B is the waiter.
+//! 102 ms  B gets the lease, and the waiter is cleared.
+//! ```
+//!
+//! The waiter can also be a *visitor*: a client such as `ls` that wants no turn, and only needs the directory to be
+//! free for a moment. After the lease is back, no turn starts for 100 ms, or for as long as the recall took, up to a
+//! second. A waiter that disappears loses its priority after a second.
+//!
+//! The trade-off is latency for throughput: a client may wait for a whole turn, but within a turn many transactions run
+//! without waiting for locks.
+//!
+//! Invariant: this module only decides who may try to take the lease. [`table`](crate::table) prevents conflicting
+//! leases, even if the times here are wrong.
+//!
+//! All functions fail only if the store cannot be read or written.
 
 use crate::Need;
 use crate::records::{Key, Store, StoreMut, WAITER, Waiter, put};
 use crate::table::{By, SLOTS, in_the_way};
 
-/// A waiter keeps its place for so many milliseconds. It repeats its recall twice a second.
+/// How long a waiter keeps its priority, in milliseconds. A live waiter extends this time by repeating its recall twice
+/// a second.
 const WAITS_MS: i64 = 1000;
 
-/// When the lease is back, the waiter has so many milliseconds, or as many as it has waited.
+/// The minimum time, in milliseconds, for which the waiter keeps its priority after the lease was given back. After a
+/// slower recall, it gets as long as the recall took, up to `WAITS_MS`.
 const WINDOW_MS: i64 = 100;
 
 fn key(directory: u64) -> Key {
     (WAITER, directory % SLOTS, 0)
 }
 
-/// The record, if mounts take turns there. A time that is too late is from a clock that has gone back since.
+/// Returns `None` if no mount has ever asked for a turn in the directory's slot, and otherwise the current waiter, if
+/// any. A waiter whose deadline is implausibly far away is ignored, because the clock must have gone back.
 fn record<S: Store>(store: &S, by: By, directory: u64) -> Result<Option<Option<Waiter>>, S::Error> {
     let Some((_, bytes)) = store.scan(key(directory)..=key(directory), 1)?.pop() else {
         return Ok(None);
@@ -36,13 +63,14 @@ fn other_waiter<S: Store>(store: &S, by: By, directory: u64) -> Result<Option<Wa
     Ok(waiter.filter(|it| it.session != by.session))
 }
 
-/// Whether the next turn is that of another session. A request in turn must wait then.
+/// Returns whether another session is waiting for the next turn. If so, this session's request for a turn must wait.
 pub fn is_of_other<S: Store>(store: &S, by: By, directory: u64) -> Result<bool, S::Error> {
     Ok(other_waiter(store, by, directory)?.is_some_and(|it| it.wants_turn))
 }
 
-/// Whether a request in turn would only be told to wait, and would recall nothing new. With `awaits_visitors`, also whether it would
-/// be declined for one.
+/// Returns whether a request for a turn is pointless at the moment, because it would only be told to wait and would
+/// recall nothing new. With `awaits_visitors`, also returns `true` if the request would be declined because a visitor
+/// has priority.
 pub fn is_awaited<S: Store>(
     store: &S,
     by: By,
@@ -57,7 +85,7 @@ pub fn is_awaited<S: Store>(
     })
 }
 
-/// A request in turn has met a lease, and has recalled it.
+/// Records the session as the waiter for the next turn. Call this after its request has recalled a conflicting lease.
 pub fn wait<S: StoreMut>(store: &mut S, by: By, directory: u64) -> Result<(), S::Error> {
     let waiter = Waiter {
         until_ms: by.now_ms + WAITS_MS,
@@ -67,7 +95,7 @@ pub fn wait<S: StoreMut>(store: &mut S, by: By, directory: u64) -> Result<(), S:
     put(store, key(directory), &waiter)
 }
 
-/// Begins a turn, unless somebody else comes first. Returns whether it has begun.
+/// Starts a turn for the session, unless another client is waiting. Returns whether the turn has started.
 pub(crate) fn begin<S: StoreMut>(store: &mut S, by: By, directory: u64) -> Result<bool, S::Error> {
     if other_waiter(store, by, directory)?.is_some() {
         return Ok(false);
@@ -75,7 +103,7 @@ pub(crate) fn begin<S: StoreMut>(store: &mut S, by: By, directory: u64) -> Resul
     put(store, key(directory), &Waiter::default()).map(|()| true)
 }
 
-/// Somebody has recalled the leases on a directory.
+/// Records the client that has recalled the leases on `directory` as its waiter, if mounts take turns there.
 pub(crate) fn recalled<S: StoreMut>(store: &mut S, by: By, directory: u64) -> Result<(), S::Error> {
     let Some(before) = record(store, by, directory)? else {
         return Ok(());
@@ -89,7 +117,8 @@ pub(crate) fn recalled<S: StoreMut>(store: &mut S, by: By, directory: u64) -> Re
     put(store, key(directory), &waiter)
 }
 
-/// The last recalled lease on a directory is back, after `took` milliseconds.
+/// Starts the time in which the waiter may use the directory. Call this when the last recalled lease has been given
+/// back; `took` is the duration of the recall in milliseconds.
 pub(crate) fn returned<S: StoreMut>(
     store: &mut S,
     by: By,

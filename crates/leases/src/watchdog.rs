@@ -1,7 +1,9 @@
-//! Decides when the leader revokes leases. It lives in the leader's memory: a new leader starts the times again.
+//! Decides when the leader revokes leases that were not given back. The timers exist only in the leader's memory, so a
+//! new leader starts them again.
 //!
-//! Invariant: a recall is seen only after it is committed. No renewal that is sent later is granted while it stands. So after
-//! [`REVOKE_AFTER`] its mount relies on no lease, whoever leads by then.
+//! Invariant: the watchdog sees a recall only after it is committed, and no later renewal is granted while that recall
+//! is pending. So after [`REVOKE_AFTER`] the mount has stopped relying on its leases, even if the leader has changed in
+//! between.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,7 +12,7 @@ use crate::queue::MAX_STEPS;
 use crate::table::{Revocation, Standing};
 use crate::{END_SILENT_AFTER, END_SLOW_AFTER, REVOKE_AFTER};
 
-/// See the module.
+/// The leader's timers for pending recalls. They decide when leases are revoked and when a session is ended.
 #[derive(Debug, Default)]
 pub struct Watchdog {
     seen: BTreeMap<u64, Seen>,
@@ -19,24 +21,26 @@ pub struct Watchdog {
 /// What is known of one session.
 #[derive(Debug, Default)]
 struct Seen {
-    /// Since when its recalls up to each number are known, the oldest first. Each has the count of `moves` at that time.
+    /// When the session's recalls were first seen, oldest first. Each item holds the highest recall number at that
+    /// time, the time, and the value of `moves` then.
     recalls: VecDeque<(u64, Duration, usize)>,
     progress: u64,
-    /// How often its queue has moved, and when last.
+    /// How many times the session's queue has made progress. `moved` is the time of the last progress.
     moves: usize,
     moved: Option<Duration>,
 }
 
 impl Watchdog {
-    /// Notes that the log refuses changes while this session is alive. Its queue cannot move then, so the time until `now` does not
-    /// count against it.
+    /// Restarts the progress timer of a live session, because the MetaServers are refusing changes. The session's queue
+    /// cannot make progress then, and that must not end the session.
     pub fn excuse(&mut self, session: u64, now: Duration) {
         if let Some(seen) = self.seen.get_mut(&session) {
             seen.moved = Some(now);
         }
     }
 
-    /// Returns what is due. `now` must not run faster than a clock. `silence`: for how long a session was not renewed.
+    /// Returns the revocations that are due. `now` must not advance faster than real time. `silence` returns how long a
+    /// session has gone without a renewal.
     pub fn check(
         &mut self,
         now: Duration,
@@ -59,13 +63,15 @@ impl Watchdog {
                 seen.recalls.push_back((it.last_recall, now, seen.moves));
             }
             let (_, since, moves) = seen.recalls[0];
-            // A recall waits behind one full queue at most.
+            // Progress delays the end of the session at most `MAX_STEPS` times, which is enough for one full queue. So
+            // a mount cannot put off a recall forever.
             if it.progress > seen.progress && seen.moves - moves < MAX_STEPS {
                 (seen.progress, seen.moves, seen.moved) = (it.progress, seen.moves + 1, Some(now));
             }
             let (age, still) = (now - since, seen.moved.map_or(Duration::MAX, |moved| now - moved));
             self.seen.insert(session, seen);
-            // Read leases go first: then no write lease may be in the way.
+            // Revoke the read leases before ending a silent session. That may already complete the recall, if no write
+            // lease conflicts with it.
             let is_dead = !it.has_reads && silence(session).min(still) >= END_SILENT_AFTER;
             let ends = it.has_ended || is_dead || age.min(still) >= END_SLOW_AFTER;
             let wait = if planted!(RevokedEarly) {

@@ -1,4 +1,4 @@
-//! What random runs do not reach: the bounds, and holders that are slow on purpose.
+//! Tests the cases that the random simulation does not reach: the limits, and lease holders that are deliberately slow.
 
 use std::time::Duration;
 

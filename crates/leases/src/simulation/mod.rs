@@ -1,10 +1,14 @@
-//! A seeded simulation of mounts, clients without leases and changing leaders, on this crate's state machines.
+//! A seeded simulation that tests this crate's state machines with mounts, clients without leases, and changing
+//! leaders. Begin with `run`.
 //!
-//! Messages are lost, repeated and late. Mounts take turns, pause and crash, and clocks drift. Each directory has one value. It checks:
-//! - **No stale read:** a read has each change that had returned when it began, unless a dead session has lost that. No cache
-//!   outlives its lease.
-//! - **A prefix:** the servers get the returned changes of a session in order, and have all of them when a sync returns.
-//! - **No deadlock:** some time after the last fault, each call ends quickly, and no lease has to be revoked.
+//! Messages are lost, repeated and delayed. Mounts take turns, pause and crash, and clocks drift. The content of each
+//! directory is modelled as one value. The simulation checks three properties:
+//!
+//! - **No stale read:** a read sees every change that had returned before the read began, unless that change was lost
+//!   with its session. No cache outlives its lease.
+//! - **A prefix:** the servers commit the queued changes of a session in order, and have committed all of them when a
+//!   sync returns.
+//! - **No deadlock:** some time after the last fault, every call finishes quickly, and no lease has to be revoked.
 //!
 //! `MINFS_SEEDS=100000 cargo test --release -p minfs-leases` runs more seeds.
 
@@ -24,17 +28,17 @@ use self::servers::{Servers, Step};
 use crate::table::Revocation;
 use crate::{Renewal, Verdict, Watchdog};
 
-/// In milliseconds, like all times here.
+/// The time after which no more faults are injected. All times in the simulation are in milliseconds.
 const FAULTS_END: u64 = 40_000;
 const HEALED: u64 = FAULTS_END + 36_000;
 const END: u64 = HEALED + 10_000;
 const TICK: u64 = 20;
 
-/// The first clients take leases.
+/// The number of clients. The first `MOUNTS` of them take leases.
 const CLIENTS: usize = 5;
 const MOUNTS: usize = 3;
 
-/// A binary tree: the parent of a directory has half its number.
+/// The number of directories. They form a binary tree, in which the parent of directory `n` is `n / 2`.
 const DIRECTORIES: u64 = 6;
 
 macro_rules! bugs {
@@ -93,7 +97,7 @@ enum Answer {
         number: u64,
         verdicts: Vec<Verdict>,
     },
-    /// `None`: try again.
+    /// The answer to a read. `value` is `None` if a lease blocked the read, so that the client must retry.
     Value {
         number: u64,
         value: Option<Value>,
@@ -103,23 +107,24 @@ enum Answer {
 
 struct Change {
     session: u64,
-    /// Its place in the log.
+    /// The position of the change in the log, or `None` while it is not committed.
     position: Option<u64>,
 }
 
-/// The network, and what the checks know.
+/// The simulated time and network, and the history of reads and changes that the checks use.
 struct World {
     now: u64,
     dice: SmallRng,
-    /// By time of arrival: the session, and a message from it or to it.
+    /// The messages in flight, ordered by arrival time. Each comes with the session that sends or receives it.
     messages: BTreeMap<(u64, u64), (u64, Message)>,
     sent: u64,
-    /// The share of messages that are lost, and of those that are late.
+    /// The probability that a message is lost, which is also the probability that it is delayed.
     trouble: f64,
     changes: Vec<Change>,
-    /// By directory: the changes that have returned.
+    /// For each directory, the changes whose calls have returned.
     returned: BTreeMap<u64, Vec<Value>>,
-    /// The directory, how many of its changes had returned before, and what was read.
+    /// For each read: the directory, how many changes there had returned before the read began, and the value that was
+    /// read.
     reads: Vec<(u64, usize, Value)>,
     cached_reads: usize,
     queued_changes: usize,
@@ -143,7 +148,8 @@ impl World {
         self.messages.insert((time, self.sent), (session, message));
     }
 
-    /// A value that never was committed has no place in the order. Only its own session has seen it.
+    /// Checks that no read returned a stale value. Values that were never committed are skipped, because only their own
+    /// session has seen them.
     fn check_reads(&self) -> Checked {
         let position = |value: &Value| self.changes[*value as usize].position;
         for (directory, before, value) in &self.reads {
@@ -162,7 +168,7 @@ impl World {
     }
 }
 
-/// What one leader has in memory. A deposed one acts on until it notices.
+/// The in-memory state of one leader. A deposed leader keeps acting until it notices that it was replaced.
 struct Leader {
     watchdog: Watchdog,
     rate: f64,
@@ -266,7 +272,8 @@ fn run(seed: u64) -> Checked<World> {
                 ));
             }
         }
-        // A crashed mount delays whoever meets it first. That must not happen while the times are checked.
+        // A crashed mount delays the first client that conflicts with its leases. End such sessions before the checks
+        // of call durations begin.
         if world.now == HEALED - 10_000 {
             servers.end_silent(world.now - 10_000);
         }

@@ -1,4 +1,5 @@
-//! A client of the simulation: one program that makes one call at a time. It does what the real mount does with the state machines.
+//! A simulated client: one program that makes one call at a time. It drives `Holder` and `Queue` in the same way as the
+//! real mount.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,13 +21,13 @@ const RETRY: u64 = 100;
 const QUICKLY: u64 = 2500;
 
 enum Call {
-    /// `may_cache`: the lease is held since it began.
+    /// A read. `may_cache` is set if the lease has been held for the whole time since the read began.
     Read {
         directory: u64,
         before: usize,
         may_cache: bool,
     },
-    /// Has its step while that is out of the queue.
+    /// A write. It contains its step while that step is not in the queue.
     Write(Option<Step>),
     Sync,
 }
@@ -35,9 +36,11 @@ enum Call {
 pub struct Mount {
     pub session: u64,
     takes_leases: bool,
-    /// Where it works most, how often it goes elsewhere, and how often it writes.
+    /// The client's usual directory, the probability that it uses another one, and the probability that a call is a
+    /// write.
     habits: (u64, f64, f64),
-    /// It locks the files that it writes. Each lock has the time of its end.
+    /// Whether the client locks the files that it writes. `locks` holds each lock with the time at which it is
+    /// released.
     takes_turns: bool,
     locks: Vec<(u64, Arc<()>)>,
     rate: f64,
@@ -45,9 +48,10 @@ pub struct Mount {
     holder: Holder,
     queue: Queue<Step>,
     cache: BTreeMap<u64, Value>,
-    /// What the kernel has, and until when. It answers also while the mount is paused.
+    /// The kernel's cached value of each directory, with its expiry time. The kernel answers from this cache even while
+    /// the mount is paused.
     kernel: BTreeMap<u64, (Value, Duration)>,
-    /// When the kernel has dropped each directory that is left.
+    /// For each directory whose lease is being given up, the time at which the kernel will have dropped its cache.
     leaving: BTreeMap<u64, u64>,
     call: Option<Call>,
     began: u64,
@@ -78,7 +82,7 @@ impl Mount {
         Duration::from_millis(world.now).mul_f64(self.rate)
     }
 
-    /// Whether it would answer a read there from a cache.
+    /// Returns whether the mount or its kernel would answer a read of `directory` from a cache.
     pub fn relies_on(&self, world: &World, directory: u64) -> bool {
         let now = self.clock(world);
         self.holder.valid_for(directory, now).is_some()
@@ -144,7 +148,7 @@ impl Mount {
         Ok(())
     }
 
-    /// Returns the call, unless it has ended at once.
+    /// Starts a random call. Returns `None` if the call has completed immediately.
     fn begin(&mut self, world: &mut World) -> Option<Call> {
         let (home, roams, writes) = if self.takes_leases {
             self.habits

@@ -1,4 +1,4 @@
-//! The replicated state of the simulation. Raft is taken as given: a message that arrives is committed.
+//! The simulated MetaServers. Raft is not simulated: every request that arrives counts as committed.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -46,7 +46,8 @@ pub enum Step {
         directory: u64,
         keeps_reading: bool,
     },
-    /// With [`Need::Move`] it replaces all below the directory, too. `after`: the session's last change that has returned early.
+    /// Writes `value` to the directories in `needs`, and with [`Need::Move`] to all directories below them, too.
+    /// `after` is the session's last change that returned before its commit.
     Write {
         needs: Vec<(u64, Need)>,
         value: Value,
@@ -164,7 +165,7 @@ impl Servers {
     fn apply_all(&mut self, world: &mut World, by: By, steps: Vec<(Step, bool)>) -> Checked<Vec<Verdict>> {
         let mut verdicts = Vec::new();
         for (step, has_returned) in steps {
-            // The user has lost a right, or the disks are full.
+            // Simulate a rare refusal of a queued change, as if the user had lost a right or the disks were full.
             let verdict = match has_returned && world.fault(0.005) {
                 true => Verdict::Refused,
                 false => self.apply(world, by, step)?,

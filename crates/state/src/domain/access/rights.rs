@@ -231,7 +231,7 @@ impl Access {
     /// history that has since moved to a path which the caller may not see.
     ///
     /// # Errors
-    /// Those of the tables.
+    /// Fails if the tables cannot be read.
     pub fn sight_of<T: ReadTables>(&self, tables: &T, entry: &Entry) -> Result<Option<Sight>, T::Error> {
         if !entry.is_directory() || self.is_allowed("/", Need::Right(Right::Read)) {
             return Ok(Some(Sight::Whole));
@@ -244,7 +244,7 @@ impl Access {
     /// even know that the directory exists.
     ///
     /// # Errors
-    /// Those of the tables.
+    /// Fails if the tables cannot be read.
     pub fn visible_in<T: ReadTables>(
         &self,
         tables: &T,
@@ -315,7 +315,7 @@ impl Demand<'_> {
     /// An empty name means the directory itself.
     ///
     /// # Errors
-    /// Those of the tables.
+    /// Fails if the tables cannot be read.
     pub fn is_met<T: ReadTables>(
         self,
         tables: &T,
@@ -456,7 +456,7 @@ pub(crate) fn first_user() -> User {
 /// Looks up a user by name. In a format without user records, only `admin` exists.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn user<T: ReadTables>(tables: &T, name: &str) -> Result<Option<User>, T::Error> {
     match tables.user(name)? {
         None if name == ADMIN && tables.counters()?.format < WITH_USERS => Ok(Some(first_user())),
@@ -492,7 +492,7 @@ fn intersect(user: &mut User, limits: &[(CleanPath, Right)]) {
 /// expired.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn real_path<T: ReadTables>(
     tables: &T,
     mut directory: InodeId,

@@ -133,7 +133,7 @@ fn date_root<T: Tables>(tables: &mut T, now: i64) -> Result<(), T::Error> {
 /// root's mtime.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn root_without_time<T: ReadTables>(tables: &T) -> Result<Option<Directory>, T::Error> {
     if tables.counters()? != Counters::default() {
         return Ok(None);

@@ -223,7 +223,7 @@ mod tests {
             Comparison::Diverged(expected)
         );
 
-        // Also if this node is a learner.
+        // The result is the same if this node is a learner.
         let found = compare_hashes(&nodes(&[2, 3, 4]), &ours, &peers);
         assert!(
             matches!(found, Comparison::Diverged(Difference { first: 6, .. })),

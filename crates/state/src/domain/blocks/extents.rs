@@ -40,7 +40,7 @@ pub(crate) fn draw(counters: &mut Counters, count: u64) -> Option<BlockId> {
 /// The extents of a patched block, in order.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn extents_of<T: ReadTables>(tables: &T, block: BlockId) -> Result<Vec<Extent>, T::Error> {
     let found = tables.next_extents(block.0..block.0 + 1)?;
     Ok(found.map(|(_, extents)| extents).unwrap_or_default())
@@ -50,7 +50,7 @@ pub fn extents_of<T: ReadTables>(tables: &T, block: BlockId) -> Result<Vec<Exten
 /// lie within the run `used`.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn next_with_bytes<T: ReadTables>(
     tables: &T,
     used: &UsedRun,
@@ -105,7 +105,7 @@ pub fn stored_runs<T: ReadTables>(
 /// Returns whether `file` uses `block`, either directly or through an extent of a patched block.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn names_block<T: ReadTables>(tables: &T, file: &Entry, block: BlockId) -> Result<bool, T::Error> {
     if file
         .pieces()

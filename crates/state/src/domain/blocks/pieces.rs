@@ -33,7 +33,7 @@ pub fn runs_of<T: ReadTables>(tables: &T, entry: &Entry) -> impl Iterator<Item =
 /// Collects the runs of a file ([`runs_of`]) into a vector.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn runs_of_file<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Vec<UsedRun>, T::Error> {
     runs_of(tables, entry).collect()
 }

@@ -194,7 +194,7 @@ mod tests {
         (1..=n).map(ServerId).collect()
     }
 
-    /// Each one on a host of its own.
+    /// Returns DataServers that each run on a separate host.
     fn eligible(n: u32) -> Vec<(ServerId, FailureDomains)> {
         let on_host = |host| FailureDomains { zone: 0, host };
         (1..=n).map(|n| (ServerId(n), on_host(n))).collect()

@@ -18,7 +18,7 @@ use crate::domain::tree::quotas::release;
 /// block, returns the holders of the shards in shard order.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn replicas_of<T: ReadTables>(
     tables: &T,
     run: &BlockRun,

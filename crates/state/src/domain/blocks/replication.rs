@@ -24,7 +24,7 @@ pub fn check_factor(replicas: u32, target: impl std::fmt::Display) -> Result<(),
 /// shared with another entry is lowered only if `lowers_shared` is set.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn runs_to_set<T: ReadTables>(
     tables: &T,
     file: &Entry,

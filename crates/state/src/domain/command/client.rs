@@ -262,7 +262,7 @@ pub enum Purpose {
     Undelete,
 }
 
-/// The most replicas that a block can have.
+/// The maximum number of replicas that a block can have.
 pub const MAX_REPLICAS: u32 = 32;
 
 /// A part of a composed file.

@@ -201,7 +201,7 @@ pub enum UpkeepOp {
 pub struct Orphan {
     /// The block number.
     pub block: BlockId,
-    /// The DataServers that reported it; at least one.
+    /// The DataServers that reported the block; at least one.
     pub holders: Vec<ServerId>,
 }
 

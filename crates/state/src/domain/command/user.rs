@@ -11,7 +11,7 @@ use crate::domain::state::Right;
 pub struct UserOp {
     /// The user's name.
     pub user: String,
-    /// What changes.
+    /// The change to apply to the user.
     pub change: UserChange,
 }
 

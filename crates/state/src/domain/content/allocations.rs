@@ -337,7 +337,7 @@ fn open_write<T: ReadTables>(tables: &T, first: BlockId) -> Result<Option<(Block
 /// write. `is_reported` tells whether a DataServer has reported one of the write's blocks.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn needs_review<T: ReadTables>(
     tables: &T,
     write: &OpenWrite,

@@ -321,7 +321,7 @@ fn plain_run<T: Tables>(
 /// `plain_run` lists the rules.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn run_to_end<T: ReadTables>(tables: &T, file: &Entry, size: u64) -> Result<Option<UsedRun>, T::Error> {
     // `max_by_key` returns the last of equal elements, which is the newest.
     let best = open_runs(tables, file)?

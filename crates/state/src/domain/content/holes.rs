@@ -13,7 +13,7 @@ const MAX_READS: usize = 512;
 /// Returns the number of bytes in the holes of `file`. For a very fragmented file the result may be too low.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn holes<T: ReadTables>(tables: &T, file: &Entry) -> Result<u64, T::Error> {
     // Skip a file with uneven block sizes: finding the offsets of its pieces would require reading its runs, and it
     // will be rewritten soon anyway.

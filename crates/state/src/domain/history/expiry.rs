@@ -34,7 +34,7 @@ const MAX_SNAPSHOTS: usize = 10_000;
 /// `served_ms` for which leaders have served.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn horizon_for<T: ReadTables>(tables: &T, served_ms: u64, keep_ms: u64) -> Result<Stamp, T::Error> {
     if keep_ms == 0 {
         return Ok(Stamp::PRESENT);
@@ -59,7 +59,7 @@ pub fn share_for_space(free: u64, capacity: u64, min_free: f64) -> f64 {
 /// the horizon covers at least one entry, unless snapshots keep all of them.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn horizon_for_share<T: ReadTables>(tables: &T, share: f64) -> Result<Stamp, T::Error> {
     if share == 0.0 {
         return Ok(Stamp::default());
@@ -74,7 +74,7 @@ pub fn horizon_for_share<T: ReadTables>(tables: &T, share: f64) -> Result<Stamp,
 /// Whether `reclaim` has something to do if everything up to `horizon` expires.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn is_due<T: ReadTables>(tables: &T, horizon: Stamp) -> Result<bool, T::Error> {
     let counters = tables.counters()?;
     if counters.adoption.is_pending()
@@ -230,11 +230,11 @@ fn forget<T: Tables>(
     }
     let was_deleted_here = match tables.directory(past.entry.inode)? {
         Some(record) => record.deleted == Some(past.until),
-        None => past.ended_by == Change::Deleted, // only snapshots keep its content
+        None => past.ended_by == Change::Deleted, // the record has expired already
     };
     match was_deleted_here {
         true => expire_directory(tables, past.entry.inode, FOREVER),
-        false => Ok(()), // it lives elsewhere, or was deleted there
+        false => Ok(()), // the directory continued to exist after this entry ended
     }
 }
 

@@ -17,7 +17,7 @@ const MAX_RECORDS: usize = 2000;
 /// The names of the snapshots that hold space, the oldest first.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn snapshots_holding_space<T: ReadTables>(tables: &T) -> Result<Vec<String>, T::Error> {
     let snapshots = tables.snapshots()?;
     let Some(oldest) = snapshots.first() else {

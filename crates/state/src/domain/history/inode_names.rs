@@ -249,7 +249,7 @@ fn save<T: Tables>(tables: &mut T, stamp: Stamp, inode: InodeId, mut names: Name
     tables.put_names(inode, &names)
 }
 
-/// Removes a forward, with the deleted file that it keeps.
+/// Removes the `Names` record of a file. If the file is deleted, also removes its entry from `HIDDEN`.
 fn remove<T: Tables>(tables: &mut T, now: i64, inode: InodeId, names: Names) -> Result<(), T::Error> {
     if let Some(queued) = names.queued {
         tables.remove_forward(queued, inode)?;
@@ -328,7 +328,7 @@ pub(crate) fn count_deleted<T: Tables>(
 /// exactly one name; the file's entry then contains the ctime.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn link_count<T: ReadTables>(tables: &T, inode: InodeId) -> Result<Option<(u64, Time)>, T::Error> {
     let names = tables.names(inode)?.filter(|names| names.places.len() != 1);
     Ok(names.map(|names| (names.places.len() as u64, names.changed)))

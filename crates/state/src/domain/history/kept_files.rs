@@ -94,7 +94,7 @@ pub struct KeptFile {
 /// Returns whether any snapshot or noncurrent version exists. If not, a walk would find no kept files.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn may_exist<T: ReadTables>(tables: &T) -> Result<bool, T::Error> {
     let has_versions = tables
         .directory(InodeId::ROOT)?
@@ -125,7 +125,7 @@ impl<'t, T: ReadTables> Walk<'t, T> {
     /// Creates a walk that starts after `position`.
     ///
     /// # Errors
-    /// Those of the tables.
+    /// Fails if the tables cannot be read.
     pub fn new(tables: &'t T, position: Position) -> Result<Self, T::Error> {
         Ok(Walk {
             tables,
@@ -152,7 +152,7 @@ impl<'t, T: ReadTables> Walk<'t, T> {
     /// Advances the walk by one record, and returns that record if it is a kept file.
     ///
     /// # Errors
-    /// Those of the tables.
+    /// Fails if the tables cannot be read.
     pub fn step(&mut self) -> Result<Option<KeptFile>, T::Error> {
         let Some(Position {
             directory,
@@ -200,7 +200,7 @@ impl<'t, T: ReadTables> Walk<'t, T> {
     /// Skips the rest of `directory`, and continues with the next directory.
     ///
     /// # Errors
-    /// Those of the tables.
+    /// Fails if the tables cannot be read.
     pub fn leave_directory(&mut self, directory: InodeId) -> Result<(), T::Error> {
         let next = self.tables.directories_from(InodeId(directory.0 + 1), 1)?;
         self.position = next.first().copied().map(Position::before);

@@ -64,7 +64,7 @@ impl Shares {
     /// Reads up to `limit` more entries. Returns whether there may be more.
     ///
     /// # Errors
-    /// Those of the tables.
+    /// Fails if the tables cannot be read.
     pub fn read<T: ReadTables>(
         &mut self,
         tables: &T,

@@ -42,7 +42,7 @@ impl View {
     /// Returns the view that matches the versioning setting of `bucket`.
     ///
     /// # Errors
-    /// Those of the tables.
+    /// Fails if the tables cannot be read.
     pub fn of<T: ReadTables>(tables: &T, bucket: &Entry) -> Result<View, T::Error> {
         let has_ids = Versioning::of(bucket).is_some();
         let only_kept = has_ids && has_roles(tables)?;
@@ -291,7 +291,7 @@ impl Versions {
     /// Returns the next older version or delete marker, or `None` after the oldest.
     ///
     /// # Errors
-    /// Those of the tables.
+    /// Fails if the tables cannot be read.
     pub fn next<T: ReadTables>(&mut self, tables: &T) -> Result<Option<Version>, T::Error> {
         if let Some(record) = self.waiting.take() {
             return Ok(Some(self.version(record)));
@@ -399,7 +399,7 @@ impl Versions {
     /// Finds the version with this id. Call it only on a reader that has not returned any version yet.
     ///
     /// # Errors
-    /// Those of the tables.
+    /// Fails if the tables cannot be read.
     pub fn find<T: ReadTables>(&mut self, tables: &T, id: &str) -> Result<Option<Version>, T::Error> {
         let stamp = stamp_of(id).map(Stamp);
         if let Some(stored) = stamp

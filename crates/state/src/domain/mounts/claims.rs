@@ -22,7 +22,7 @@ use crate::domain::tree::buckets::Versioning;
 /// a path may pass through a leased directory without waiting.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn met_by_read<T: ReadTables>(
     tables: &T,
     session: SessionId,

@@ -95,7 +95,7 @@ pub fn check<T: ReadTables>(
 /// proves that the caller has a right to a file that `holder` uses.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn has_met_lock_of<T: ReadTables>(
     tables: &T,
     id: SessionId,
@@ -111,7 +111,7 @@ pub fn has_met_lock_of<T: ReadTables>(
 /// there, so that such a caller learns nothing about other mounts.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn awaits_turn<T: ReadTables>(
     tables: &T,
     subject: &Subject,

@@ -320,7 +320,7 @@ fn find_lost<T: ReadTables>(
                     way.push(Versions::new(entry.inode, ended));
                 }
             }
-            Some((_, Stamp::PRESENT)) => {} // what exists is not lost
+            Some((_, Stamp::PRESENT)) => {} // the current version needs no restore
             Some((entry, ended)) => {
                 let (directory, at) = (versions.directory, ended.before());
                 return Ok(Some(Lost { directory, entry, at }));

@@ -259,7 +259,7 @@ pub struct Directory {
     /// The stamp at which this directory was deleted. `None` if it was not deleted itself, although an ancestor may
     /// have been.
     pub deleted: Option<Stamp>,
-    /// The last change of its list of children, Unix milliseconds.
+    /// When the directory's list of children last changed, in Unix milliseconds.
     pub mtime_ms: i64,
     /// The nanoseconds within the millisecond `mtime_ms`.
     pub mtime_ns: u32,

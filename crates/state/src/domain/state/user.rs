@@ -47,7 +47,7 @@ pub struct Key {
     pub id: String,
     /// The secret, encrypted with a key that is not in the state.
     pub sealed: Vec<u8>,
-    /// When it was made, Unix milliseconds by the leader's clock.
+    /// When the key was created, in Unix milliseconds by the leader's clock.
     pub since_ms: i64,
 }
 

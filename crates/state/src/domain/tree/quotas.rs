@@ -259,7 +259,7 @@ impl Quotas {
         rooms.min().unwrap_or(u64::MAX)
     }
 
-    /// The most bytes that a write can reserve without taking room that mounts have booked.
+    /// The maximum number of bytes that a write can reserve without taking room that mounts have booked.
     pub(crate) fn room_beside_bookings<T: ReadTables>(&self, tables: &T) -> Result<u64, T::Error> {
         let mut most = u64::MAX;
         for (inode, record) in &self.0 {

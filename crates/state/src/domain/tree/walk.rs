@@ -120,7 +120,7 @@ impl From<Missing> for Refusal {
 /// `demand` is checked at the real location that the path leads to, after symbolic links.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn place_of<T: ReadTables>(
     tables: &T,
     demand: Demand<'_>,
@@ -322,7 +322,7 @@ impl<'t> Walk<'t> {
         }
         for name in to.rsplit('/').filter(|name| !name.is_empty() && *name != ".") {
             if name.len() > MAX_NAME_BYTES {
-                return Err(Missing::NoSuchEntry(self.target.to_string())); // no key is that long
+                return Err(Missing::NoSuchEntry(self.target.to_string())); // no name is that long
             }
             self.names.push(Cow::Owned(name.to_owned()));
         }
@@ -367,7 +367,7 @@ fn place_of_directory<T: ReadTables>(tables: &T, inode: InodeId, at: Stamp) -> R
 /// Use this only for reads. Using it in a command would change that command's result, which is part of the format.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn entry_before_rename<T: ReadTables>(
     tables: &T,
     demand: Demand<'_>,
@@ -431,7 +431,7 @@ pub(crate) fn is_in_tree<T: ReadTables>(tables: &T, mut directory: InodeId) -> R
 /// later version that stands in for it, whose `since` is after `at`.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn entry_at<T: ReadTables>(
     tables: &T,
     directory: InodeId,
@@ -474,7 +474,7 @@ pub fn find<T: ReadTables>(
 /// unchanged.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn with_totals<T: ReadTables>(tables: &T, mut entry: Entry) -> Result<Entry, T::Error> {
     if entry.is_directory()
         && let Some(record) = tables.directory(entry.inode)?
@@ -488,7 +488,7 @@ pub fn with_totals<T: ReadTables>(tables: &T, mut entry: Entry) -> Result<Entry,
 /// Returns the current path of a directory. Use it only for display, because a rename can change the path at any time.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn path_of<T: ReadTables>(tables: &T, directory: InodeId) -> Result<String, T::Error> {
     let path = real_path(tables, directory, "")?;
     Ok(path.unwrap_or_else(|| format!("directory {directory}")))

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use minfs_proto::ids::BlockId;
 
-/// The most writes that are tracked at a time. The others are tracked when there is room.
+/// The maximum number of writes that are tracked at a time. The others are tracked when there is room.
 const MAX_TRACKED: usize = 1_000_000;
 
 /// The open writes that this leader has observed.

@@ -17,7 +17,7 @@ pub const REGION_BLOCKS: u64 = 1 << 14;
 /// tracking has missed.
 pub const SWEPT: usize = 2;
 
-/// The most regions whose last change is remembered.
+/// The maximum number of regions whose last change is remembered.
 const MAX_REMEMBERED: usize = 1 << 16;
 
 /// [`REGION_BLOCKS`] consecutive block numbers.

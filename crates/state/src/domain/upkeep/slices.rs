@@ -16,9 +16,9 @@ use crate::domain::tables::ReadTables;
 /// The size of one slice. Both limits must be more than 0.
 #[derive(Clone, Copy, Debug)]
 pub struct SliceBounds {
-    /// The most records.
+    /// The maximum number of records.
     pub records: usize,
-    /// The most blocks.
+    /// The maximum number of blocks.
     pub blocks: u64,
 }
 
@@ -91,7 +91,7 @@ pub struct NamedSlice {
 /// Reads a slice of the files' runs, from the beginning of `within` on.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn read_runs<T: ReadTables>(
     tables: &T,
     within: Range<u64>,
@@ -140,7 +140,7 @@ pub fn read_runs<T: ReadTables>(
 /// reads only garbage records.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn read_named<T: ReadTables>(
     tables: &T,
     (within, has_runs): (Range<u64>, bool),

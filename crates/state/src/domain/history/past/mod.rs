@@ -303,7 +303,7 @@ fn set_retained<T: Tables>(
 /// the tree, such as bare delete markers.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn last_that_stood<T: ReadTables>(
     tables: &T,
     directory: InodeId,
@@ -348,7 +348,7 @@ pub struct Page {
 /// names (at least 1). Few or none of them may have existed at that moment, so even an empty page can have a next page.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn children_at<T: ReadTables>(
     tables: &T,
     directory: InodeId,

@@ -115,7 +115,7 @@ pub struct Page {
 /// Returns one page of the keys below `directory`.
 ///
 /// # Errors
-/// Those of the tables.
+/// Fails if the tables cannot be read.
 pub fn list<T: ReadTables>(tables: &T, directory: InodeId, question: &Question) -> Result<Page, T::Error> {
     let mut walk = Walk {
         tables,

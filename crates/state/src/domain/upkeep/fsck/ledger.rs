@@ -202,7 +202,7 @@ impl Ledger {
     /// Runs one FSCK pass. `relocations` contains the unfinished rebalancing moves from the previous plan.
     ///
     /// # Errors
-    /// Those of `read`.
+    /// Fails if `read` returns an error.
     pub fn check<E>(
         &mut self,
         (replica_map, records): (&ReplicaMap, ChangedRecords),
@@ -263,7 +263,7 @@ impl Ledger {
     /// which an earlier call found nothing to move, unless something has changed since.
     ///
     /// # Errors
-    /// Those of `read`.
+    /// Fails if `read` returns an error.
     pub fn balance<E>(
         &mut self,
         replica_map: &ReplicaMap,

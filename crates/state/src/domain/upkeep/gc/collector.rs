@@ -1,8 +1,8 @@
 //! Chooses which records a garbage collection pass reads. Each pass reads all garbage records, but reads the runs of
 //! files only in regions that may contain orphans.
 //!
-//! Those are the regions whose records or reports have changed, the regions in which the last pass found orphans, and
-//! [`SWEPT`] further regions in rotation.
+//! Orphans may be in regions whose records or reports have changed, in regions where the last pass found orphans, and
+//! in [`SWEPT`] further regions that are checked in rotation.
 //!
 //! Invariant: orphans become garbage only in a pass that has examined every reported block. So the protection against
 //! mass deletion does not depend on the tracking of changes.
@@ -49,7 +49,7 @@ impl Collector {
     /// held-back blocks whose deletion an operator has permitted.
     ///
     /// # Errors
-    /// Those of `read`.
+    /// Fails if `read` returns an error.
     pub fn check<E>(
         &mut self,
         (replica_map, records, next_block): (&ReplicaMap, ChangedRecords, u64),

@@ -63,11 +63,11 @@ pub struct GcSettings {
     /// The first block of the present [`epoch`](crate::domain::blocks::epoch). Older orphans are held back: they may belong to files that a
     /// recovered state lacks.
     pub epoch_from: BlockId,
-    /// The most replicas to delete in one plan.
+    /// The maximum number of replicas to delete in one plan.
     pub max_removals: usize,
-    /// The most garbage records to release in one plan.
+    /// The maximum number of garbage records to release in one plan.
     pub max_releases: usize,
-    /// The most orphans to turn into garbage in one plan.
+    /// The maximum number of orphans to turn into garbage in one plan.
     pub max_orphans: usize,
 }
 

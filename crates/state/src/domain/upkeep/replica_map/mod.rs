@@ -89,7 +89,7 @@ impl ReportedServer {
             .map(Region::whole)
     }
 
-    /// Whether its last block report came after `ms`, Unix milliseconds.
+    /// Returns whether the DataServer's last block report arrived after `ms`, Unix milliseconds.
     pub fn reported_after(&self, ms: i64) -> bool {
         self.reported_ms.is_some_and(|reported| reported > ms)
     }

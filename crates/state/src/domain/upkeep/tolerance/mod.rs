@@ -1,6 +1,10 @@
-//! Fault tolerance: which losses the cluster survives now. The surveyor counts the files, and asks [`Tolerance::of`].
+//! Computes the current fault tolerance: how many zones, hosts or disks the cluster can lose.
 //!
-//! Invariant: after any loss within the tolerance, every counted file can be read and the MetaServers have a majority.
+//! The surveyor actor adds the blocks of all files to an [`Exposure`], and then calls [`Tolerance::of`], which is the
+//! place to begin reading. `summary` puts the result into words.
+//!
+//! Invariant: after any loss within the tolerance, every counted file is readable and the MetaServers still have a
+//! majority.
 
 mod summary;
 #[cfg(test)]
@@ -38,17 +42,17 @@ impl Level {
     }
 }
 
-/// Why all replicas of a block are in one domain.
+/// The reason why a block would not survive the loss of one failure domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     Placement,
-    /// No placement would help: too few domains can take its shards.
+    /// No placement would help, because the cluster has too few failure domains for this erasure coding scheme.
     Scheme(Scheme),
     ReplicationOfOne,
     MissingReplicas,
 }
 
-/// What the loss of one domain would take.
+/// The number of files that would become unreadable if one failure domain were lost, and the reason.
 #[derive(Clone, Copy, Debug)]
 struct Loss {
     files: u64,
@@ -64,7 +68,7 @@ pub struct Exposure {
     fewest: [Option<usize>; 3],
     losses: BTreeMap<(Level, u32), Loss>,
     unreadable: u64,
-    /// Files with a replica that is counted before it is reported.
+    /// The number of files with a new replica that is assumed to exist although no report has confirmed it yet.
     unreported: u64,
 }
 
@@ -103,7 +107,7 @@ impl Exposure {
         }
     }
 
-    /// Adds other files.
+    /// Merges the exposure of other files into this one.
     pub fn add(&mut self, other: Exposure) {
         self.unreadable += other.unreadable;
         self.unreported += other.unreported;
@@ -120,49 +124,49 @@ impl Exposure {
 /// The servers of a cluster.
 #[derive(Clone, Debug)]
 pub struct Site {
-    /// Those that no operator has forgotten.
+    /// All DataServers, except those that an operator has forgotten.
     pub data_servers: Vec<Disk>,
     /// The MetaServers that vote.
     pub voters: Vec<Voter>,
-    /// `cluster.default_replication`.
+    /// The setting `cluster.default_replication`.
     pub replication: usize,
-    /// The newest scheduled backup with content.
+    /// The state of the newest scheduled backup that includes file content.
     pub backup: Backup,
-    /// Whether it is a `minfs server`, which goes on with one of two MetaServers.
+    /// Whether the cluster is run by `minfs server`, which can continue after losing one of two MetaServers.
     pub recovers: bool,
-    /// The data directories that are known, by the names of their servers.
+    /// The known data directories, keyed by server name.
     pub directories: BTreeMap<String, String>,
 }
 
 /// A DataServer.
 #[derive(Clone, Debug)]
 pub struct Disk {
-    /// Its number.
+    /// The number that the cluster has assigned to the DataServer.
     pub server: ServerId,
-    /// Its id.
+    /// The id from the DataServer's own configuration.
     pub id: String,
-    /// Its host.
+    /// The host on which the DataServer runs.
     pub host: String,
-    /// Its zone; empty: it names none.
+    /// The DataServer's zone, or an empty string if it has none.
     pub zone: String,
-    /// Whether it answers readers.
+    /// Whether the DataServer is running and can answer readers.
     pub runs: bool,
-    /// Why it gets no new replicas, even while it runs.
+    /// The reason, if any, why the DataServer gets no new replicas even while it runs.
     pub obstacle: Option<Obstacle>,
 }
 
 /// Why a DataServer gets no new replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// Its disk has failed, or is not mounted.
+    /// The DataServer's disk has failed or is not mounted.
     NoDisk,
-    /// It has blocks of another cluster.
+    /// The DataServer holds blocks of another cluster, and no operator has admitted it yet.
     NotAdmitted,
-    /// An operator drains it.
+    /// An operator is draining the DataServer.
     Drained,
-    /// An operator has announced a maintenance.
+    /// An operator has put the DataServer into maintenance.
     Maintenance,
-    /// It has no space.
+    /// The DataServer has no free space.
     Full,
 }
 
@@ -179,22 +183,22 @@ impl Disk {
 /// A MetaServer that votes.
 #[derive(Clone, Debug)]
 pub struct Voter {
-    /// Its name.
+    /// The name of the MetaServer.
     pub name: String,
-    /// Its host.
+    /// The host on which the MetaServer runs.
     pub host: String,
-    /// Why it could not keep the cluster running now. `None`: it could.
+    /// The reason why this MetaServer does not count toward a majority, or `None` if it works.
     pub defect: Option<Defect>,
 }
 
 /// Why a MetaServer does not count for a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defect {
-    /// It does not answer the leader.
+    /// The MetaServer does not answer the leader.
     Silent,
-    /// Its disk has too little space.
+    /// The MetaServer's disk has too little free space.
     Full,
-    /// It lacks committed changes, and does not get them quickly.
+    /// The MetaServer lacks committed changes, and is not catching up quickly.
     Behind,
 }
 
@@ -204,21 +208,21 @@ impl Voter {
     }
 }
 
-/// Where a backup with content is.
+/// The state and location of the newest backup that includes file content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backup {
-    /// None is known.
+    /// No such backup is known.
     Unknown,
-    /// The last try has failed, or lacks files. There may be earlier ones.
+    /// The last backup has failed or is incomplete. Earlier backups may exist.
     Failing,
-    /// On the file system of this MetaServer's data.
+    /// The backup is on the same file system as this MetaServer's data.
     SameDisk,
-    /// Anywhere else.
+    /// The backup is on another file system, or in S3.
     Elsewhere,
 }
 
 impl Site {
-    /// How many of the voters that work a majority can do without.
+    /// Returns how many of the working MetaServers can fail before the cluster loses its majority.
     fn spare_voters(&self) -> usize {
         let working = self.voters.iter().filter(|voter| voter.works()).count();
         match self.voters.len() {
@@ -227,8 +231,9 @@ impl Site {
         }
     }
 
-    /// The domains with their numbers of voters that work, the largest first. A MetaServer is in the zones of the DataServers
-    /// on its host. Without such a DataServer it may be in any zone.
+    /// Returns each failure domain with its number of working MetaServers, largest first. A MetaServer counts for the
+    /// zones of the DataServers on its host. If its host has no DataServer, it counts for every zone, because its zone
+    /// is unknown.
     fn voters_by(&self, level: Level) -> Vec<(usize, &str)> {
         let mut counts = BTreeMap::<&str, usize>::new();
         for voter in self.voters.iter().filter(|voter| voter.works()) {
@@ -248,7 +253,8 @@ impl Site {
         counts
     }
 
-    /// How many domains the majority can lose.
+    /// Returns how many failure domains of this level can be lost, in the worst case, while the MetaServers keep a
+    /// majority.
     fn majority_bears(&self, level: Level) -> usize {
         let left = self
             .voters_by(level)
@@ -259,8 +265,9 @@ impl Site {
         left.count()
     }
 
-    /// One of several zones that the majority depends on. Only the MetaServers count whose hosts are wholly in it.
-    /// With two zones, one always has the majority, and no operator can change that.
+    /// Returns a zone whose loss would cost the MetaServers their majority. A MetaServer counts only if all DataServers
+    /// on its host are in that zone. Returns `None` with two zones or fewer, because then one zone is always essential
+    /// and no operator can change that.
     fn zone_of_majority(&self) -> Option<&str> {
         let zones = self.domains(Level::Zone, |_| true);
         let is_needed = |zone: &&str| {
@@ -276,7 +283,8 @@ impl Site {
         zones.iter().copied().find(is_needed).filter(|_| zones.len() > 2)
     }
 
-    /// How many domains the files can lose. Without any block, the answer is for the next one.
+    /// Returns how many failure domains of this level can be lost while all files stay readable. If the cluster has no
+    /// blocks yet, the answer applies to a newly written block.
     fn files_bear(&self, files: &Exposure, level: Level) -> usize {
         let takes =
             |disk: &Disk| disk.runs && !matches!(disk.obstacle, Some(Obstacle::Full | Obstacle::NoDisk));
@@ -290,7 +298,8 @@ impl Site {
     }
 
     fn domains(&self, level: Level, counts: impl Fn(&Disk) -> bool) -> BTreeSet<&str> {
-        // A directory that has left a `minfs server` keeps the zone of its device, although the others may have none now.
+        // Ignore the disk zone of a stopped DataServer. A data directory that was removed from `minfs server` keeps
+        // that zone in its record, even if the remaining DataServers use no zones.
         let is_stale = |disk: &Disk| level == Level::Zone && !disk.runs && disk.zone.starts_with(DISK_ZONE);
         let disks = self
             .data_servers
@@ -316,20 +325,21 @@ impl Site {
     }
 }
 
-/// Which losses the cluster survives. The numbers are alternatives.
+/// The losses that the cluster survives. The numbers are alternatives, and cannot be combined.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tolerance {
-    /// Any so many zones.
+    /// The number of arbitrary zones that can be lost at the same time.
     pub zones: usize,
-    /// Any so many hosts.
+    /// The number of arbitrary hosts that can be lost at the same time.
     pub hosts: usize,
-    /// Any so many disks, of which at most `meta_servers` have a MetaServer.
+    /// The number of arbitrary disks that can be lost at the same time, provided that at most `meta_servers` of them
+    /// hold a MetaServer.
     pub disks: usize,
-    /// Any so many MetaServers.
+    /// The number of arbitrary MetaServers that can be lost at the same time.
     pub meta_servers: usize,
     /// Whether an operator should act. A site is not at risk merely because it has one host, or one zone.
     pub at_risk: bool,
-    /// All of this in one line, with what to do.
+    /// A one-line summary of the tolerance, with advice for the operator.
     pub summary: String,
 }
 

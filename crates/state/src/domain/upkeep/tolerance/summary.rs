@@ -3,7 +3,7 @@
 use super::{Backup, Cause, Defect, Disk, Exposure, Level, Obstacle, Site, Tolerance};
 use crate::domain::blocks::failure_domains::DISK_ZONE;
 
-/// What brings the servers of a disk of `minfs server` back.
+/// The advice for bringing back the servers on a missing disk of `minfs server`.
 const REPLACE_DISK: &str = "mount its disk, or run `minfs replace-disk` for a new one";
 
 pub(super) fn line(tolerance: &Tolerance, site: &Site, files: &Exposure) -> String {
@@ -78,7 +78,8 @@ fn survives(tolerance: &Tolerance) -> Option<String> {
     (disks > 0).then(|| format!("Survives the loss of any {}{limit}", losses.join(" or ")))
 }
 
-/// The worst loss of one host, or of one zone. On a single host, that of one disk.
+/// Describes the single host or zone whose loss would cost the most files, if there is one. For a cluster on one host,
+/// describes the worst disk instead.
 fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
     let smallest = if site.has_one_host() {
         (Level::Disk, "DataServer")
@@ -156,13 +157,14 @@ fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
     ))
 }
 
-/// Words for behind the name of a server, if its directory is known.
+/// Returns the server's data directory in parentheses, to append to its name. Returns an empty string if the directory
+/// is unknown.
 fn directory_of(site: &Site, server: &str) -> String {
     let directory = site.directories.get(server);
     directory.map(|it| format!(" ({it})")).unwrap_or_default()
 }
 
-/// What lets a DataServer take blocks again.
+/// Returns advice on how to make a DataServer accept blocks again.
 fn remedy(
     site: &Site,
     Disk {
@@ -186,7 +188,8 @@ fn remedy(
     format!("{server} {why}")
 }
 
-/// The loss of one host or zone that the MetaServers do not survive. On a single host, that of one MetaServer.
+/// Describes a host or zone whose loss would cost the MetaServers their majority, if there is one. For a cluster on one
+/// host, names a single MetaServer instead.
 fn majority_at_risk(site: &Site) -> Option<String> {
     if let [only] = &site.voters[..] {
         let advice = match site.recovers {

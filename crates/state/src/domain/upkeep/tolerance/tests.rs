@@ -1,4 +1,4 @@
-//! The judge and the tolerance against a reader in a random cluster, and the line for known sites.
+//! Checks the judge and the tolerance against a simulated reader in random clusters, and tests the summary line.
 
 use std::time::Instant;
 

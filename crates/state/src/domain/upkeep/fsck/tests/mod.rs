@@ -21,7 +21,7 @@ const SETTINGS: FsckSettings = FsckSettings {
     epoch_from: BlockId(0),
 };
 
-/// Before every report of the tests, by more than the report delay.
+/// A time that precedes every report in these tests by more than the report delay.
 const LONG_AGO: i64 = 0;
 
 fn written(run: BlockRun, at_ms: i64) -> UsedRun {
@@ -118,12 +118,12 @@ fn has(server: u32) -> ReportedServer {
     holds(server, &[5], &[])
 }
 
-/// Without it.
+/// A healthy server that lacks the block.
 fn lacks(server: u32) -> ReportedServer {
     holds(server, &[], &[])
 }
 
-/// With a damaged one.
+/// A healthy server that has a damaged replica of the block.
 fn damaged(server: u32) -> ReportedServer {
     holds(server, &[], &[5])
 }
@@ -380,7 +380,7 @@ fn a_missing_replica_counts_only_if_the_report_is_newer_than_the_write() {
     }
 }
 
-/// Also if all its DataServers are down.
+/// Inline content does not count as lost, even if all DataServers of its block are down.
 #[test]
 fn a_block_that_only_the_metaservers_have_is_not_lost() {
     let used = UsedRun::inline(run(5, 1, 3, &[1, 2, 3]), 4);

@@ -17,7 +17,7 @@ const SETTINGS: GcSettings = GcSettings {
     max_orphans: 10_000,
 };
 
-/// Before every report of the tests, by more than the margin.
+/// A time that precedes every report in these tests by more than the margin.
 const LONG_AGO: i64 = 0;
 
 /// When the reports of the tests came.
