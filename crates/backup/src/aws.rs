@@ -1,7 +1,10 @@
-//! The settings of S3, from where the programs of AWS take them: the environment, then the shared files.
+//! Reads the S3 settings from the same sources as AWS's own tools: first the environment, then the shared files in
+//! `~/.aws`.
 //!
-//! [`Place`](crate::Place) calls [`settings`]. The library reads no shared file, and it asks the metadata service of EC2 whenever
-//! it finds no credentials. Invariant: it gets complete credentials, unless the operator allows that service.
+//! [`Place`](crate::Place) calls [`settings`]. This module is needed because the `object_store` library does not read
+//! the shared files, and queries the EC2 metadata service whenever it finds no credentials.
+//!
+//! Invariant: the library always gets complete credentials, unless the operator has allowed that service.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -11,7 +14,7 @@ use std::process::{Command, Stdio};
 use minfs_input::text_file;
 use serde::Deserialize;
 
-/// Values by their names.
+/// Settings or environment variables, by name.
 pub(crate) type Values = BTreeMap<String, String>;
 
 pub(crate) const KEY: &str = "AWS_ACCESS_KEY_ID";
@@ -23,20 +26,21 @@ const ROLE: &str = "AWS_ROLE_ARN";
 const CONTAINER: &str = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
 const POD: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 
-/// Variables that are useless without a second one.
+/// Pairs of environment variables: if the first is set, the second must be set too.
 const PAIRS: [(&str, &str); 3] = [(KEY, SECRET), (SECRET, KEY), (WEB_IDENTITY, ROLE)];
 
-/// Settings of a profile that need a login or a call of STS, which the library does not have.
+/// The profile settings that need a login or an STS call, which `object_store` does not support.
 const NOT_IMPLEMENTED: [&str; 4] = ["role_arn", "sso_session", "sso_start_url", "login_session"];
 
-/// The variables of this process that are not empty.
+/// Returns the environment variables of this process, without the empty ones.
 pub(crate) fn environment() -> Values {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     variables.filter(|(_, value)| !value.is_empty()).collect()
 }
 
-/// The `environment`, completed by the profile: each setting under the name of its variable.
+/// Returns `environment` with the missing settings filled in from the AWS profile. Each setting is stored under the
+/// name of its environment variable.
 ///
 /// # Errors
 /// There are no complete credentials, or the profile cannot be used.
@@ -49,7 +53,8 @@ pub(crate) fn settings(mut environment: Values) -> Result<Values, String> {
     let has_credentials = environment.contains_key(KEY) || environment.contains_key(WEB_IDENTITY);
     let profile = match Profile::read(&environment) {
         Ok(profile) => profile,
-        // A service may have no access to its home directory.
+        // The profile is not needed here, so ignore the error. A system service may have no access to its home
+        // directory.
         Err(_) if has_credentials && !environment.contains_key("AWS_PROFILE") => Profile::default(),
         Err(why) => return Err(why),
     };
@@ -83,15 +88,15 @@ pub(crate) fn settings(mut environment: Values) -> Result<Values, String> {
 
 /// The key and the endpoint that the AWS CLI would use.
 pub struct AwsCli {
-    /// The access key.
+    /// The access key id.
     pub key: String,
-    /// Its secret.
+    /// The secret access key.
     pub secret: String,
-    /// `None`: AWS itself.
+    /// The URL of the S3 endpoint, or `None` for AWS itself.
     pub endpoint: Option<String>,
 }
 
-/// The settings of the AWS CLI, if they have a key.
+/// Returns the settings that the AWS CLI would use, or `None` if they contain no access key.
 pub fn aws_cli() -> Option<AwsCli> {
     let mut settings = settings(environment()).ok()?;
     Some(AwsCli {
@@ -121,16 +126,16 @@ fn check_service(environment: &Values, profile: &Profile) -> Result<(), String> 
     ))
 }
 
-/// One profile of the shared files.
+/// One profile from the AWS config and credentials files.
 #[derive(Default)]
 struct Profile {
     name: String,
-    /// Where it was looked for.
+    /// The paths of the two files, for error messages.
     files: String,
     values: Values,
 }
 
-/// What a `credential_process` prints.
+/// The JSON that a `credential_process` prints.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Printed {
@@ -156,7 +161,7 @@ impl Profile {
         let credentials: PathBuf = path("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials");
         let files = format!("{} and {}", credentials.display(), config.display());
         let (mut config, mut credentials) = (sections(&config)?, sections(&credentials)?);
-        // Later ones have precedence.
+        // Later sections in this list override earlier ones.
         let parts = [
             config.remove(name).filter(|_| name == "default"),
             config.remove(&format!("profile {name}")),
@@ -177,7 +182,8 @@ impl Profile {
         self.values.get(name).cloned()
     }
 
-    /// Its credentials as variables. `None`: it has none.
+    /// Returns the profile's credentials under the names of their environment variables, or `None` if it has no
+    /// credentials.
     fn credentials(&self) -> Result<Option<Values>, String> {
         let problem = |what: String| format!("the profile `{}` in {}: {what}", self.name, self.files);
         let has = |name: &str| self.values.contains_key(name);
@@ -221,7 +227,7 @@ impl Profile {
     }
 }
 
-/// Runs a `credential_process`. Returns the key, its secret, its token and its end.
+/// Runs a `credential_process`. Returns the access key id, the secret key, the session token and the expiry time.
 fn run(command: &str) -> Result<Vec<Option<String>>, String> {
     let mut shell = Command::new("sh");
     let output = shell.args(["-c", command]).stderr(Stdio::inherit()).output();
@@ -229,7 +235,7 @@ fn run(command: &str) -> Result<Vec<Option<String>>, String> {
     if !output.status.success() {
         return Err(format!("it ended with {}", output.status));
     }
-    // The parser's message could quote a secret.
+    // Discard the parser's error message, because it could quote a secret.
     let printed: Printed = serde_json::from_slice(&output.stdout)
         .map_err(|_| "it printed no JSON with AccessKeyId and SecretAccessKey")?;
     Ok(vec![
@@ -240,7 +246,8 @@ fn run(command: &str) -> Result<Vec<Option<String>>, String> {
     ])
 }
 
-/// The sections of a shared file, if it exists. An indented setting below `s3 =` is called `s3.name`.
+/// Parses an AWS config or credentials file into its sections. A missing file has none. A setting `name` that is
+/// indented below `s3 =` is returned as `s3.name`.
 fn sections(path: &Path) -> Result<BTreeMap<String, Values>, String> {
     let text = match text_file::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),

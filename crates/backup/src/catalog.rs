@@ -1,26 +1,29 @@
-//! What this crate must know about the files in a state. Only the MetaServer's code can read its records, so the programs hand in a
-//! [`NewCatalog`].
+//! The interface through which this crate looks up files in the metadata of a backup. Only the MetaServer's code can
+//! interpret those records, so the calling program supplies a [`NewCatalog`].
 
 use std::path::Path;
 
 use crate::Result;
 use crate::records::Records;
 
-/// Makes an empty catalog for a state of this format. It takes disk space in this directory.
+/// A function that creates an empty catalog. Its arguments are a directory for the catalog's temporary files, and the
+/// format version of the metadata.
 pub type NewCatalog = fn(&Path, u32) -> Result<Box<dyn Catalog>>;
 
-/// The files of a state.
+/// A searchable view of the files in the metadata of a backup.
 pub trait Catalog: Send {
-    /// Adds the next records. The other methods need all.
+    /// Adds the next records. All records must be added before any other method is called.
     ///
     /// # Errors
     /// The disk is full.
     fn add(&mut self, records: &Records) -> Result<()>;
 
-    /// Visits `path` and everything below it, each directory before its children. With `snapshot`, as it was then.
+    /// Visits `path` and everything below it, each directory before its children. If `snapshot` is given, visits the
+    /// tree as it is in that snapshot.
     ///
     /// # Errors
-    /// [`Error::NotFound`](crate::Error::NotFound), and those of `visit`.
+    /// Fails with [`Error::NotFound`](crate::Error::NotFound) if the path or the snapshot does not exist, and with any
+    /// error from `visit`.
     fn walk(
         &self,
         path: &str,
@@ -28,8 +31,8 @@ pub trait Catalog: Send {
         visit: &mut dyn FnMut(Item) -> Result<()>,
     ) -> Result<()>;
 
-    /// Visits each use of these sorted blocks by a file, also by one of a snapshot or by a version. `visit` gets the name of the
-    /// file for people, and the block.
+    /// Finds the files that use any of the sorted `blocks`, including files in snapshots and object versions. For each
+    /// use, `visit` gets a display name of the file, and the block.
     ///
     /// # Errors
     /// The state is damaged.
@@ -39,13 +42,13 @@ pub trait Catalog: Send {
 /// A file, directory or link.
 #[derive(Debug)]
 pub struct Item {
-    /// Its path below that of the walk. Empty for that one itself.
+    /// The path relative to the start of the walk. It is empty for the starting entry.
     pub path: String,
-    /// The names of a hard link have the same one.
+    /// The inode number, which all hard links to a file share.
     pub inode: u64,
-    /// What it is.
+    /// The kind of the entry, with its content or target.
     pub kind: Kind,
-    /// Its owner, permissions and times.
+    /// The entry's owner, permissions and times.
     pub attributes: Attributes,
 }
 
@@ -54,7 +57,7 @@ pub struct Item {
 pub enum Kind {
     /// A directory.
     Directory,
-    /// A file with its size in bytes, and where these are. Gaps between the extents are holes.
+    /// A file, with its size in bytes and the extents of its content. Gaps between the extents are holes.
     File(u64, Vec<Extent>),
     /// A symbolic link, with its target.
     Symlink(String),
@@ -62,16 +65,16 @@ pub enum Kind {
     Special(rustix::fs::FileType, u64),
 }
 
-/// Bytes of a file that a stored block has.
+/// A byte range of a file that is stored in one block.
 #[derive(Clone, Copy, Debug)]
 pub struct Extent {
-    /// Where they begin in the file.
+    /// The offset of the range in the file.
     pub offset: u64,
-    /// The block.
+    /// The number of the block.
     pub block: u64,
-    /// Where they begin in the block.
+    /// The offset of the range in the block.
     pub block_offset: u32,
-    /// How many they are.
+    /// The length of the range in bytes.
     pub length: u32,
 }
 
@@ -80,9 +83,10 @@ pub struct Extent {
 pub struct Attributes {
     /// Permission bits.
     pub mode: u32,
-    /// The numbers of its owner and its group.
+    /// The uid and the gid.
     pub owner: (u32, u32),
-    /// The last access and the last change: Unix milliseconds, and nanoseconds within them.
+    /// The access time and the modification time, each as Unix milliseconds plus the nanoseconds within that
+    /// millisecond.
     pub times: [(i64, u32); 2],
     /// Extended attributes.
     pub extended: Vec<(String, Vec<u8>)>,

@@ -18,28 +18,28 @@ use ring::{hmac, pbkdf2};
 
 use crate::{Error, Result};
 
-/// What OWASP recommends for PBKDF2 with HMAC-SHA256.
+/// The number of PBKDF2 iterations that OWASP recommends for HMAC-SHA256.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
 
-/// A longer file is no key.
+/// The maximum size of a key file in bytes.
 const MAX_KEY_BYTES: u64 = 64 << 10;
 
-/// The bytes of an encrypted segment. The first one includes the header.
+/// The size of an encrypted segment in bytes. The header counts as part of the first segment.
 const SEGMENT: usize = 1 << 20;
 const SIZE: SegmentSize = SegmentSize(SEGMENT);
 
-/// The name of the message with the cluster's secret.
+/// The name under which the cluster's secret is encrypted.
 const SECRET: &str = "secrets.key";
 
-/// How a message says that decryption failed.
+/// The text that error messages use when decryption fails.
 pub(crate) const NOT_AUTHENTIC: &str = "was changed or cut off, so it cannot be decrypted";
 
-/// The operator's key: a passphrase or random bytes. Clones share what was derived from it.
+/// The operator's backup key: a passphrase or random bytes. Clones share the cached derived key.
 #[derive(Clone)]
 pub struct Key {
     file: PathBuf,
     passphrase: Arc<[u8]>,
-    /// For the last cluster.
+    /// The cached cipher for the most recently used cluster id.
     derived: Arc<Mutex<Option<(String, Cipher)>>>,
 }
 
@@ -50,10 +50,10 @@ impl fmt::Display for Key {
 }
 
 impl Key {
-    /// Reads a file. Of a text, the encoding and the line ends at its end do not count.
+    /// Reads a key file. If the file contains text, its encoding and its trailing newlines do not affect the key.
     ///
     /// # Errors
-    /// [`Error::Place`]: it cannot be read. [`Error::Usage`]: it is empty or too long.
+    /// Fails with [`Error::Place`] if the file cannot be read, and with [`Error::Usage`] if it is empty or too long.
     pub fn read(file: &Path) -> Result<Key> {
         let mut bytes = Vec::new();
         let read = File::open(file).and_then(|file| file.take(MAX_KEY_BYTES + 1).read_to_end(&mut bytes));
@@ -77,7 +77,8 @@ impl Key {
         })
     }
 
-    /// The id of a cluster is random, so it is the salt. The first call takes about 0.1 s.
+    /// Derives the cipher for a cluster. The cluster id is random, so it serves as the salt. The first call takes about
+    /// 0.1 s.
     pub(crate) fn cipher(&self, cluster: &str) -> Cipher {
         let salt = without_epoch(cluster);
         let mut derived = self.derived.lock().unwrap_or_else(PoisonError::into_inner);
@@ -96,10 +97,11 @@ impl Key {
         derived.get_or_insert_with(derive).1.clone()
     }
 
-    /// Encrypts the content of `secrets.key` for a backup of `cluster` whose key has this id.
+    /// Encrypts the content of `secrets.key` for a backup of `cluster`. `key_id` identifies the key with which that
+    /// backup is encrypted.
     ///
     /// # Errors
-    /// [`Error::Key`]: this is another key.
+    /// Fails with [`Error::Key`] if this key does not match `key_id`.
     pub fn seal_secret(&self, cluster: &str, key_id: &str, secret: &[u8]) -> Result<Vec<u8>> {
         let cipher = self.cipher(cluster);
         match cipher.id().as_deref() == Some(key_id) {
@@ -114,13 +116,13 @@ impl Key {
 pub(crate) struct Cipher(Option<[u8; 32]>);
 
 impl Cipher {
-    /// Names the key, and tells nothing about it.
+    /// Returns an identifier for the key that reveals nothing about the key itself, or `None` if there is no key.
     pub fn id(&self) -> Option<String> {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0?), b"key id");
         Some(minfs_security::hex(&tag.as_ref()[..8]))
     }
 
-    /// The length of an encrypted message of `length` bytes.
+    /// Returns the length that a message of `length` bytes has after encryption.
     pub fn sealed_length(&self, length: usize) -> usize {
         match self.0 {
             Some(_) => SIZE.sealed_length(length as u64) as usize,
@@ -140,7 +142,7 @@ impl Cipher {
         )
     }
 
-    /// Begins to decrypt it.
+    /// Begins to decrypt the message with this name.
     pub fn opener(&self, name: &str) -> Opener {
         Opener {
             cipher: self.clone(),
@@ -159,13 +161,13 @@ impl Cipher {
         sealed
     }
 
-    /// Decrypts a whole message. `None`: it is not authentic.
+    /// Decrypts a whole message. Returns `None` if authentication fails.
     pub fn open(&self, name: &str, sealed: Bytes) -> Option<Bytes> {
         let Some(key) = &self.0 else { return Some(sealed) };
         cipher::open(key, name.as_bytes(), SIZE, &sealed).map(Bytes::from)
     }
 
-    /// Decrypts what [`Key::seal_secret`] made, from Base64.
+    /// Decrypts the Base64-encoded result of [`Key::seal_secret`].
     pub fn open_secret(&self, sealed: &str) -> Option<Vec<u8>> {
         Some(
             self.open(SECRET, BASE64_STANDARD.decode(sealed).ok()?.into())?
@@ -174,11 +176,11 @@ impl Cipher {
     }
 }
 
-/// Encrypts a message in pieces.
+/// Encrypts a message incrementally.
 pub(crate) struct Sealer(Option<cipher::Sealer>);
 
 impl Sealer {
-    /// Takes the next bytes. Returns what is encrypted now.
+    /// Adds the next bytes of plaintext. Returns the ciphertext that is ready.
     pub fn push(&mut self, piece: Bytes) -> Vec<Bytes> {
         match &mut self.0 {
             Some(sealer) => sealer.push(&piece),
@@ -186,13 +188,13 @@ impl Sealer {
         }
     }
 
-    /// Returns the rest.
+    /// Ends the message, and returns the remaining ciphertext.
     pub fn finish(self) -> Option<Bytes> {
         self.0.map(cipher::Sealer::finish)
     }
 }
 
-/// Decrypts a message in pieces.
+/// Decrypts a message incrementally.
 pub(crate) struct Opener {
     cipher: Cipher,
     name: String,
@@ -202,7 +204,7 @@ pub(crate) struct Opener {
 }
 
 impl Opener {
-    /// Takes the next bytes. Returns what is decrypted now; `None`: it is not authentic.
+    /// Adds the next bytes of ciphertext. Returns the plaintext that is ready, or `None` if authentication fails.
     pub fn push(&mut self, piece: Bytes) -> Option<Bytes> {
         let Some(key) = &self.cipher.0 else {
             return Some(piece);
@@ -218,7 +220,7 @@ impl Opener {
         Some(opened.into())
     }
 
-    /// Returns the rest.
+    /// Ends the message. Returns the remaining plaintext, or `None` if authentication fails.
     pub fn finish(mut self) -> Option<Bytes> {
         let mut opened = Vec::new();
         if self.cipher.0.is_some() {

@@ -1,4 +1,5 @@
-//! The credentials of a profile, read again before they expire. The library renews those of the services of AWS itself.
+//! Reloads the credentials of an AWS profile before they expire. Credentials that come from an AWS service are renewed
+//! by the `object_store` library itself.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,15 +12,15 @@ use tokio::sync::Mutex;
 use crate::aws::{self, EXPIRATION, KEY, SECRET, TOKEN, Values};
 use crate::blocking;
 
-/// Credentials that name no end are read again after this time: another program may renew their file.
+/// Credentials without an expiry time are reloaded after this time, because another program may update their file.
 const UNKNOWN_END: Duration = Duration::from_secs(300);
 
-/// So that a wrong clock does not start a `credential_process` for each request.
+/// The minimum time between two reloads. Without it, a wrong clock would start a `credential_process` for each request.
 const SHORTEST: Duration = Duration::from_secs(1);
 
 pub(crate) struct Renewed {
     environment: Values,
-    /// With the time at which they are read again.
+    /// The current credentials, and the time at which they must be reloaded.
     current: Mutex<(Arc<AwsCredential>, Instant)>,
 }
 
@@ -30,13 +31,15 @@ impl std::fmt::Debug for Renewed {
 }
 
 impl Renewed {
-    /// `settings` are those of this `environment`. `None`: they have no key from a profile.
+    /// Creates the provider from `environment` and the `settings` derived from it. Returns `None` unless the access key
+    /// comes from a profile.
     pub fn new(environment: Values, settings: &Values) -> Option<Renewed> {
         let current = Mutex::new(found_in(settings).filter(|_| !environment.contains_key(KEY))?);
         Some(Renewed { environment, current })
     }
 
-    /// S3 has refused them. Waits for their source if that is away.
+    /// Reloads the credentials after S3 has refused them. If their source is unavailable, retries for up to five
+    /// minutes.
     pub async fn replace(&self) {
         let (mut current, began) = (self.current.lock().await, Instant::now());
         while began.elapsed() < UNKNOWN_END {
@@ -53,7 +56,8 @@ impl Renewed {
     }
 }
 
-/// They are used for half of the time that they have left.
+/// Extracts the credentials from `settings`, with the time at which to reload them: after half of their remaining
+/// lifetime.
 fn found_in(settings: &Values) -> Option<(Arc<AwsCredential>, Instant)> {
     let end = settings
         .get(EXPIRATION)
@@ -75,7 +79,8 @@ impl CredentialProvider for Renewed {
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let mut current = self.current.lock().await;
         if current.1 <= Instant::now() {
-            // The old ones may still be valid. If not, S3 says so.
+            // If the reload fails, keep the old credentials. They may still be valid, and otherwise S3 reports the
+            // error.
             match self.read().await {
                 Some(renewed) => *current = renewed,
                 None => current.1 = Instant::now() + 10 * SHORTEST,

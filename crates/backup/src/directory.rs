@@ -1,7 +1,8 @@
-//! A place that is a directory. All functions block.
+//! A backup location in a local directory. All functions do blocking I/O.
 //!
-//! Invariants: only its owner can read a file, also while it is written. A file gets its name when it is complete and flushed. What
-//! others have put there is left alone, whatever its name.
+//! Invariants: only its owner can read a backup file, even while it is being written. A file gets its final name only
+//! when it is complete and flushed. Files that other programs have put into the directory are left alone, whatever
+//! their names.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -19,23 +20,26 @@ use crate::objects::{Object, Objects};
 
 const MODE: u32 = 0o600;
 
-/// A server on the same disk would wait for a larger flush with each of its own.
+/// The number of bytes written between two flushes. A larger flush would delay the flushes of a server that uses
+/// the same disk.
 const FLUSH_BYTES: usize = 1 << 20;
 
-/// Small blocks are written so many bytes at a time.
+/// The size of the write buffer in bytes, which combines small blocks into one write.
 const BUFFER: usize = 128 << 10;
 
-/// The end of the name of a file that is being written, or whose writer was killed.
+/// The suffix of a file that is still being written, or whose writer was killed.
 pub(crate) const TEMPORARY: &str = ".tmp";
 
-/// Whether backups make an entry with this name at the top of their directory.
+/// Returns whether an entry with this name at the top of the backup directory belongs to the backups.
 fn is_of_backups(name: &OsStr) -> bool {
     name == "content" || name == "leases" || name.as_encoded_bytes().starts_with(b"backup-")
 }
 
-/// Gives `owner` what root owns at and below the entry `name` of `directory`. Returns how many entries that were.
+/// Changes the owner of all root-owned entries at and below `name` in `directory`. Returns the number of changed
+/// entries.
 ///
-/// The owner can change this tree meanwhile. So no link is followed, and a file with a second name, which may be anybody's, stays.
+/// The new owner can modify this tree concurrently. So no symbolic link is followed, and a file with several hard links
+/// is skipped, because it could be a link to any file on the system.
 fn give(directory: BorrowedFd<'_>, name: &OsStr, (uid, gid): (u32, u32), levels: u32) -> io::Result<u64> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let entry = File::from(rustix::fs::openat(directory, name, flags, Mode::empty())?);
@@ -58,16 +62,18 @@ fn give(directory: BorrowedFd<'_>, name: &OsStr, (uid, gid): (u32, u32), levels:
 #[derive(Clone, Debug)]
 pub(crate) struct Directory {
     pub path: PathBuf,
-    /// The user and the group that get what root writes.
+    /// The uid and gid that become the owner of new files when this process runs as root.
     owner: Option<(u32, u32)>,
 }
 
 impl Directory {
-    /// A missing directory is not created: a disk may not be mounted.
+    /// Opens an existing backup directory. A missing directory is not created, because its disk may not be mounted.
     pub fn open(path: &Path) -> io::Result<Directory> {
         let (entries, own) = (fs::read_dir(path)?.flatten(), path.metadata()?);
-        // After `sudo`, the account whose place this is must be able to go on. The owner of a directory with other folders, such as a
-        // home, must not read the backup. Nor must whoever has left a file in one that everybody may write to.
+        // When root runs this (with `sudo`), new files must belong to the account that normally makes the backups, so
+        // that it can continue. That is the owner of the existing backups, or else the owner of the directory. Two
+        // accounts are excluded, because they must not get to read the backup: the owner of a directory that contains
+        // other folders, such as a home directory, and the owner of a file in a world-writable directory.
         let (mut makers, mut has_folders) = (Vec::new(), false);
         for entry in entries.filter(|_| rustix::process::geteuid().is_root()) {
             let (name, Ok(found)) = (entry.file_name(), entry.metadata()) else {
@@ -86,16 +92,18 @@ impl Directory {
         })
     }
 
-    /// Gives what root writes to this account, unless the backups here belong to another one already.
+    /// Makes this account the owner of the files that root writes, unless the backups here already belong to another
+    /// account.
     pub fn write_for(&mut self, uid: u32, gid: u32) {
         if rustix::process::geteuid().is_root() && uid != 0 {
             self.owner.get_or_insert((uid, gid));
         }
     }
 
-    /// See [`Place::hand_over`](crate::Place::hand_over).
+    /// Transfers root's backup files to the account of this directory. See
+    /// [`Place::hand_over`](crate::Place::hand_over).
     pub fn hand_over(&self) -> u64 {
-        // A bundle lies in `content/CLUSTER/FOLDER`.
+        // The deepest files are the bundles, in `content/CLUSTER/FOLDER`.
         const LEVELS: u32 = 4;
         let (Some(owner), Ok(top), Ok(entries)) =
             (self.owner, File::open(&self.path), fs::read_dir(&self.path))
@@ -108,7 +116,8 @@ impl Directory {
             .sum()
     }
 
-    /// Adds the files in `folder`, which is empty or ends with a slash, and in so many `levels` of folders below it.
+    /// Adds the files in `folder` to `found`, descending at most `levels` subfolders. `folder` must be the empty
+    /// string, or end with a slash.
     pub fn list(&self, folder: &str, levels: u32, found: &mut Objects) -> io::Result<()> {
         let entries = match fs::read_dir(self.path.join(folder)) {
             Err(error) if error.kind() == ErrorKind::NotFound && !folder.is_empty() => return Ok(()),
@@ -132,10 +141,11 @@ impl Directory {
         Ok(())
     }
 
-    /// Begins the file at `path`. Creates the folders in between, but never the directory itself: its disk may be gone.
+    /// Starts writing the file at `path`. Creates missing parent folders, but never the backup directory itself, whose
+    /// disk may have been unmounted.
     pub fn create(&self, path: &str) -> io::Result<PrivateFile> {
         let is_gone = |error: &io::Error| error.kind() == ErrorKind::NotFound;
-        // Another process may remove an empty folder in between.
+        // Retry, because another process may remove a new folder while it is still empty.
         let mut attempts = std::iter::repeat_with(|| self.try_create(path)).take(3);
         attempts
             .find(|made| !made.as_ref().is_err_and(is_gone))
@@ -151,7 +161,7 @@ impl Directory {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
                 made => {
                     made?;
-                    // Some file systems have no owners.
+                    // Ignore a failure, because some file systems do not support owners.
                     let _ = uid.map(|_| lchown(dir.join(folder), uid, gid));
                     File::open(&dir)?.sync_all()?;
                 }
@@ -171,7 +181,7 @@ impl Directory {
         })
     }
 
-    /// Closes a file of an earlier backup to other accounts, if this account may do that.
+    /// Makes a file of an earlier backup unreadable for other accounts, if this account may change its permissions.
     pub fn close(&self, name: &str) {
         let path = self.path.join(name);
         if fs::symlink_metadata(&path).is_ok_and(|found| found.is_file() && found.mode() & 0o077 != 0) {
@@ -216,7 +226,7 @@ impl PrivateFile {
         file.flush()
     }
 
-    /// Flushes it, and gives it its name.
+    /// Flushes the file to disk, and renames it to its final name.
     pub fn keep(self) -> io::Result<()> {
         self.file.as_file().sync_all()?;
         self.file.persist(&self.path)?;

@@ -1,6 +1,8 @@
-//! Sends the requests to S3, below the library's signatures and retries.
+//! The HTTP transport for requests to S3. The `object_store` library signs and retries the requests, and sends them
+//! through this module.
 //!
-//! Invariant: a request ends only after [`SILENCE`]. The library's own limit counts the upload of a body as silence.
+//! Invariant: a request times out only after no data has moved for [`SILENCE`]. The library's own timeout would also
+//! expire during a slow upload that is still making progress.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -22,10 +24,11 @@ use tokio::time::timeout;
 
 use crate::s3::with_causes;
 
-/// How long S3 may be silent.
+/// A request fails if no data is transferred for this long.
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// Parts of the codes of errors that pass, but come with the status 400 or 409. The library repeats a request only by its status.
+/// Substrings of the S3 error codes that are temporary, but come with status 400 or 409. The library decides about
+/// retries only by the status, so these responses are changed to 429.
 const PASSING: [&str; 4] = ["Throttl", "RequestLimitExceeded", "SlowDown", "OperationAborted"];
 
 /// The error codes with which Ceph, MinIO and others say that a bucket has no room.
@@ -36,7 +39,8 @@ const FULL: [&str; 4] = [
     "InsufficientStorage",
 ];
 
-/// The answer of a bucket that has no room. The library does not show its callers the status or the code of an answer.
+/// The error for a full bucket. This type is needed because the library does not expose the status or the error code of
+/// a response.
 #[derive(Debug, thiserror::Error)]
 #[error("the bucket has no room ({0}): {1}")]
 struct Full(reqwest::StatusCode, String);
@@ -46,19 +50,19 @@ pub(crate) fn is_full(error: &(dyn Error + 'static)) -> bool {
     std::iter::successors(Some(error), |&error| error.source()).any(|error| error.is::<Full>())
 }
 
-/// A body of so many bytes is sent in pieces of this size, which show its progress.
+/// A request body of at least this many bytes is sent in pieces of this size, so that its progress can be observed.
 pub(crate) const LARGE_BODY: usize = 32 << 10;
 
-/// Makes the clients of one place.
+/// Creates the HTTP clients for one backup location.
 #[derive(Debug)]
 pub(crate) struct Connector {
-    /// The content of `AWS_CA_BUNDLE`.
+    /// The content of the file that `AWS_CA_BUNDLE` names.
     bundle: Option<Vec<u8>>,
 }
 
 impl Connector {
     /// # Errors
-    /// The file with the CAs cannot be read, or has none.
+    /// Fails if the CA file cannot be read, or contains no certificate.
     pub fn new(bundle: Option<&String>) -> Result<Connector, String> {
         let Some(path) = bundle else {
             return Ok(Connector { bundle: None });
@@ -87,7 +91,7 @@ impl Connector {
             .fold(options, ClientOptions::with_root_certificate)
     }
 
-    /// A client with the library's settings, and without its time limits.
+    /// Builds the HTTP client for uploads. It has the library's settings, but not its timeouts.
     fn for_uploads(&self, options: &ClientOptions) -> reqwest::Result<reqwest::Client> {
         let is_on = |key| {
             options
@@ -131,7 +135,8 @@ struct Service {
     library: HttpClient,
     uploads: reqwest::Client,
     has_answered: AtomicBool,
-    /// Of uploads. Each one doubles the limit: a proxy can hold megabytes that still move.
+    /// The number of uploads that have timed out. Each of the first three doubles the timeout, because a proxy can
+    /// buffer megabytes that it is still forwarding.
     timeouts: AtomicU32,
 }
 
@@ -153,7 +158,7 @@ impl HttpService for Service {
             }
             let (mut head, body) = response.into_parts();
             let text = without_foreign_keys(&String::from_utf8_lossy(&body.bytes().await?));
-            // The rest of an error may quote a key.
+            // Match only the `Code` element, because the rest of an error response may quote an object key.
             let code = first_element(&text, "Code")
                 .filter(|_| !head.status.is_success())
                 .unwrap_or_default();
@@ -165,8 +170,8 @@ impl HttpService for Service {
             }
             Ok::<_, HttpError>(HttpResponse::from_parts(head, text.into()))
         };
-        // The kind tells the library whether to repeat the request. All of ours can be repeated. But waiting does not mend an
-        // address or a certificate that has never worked.
+        // The error kind tells the library whether to retry. All of these requests are safe to retry. But if the server
+        // has never answered, its address or certificate is probably wrong, and retrying would not help.
         let answer = answered.await;
         let kind = match self.has_answered.fetch_or(answer.is_ok(), Relaxed) {
             true => HttpErrorKind::Request,
@@ -232,7 +237,8 @@ fn first_element<'x>(xml: &'x str, name: &str) -> Option<&'x str> {
     rest.split('<').next()
 }
 
-/// A listing without the keys that the library cannot represent, such as `Icon\r` or `a//b`. One of them would fail all of it.
+/// Removes from a listing the keys that the library cannot represent, such as `Icon\r` or `a//b`. A single such key
+/// would make the whole listing fail.
 fn without_foreign_keys(listing: &str) -> String {
     let without = |text: &str, element: &str, field: &str| {
         let (open, close) = (format!("<{element}>"), format!("</{element}>"));
@@ -241,7 +247,8 @@ fn without_foreign_keys(listing: &str) -> String {
                 return part;
             };
             let key = first_element(entry, field);
-            // A control character may be written as a number. No key of ours has one.
+            // XML may encode a control character as a numeric reference. The keys of backups never contain control
+            // characters.
             let is_control = |rest: &str| {
                 let number = rest.split(';').next().unwrap_or_default();
                 let number = number

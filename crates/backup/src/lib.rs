@@ -1,19 +1,20 @@
-//! Backups of a cluster: the metadata of all files at one moment, and their content if it is asked for.
+//! Backups of a cluster: the metadata of all files at one moment, and optionally their content.
 //!
-//! `minfs backup`, the schedule of the MetaServers and the restores use this crate. Backups lie in a [`Place`], which is a
-//! directory or a part of an S3 bucket. `docs/reference/backup-format.md` describes its objects.
+//! `minfs backup`, the backup schedule of the MetaServers, and the restore commands use this crate. Begin with
+//! [`Place`], the *backup location*: a directory, or a prefix in an S3 bucket. `docs/reference/backup-format.md`
+//! describes the objects stored there.
 //!
-//! - `place`: finds backups. `order`: which is newer, and which a restore takes
-//! - `objects`: reads and writes objects, in a `directory` or in `s3` (with `aws`, `credentials` and `http`)
-//! - `manifest`: what a backup is
-//! - `state`, [`records`]: the metadata
-//! - `content`: the blocks: copies, verifies, extracts and repairs
-//! - `retention`: which backups the rules keep. `prune`: deletes the others
-//! - `cipher`: encryption
-//! - `catalog`: what this crate asks the MetaServer's code about a state
+//! - `place` finds the backups in a location. `order` sorts them by age, and chooses the one to restore.
+//! - `objects` reads and writes objects, through `directory` or `s3` (which uses `aws`, `credentials` and `http`).
+//! - `manifest` defines the JSON file that describes a backup.
+//! - `state` and [`records`] write and read the metadata.
+//! - `content` copies, verifies, extracts and restores the blocks. Its header explains incremental backups.
+//! - `retention` decides which backups to keep, and `prune` deletes the others.
+//! - `cipher` encrypts backups.
+//! - `catalog` is the interface to the MetaServer's code that interprets the metadata.
 //!
-//! Invariant: the manifest is written last and deleted first. So a backup that [`Place::names`] returns was complete and sound
-//! when it was made.
+//! Invariant: the manifest is written last and deleted first. So every backup that [`Place::names`] returns was
+//! complete and undamaged when it was made.
 
 mod aws;
 pub mod catalog;
@@ -42,7 +43,7 @@ pub use self::place::{Listed, Place};
 pub use self::prune::{Deleted, Outdated};
 pub use self::retention::Keep;
 
-/// What a user is told whenever a backup without content is made or listed.
+/// The warning that is shown whenever a backup without content is made or listed.
 pub const NO_CONTENT: &str = "a backup holds no content of files, only names, attributes and block locations: it does not replace a lost DataServer";
 
 /// Why a backup cannot be made or used.
@@ -51,40 +52,40 @@ pub enum Error {
     /// The cluster refused the request or did not answer.
     #[error(transparent)]
     Cluster(#[from] minfs_client::Error),
-    /// This is no place for backups.
+    /// The request is invalid, for example because its backup location is malformed or belongs to another cluster.
     #[error("{0}")]
     Usage(String),
-    /// The place cannot be read or written.
+    /// The backup location cannot be read or written.
     #[error("{place}: {why}")]
     Place {
-        /// The place.
+        /// The backup location.
         place: String,
-        /// What its directory or server says.
+        /// The error message from the file system or the S3 server.
         why: String,
     },
-    /// The place has no room.
+    /// The backup location has no free space.
     #[error("{place}: {why}")]
     Full {
-        /// The place.
+        /// The backup location.
         place: String,
-        /// What its directory or server says.
+        /// The error message from the file system or the S3 server.
         why: String,
     },
-    /// DataServers do not take the blocks.
+    /// Blocks could not be transferred, for example because the DataServers do not accept them.
     #[error("{0}")]
     NotMoved(String),
-    /// The key is missing or wrong.
+    /// The encryption key is missing or wrong.
     #[error("{0}")]
     Key(String),
     /// There is no such backup, or it has no such file.
     #[error("{0}")]
     NotFound(String),
-    /// The bytes are not those that were written.
+    /// The stored data of a backup is missing, or differs from what was written.
     #[error("backup {name} is damaged: {what}")]
     Damaged {
-        /// The backup.
+        /// The name of the backup.
         name: String,
-        /// How the damage was found.
+        /// A description of the damage.
         what: String,
     },
 }
@@ -95,12 +96,12 @@ impl Error {
         Error::Damaged { name, what }
     }
 
-    /// Whether the place has no room.
+    /// Returns whether the backup location has run out of space.
     pub fn is_full(&self) -> bool {
         matches!(self, Error::Full { .. })
     }
 
-    /// The error of a local file or directory.
+    /// Creates the error for a failed access to a local file or directory.
     pub fn local(path: &std::path::Path, why: impl ToString) -> Error {
         let (place, why) = (path.display().to_string(), why.to_string());
         Error::Place { place, why }
@@ -115,7 +116,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     {
         Ok(done) => done,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime ends, and drops this future.
+        // The task was cancelled because the runtime is shutting down, which will drop this future too.
         Err(Err(_)) => std::future::pending().await,
     }
 }

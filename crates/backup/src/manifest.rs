@@ -1,4 +1,4 @@
-//! The manifest of a backup, and its name.
+//! The manifest that describes a backup, and the format of backup names.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,51 +11,56 @@ use serde::{Deserialize, Serialize};
 
 use crate::records::Summary;
 
-/// Names sort by time. Nobody gives a snapshot such a name by chance.
+/// The format of a backup's name. The names sort by time, and are unlikely to collide with the name of a user's
+/// snapshot.
 const NAME: &str = "backup-%Y%m%dT%H%M%S%.3fZ";
 
-/// The name of a backup that begins at this time (Unix milliseconds), and of its snapshot.
+/// Returns the name for a backup that begins at `unix_ms`. The backup's snapshot is named after it.
 pub fn name_at(unix_ms: i64) -> String {
     let time = DateTime::from_timestamp_millis(unix_ms).unwrap_or_default();
     time.format(NAME).to_string()
 }
 
-/// When the backup of this name began; `None` if no backup has such a name.
+/// Returns the start time in a backup's name, or `None` if `name` does not have the format of a backup name.
 pub fn time_of(name: &str) -> Option<DateTime<Utc>> {
     let time = NaiveDateTime::parse_from_str(name, NAME).ok()?.and_utc();
     (name_at(time.timestamp_millis()) == name).then_some(time)
 }
 
-/// See [`Manifest::folder`].
+/// Returns the folder for the objects of the backup `name`. See [`Manifest::folder`].
 pub(crate) fn folder_of(cluster: &str, name: &str) -> String {
     format!("content/{}/{name}", without_epoch(cluster))
 }
 
-/// What a backup is. It is written last: a backup without a manifest does not exist.
+/// The description of a backup. The manifest is written last, so a backup exists only once it has a manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// The name of the backup. One without content has a snapshot of this name, which keeps its blocks.
+    /// The name of the backup. A backup without content has a snapshot of the same name, which keeps its blocks in the
+    /// cluster.
     pub name: String,
-    /// Its moment in the history of the cluster, RFC 3339. After a clock was ahead, it is later than the time in the name.
+    /// The moment in the cluster's history that the backup captures, in RFC 3339. If a clock has been ahead, this can
+    /// be later than the time in the name.
     pub time: DateTime<Utc>,
     /// The cluster's id.
     pub cluster: String,
-    /// The last log entry in the state.
+    /// The index of the last Raft log entry that the backed-up state includes.
     pub log_index: u64,
-    /// One more than the highest number in its place when it began. It orders the backups of different epochs. 0: unknown.
+    /// The sequence number: one more than the highest number in the backup location when this backup began. It orders
+    /// backups across restores and recoveries of the cluster (epochs). 0 means unknown.
     #[serde(default)]
     pub sequence: u64,
-    /// A random id of the schedule that has made it, which lasts while its MetaServer leads. `None`: a command has.
+    /// The random id of the schedule that has made the backup. The id stays the same as long as one MetaServer is the
+    /// leader. `None` if a command has made the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
-    /// See [`Manifest::is_intact`].
+    /// The checksum of the manifest's own essential fields, which [`Manifest::is_intact`] verifies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest_checksum: Option<String>,
-    /// The hash of its records: 32 hexadecimal digits.
+    /// The hash of all metadata records, as 32 hexadecimal digits.
     pub state_hash: String,
-    /// Files, directories and links.
+    /// The number of files, directories and links.
     pub files: u64,
-    /// The size of all files in bytes, without their replicas.
+    /// The total size of all files in bytes, counting each file once regardless of its replicas.
     pub file_bytes: u64,
     /// The size of the state in bytes.
     pub bytes: u64,
@@ -65,37 +70,37 @@ pub struct Manifest {
     pub format: u32,
     /// The version of the MetaServer that read the state.
     pub version: String,
-    /// The MetaServers: their addresses for each other by name.
+    /// The Raft address of each MetaServer, by name.
     pub members: BTreeMap<String, String>,
-    /// `None`: it holds only the metadata.
+    /// The description of the file content, or `None` if the backup contains only metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content: Option<Content>,
-    /// Names the key that encrypts it. `None`: it is not encrypted.
+    /// The id of the key with which the backup is encrypted, or `None` if it is not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_id: Option<String>,
-    /// The cluster's `secrets.key`, encrypted with that key, in Base64.
+    /// The cluster's `secrets.key`, encrypted with the backup's key, in Base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed_secret: Option<String>,
 }
 
-/// The content of a backup.
+/// The part of a manifest that describes the file content in a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
-    /// The format of its index and bundles.
+    /// The format version of the backup's index and bundles.
     pub format: u32,
-    /// Its blocks, also those of snapshots, versions and the past.
+    /// The number of blocks in the backup, including the blocks of snapshots, object versions and the history.
     pub blocks: u64,
-    /// Their size in bytes.
+    /// The total size of those blocks in bytes.
     pub bytes: u64,
-    /// The bytes that no earlier backup had.
+    /// The number of bytes that this backup has copied, because no earlier backup contained them.
     pub copied_bytes: u64,
     /// The XXH3-64 checksum of the index: 16 hexadecimal digits.
     pub index_checksum: String,
-    /// `cluster.default_replication`.
+    /// The cluster's setting `cluster.default_replication` at the time of the backup.
     pub replication: u32,
-    /// The files with a block that neither the cluster nor an earlier backup could deliver.
+    /// The number of files with a block that was neither readable in the cluster nor contained in an earlier backup.
     pub unreadable_files: u64,
-    /// The files that were deleted forever before their blocks were copied.
+    /// The number of files that were permanently deleted before their blocks were copied.
     pub erased_files: u64,
 }
 
@@ -126,7 +131,8 @@ impl Manifest {
         }
     }
 
-    /// The checksum of the fields that decide its order and how it is read. The others have checks of their own, or only inform.
+    /// Computes the checksum of the fields that determine the backup's order and how it is read. The other fields are
+    /// verified in other ways, or are only informational.
     pub(crate) fn own_checksum(&self) -> String {
         let Manifest {
             cluster,
@@ -144,31 +150,32 @@ impl Manifest {
         format!("{:016x}", xxhash_rust::xxh3::xxh3_64(text.as_bytes()))
     }
 
-    /// Whether it matches its own checksum. Those of release 0.4.0 have none.
+    /// Returns whether the manifest matches its own checksum. Manifests from release 0.4.0 have no checksum, and count
+    /// as intact.
     pub fn is_intact(&self) -> bool {
         self.manifest_checksum
             .as_ref()
             .is_none_or(|stored| *stored == self.own_checksum())
     }
 
-    /// The bytes that it has written to its place.
+    /// Returns the number of bytes that this backup has added to the backup location.
     pub fn added_bytes(&self) -> u64 {
         self.bytes + self.content.as_ref().map_or(0, |content| content.copied_bytes)
     }
 
-    /// See [`Content::unreadable_files`].
+    /// Returns [`Content::unreadable_files`], or 0 for a backup without content.
     pub fn unreadable_files(&self) -> u64 {
         self.content
             .as_ref()
             .map_or(0, |content| content.unreadable_files)
     }
 
-    /// The folder with the objects of a backup with content.
+    /// Returns the folder in which a backup with content stores its objects.
     pub(crate) fn folder(&self) -> String {
         folder_of(&self.cluster, &self.name)
     }
 
-    /// The object with the records.
+    /// Returns the path of the object that contains the metadata records.
     pub(crate) fn state(&self) -> String {
         match self.content {
             Some(_) => format!("{}/state", self.folder()),
@@ -176,10 +183,10 @@ impl Manifest {
         }
     }
 
-    /// Compares the manifest with what was read.
+    /// Checks the size, checksum and hash of the metadata that was read against this manifest.
     ///
     /// # Errors
-    /// What differs.
+    /// Fails with a message that names the first value that differs.
     pub fn check(&self, read: Summary) -> Result<(), String> {
         let Summary {
             hash,

@@ -1,7 +1,9 @@
-//! Notices that the disk of a backup directory is not mounted. The schedule and `minfs backup create` ask here before they write.
+//! Detects that the disk of a backup directory is not mounted. The schedule and `minfs backup create` run this check
+//! before they write.
 //!
-//! A bare mount point looks like an empty place. A backup would fill the disk below it, and vanish when the right disk is mounted.
-//! So the caller keeps a small *record* outside the place: where its disk was mounted, and a backup that it had.
+//! An unmounted mount point looks like an empty backup location. A backup would fill the underlying disk, and would
+//! become invisible once the right disk is mounted. So the caller keeps a small *record* file outside the backup
+//! location, with the disk's mount point and the name of a backup on it.
 
 use std::path::Path;
 
@@ -43,7 +45,7 @@ impl Place {
         }
         let newest = names.last().map_or("-", String::as_str);
         let text = format!("{}\n{newest}\n", mount_point.display());
-        // Nothing can be missing at the root, so most places need no record.
+        // The root file system is always mounted, so a backup location on it needs no record file.
         let is_needed = mount_point.parent().is_some() || !last.is_empty();
         let store = || {
             record.parent().map_or(Ok(()), durable::create_dir_all)?;

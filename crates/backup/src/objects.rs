@@ -1,6 +1,7 @@
-//! Reads and writes the objects of a place. An object is named by its path below the place.
+//! Reads and writes the objects in a backup location, which are files or S3 objects. An object is named by its path
+//! relative to the location.
 //!
-//! Invariant: an object appears, and is replaced, in one step.
+//! Invariant: an object is always created or replaced atomically.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,10 +17,10 @@ use crate::directory::Directory;
 use crate::s3::{self, Bucket};
 use crate::{Error, Place, Result, blocking, http};
 
-/// A large file is read so many bytes at a time.
+/// A large file is read in pieces of this many bytes.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// What holds the objects.
+/// The storage behind a backup location.
 #[derive(Clone)]
 pub(crate) enum Store {
     Directory(Directory),
@@ -29,9 +30,9 @@ pub(crate) enum Store {
 /// An object in a listing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Object {
-    /// In bytes.
+    /// The size of the object in bytes.
     pub size: u64,
-    /// By the clock of the place.
+    /// The modification time, according to the clock of the backup location.
     pub modified: DateTime<Utc>,
 }
 
@@ -49,7 +50,8 @@ impl Place {
         Error::Full { place, why }
     }
 
-    /// Converts the error of a bucket. The name of the library's type is left out.
+    /// Returns a function that converts an S3 error into an `Error`. The message omits the name of the library's error
+    /// type.
     pub(crate) fn failed(&self) -> impl Fn(object_store::Error) -> Error + '_ {
         |error| match error {
             error if http::is_full(&error) => self.full(s3::with_causes(&error)),
@@ -58,7 +60,7 @@ impl Place {
         }
     }
 
-    /// Converts the error of a file.
+    /// Returns a function that converts an I/O error on `object` into an `Error`.
     pub(crate) fn file_failed<'a>(&'a self, object: &'a str) -> impl Fn(io::Error) -> Error + 'a {
         move |error| {
             match error.kind() {
@@ -71,7 +73,8 @@ impl Place {
         }
     }
 
-    /// All objects below a folder. Without one, those in the place itself.
+    /// Lists all objects below `folder`. If `folder` is the empty string, lists only the top level of the backup
+    /// location.
     pub(crate) async fn objects(&self, folder: &str) -> Result<Objects> {
         let dir = match &self.store {
             Store::Bucket(bucket) => return bucket.list(folder).await.map_err(self.failed()),
@@ -86,12 +89,12 @@ impl Place {
         listed.await.map_err(self.file_failed(folder))
     }
 
-    /// `None`: it is missing.
+    /// Reads a whole object. Returns `None` if the object does not exist.
     pub(crate) async fn get(&self, object: &str) -> Result<Option<Bytes>> {
         Ok(self.get_start(object, None).await?.map(|(bytes, _)| bytes))
     }
 
-    /// An object up to the byte `limit`, and its size.
+    /// Reads at most `limit` bytes from the start of an object. Also returns the object's full size.
     pub(crate) async fn get_start(&self, object: &str, limit: Option<u64>) -> Result<Option<(Bytes, u64)>> {
         let path = match &self.store {
             Store::Bucket(bucket) => return bucket.get(object, limit).await.map_err(self.failed()),
@@ -105,7 +108,7 @@ impl Place {
         unless_missing(read.await).map_err(self.file_failed(object))
     }
 
-    /// An object of any size, in pieces.
+    /// Streams an object of any size. Returns `None` if the object does not exist.
     pub(crate) async fn get_pieces(&self, object: &str) -> Result<Option<BoxStream<'_, Result<Bytes>>>> {
         let path = match &self.store {
             Store::Bucket(bucket) => {
@@ -162,7 +165,7 @@ fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// The rest of a file, `length` bytes at a time.
+/// Streams the rest of a file in pieces of `length` bytes.
 pub(crate) fn pieces(file: File, length: u64) -> BoxStream<'static, io::Result<Bytes>> {
     let next = move |file: File| {
         blocking(move || {
@@ -173,7 +176,7 @@ pub(crate) fn pieces(file: File, length: u64) -> BoxStream<'static, io::Result<B
     stream::try_unfold(file, next).boxed()
 }
 
-/// The next `length` bytes, or the rest.
+/// Reads the next `length` bytes, or fewer at the end of the file.
 fn read_next(file: &File, length: u64) -> io::Result<Bytes> {
     let mut bytes = Vec::with_capacity(length as usize);
     file.take(length).read_to_end(&mut bytes)?;

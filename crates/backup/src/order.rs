@@ -1,6 +1,7 @@
-//! Which backup is newer, and which one a restore takes.
+//! Sorts backups from oldest to newest, and chooses the backup for a restore.
 //!
-//! Invariant: no clock decides. A name has the time of one, so it only places a backup whose manifest cannot be read.
+//! Invariant: the order does not depend on any clock. It comes from the sequence numbers and log indexes in the
+//! manifests. The time in a backup's name is used only if its manifest is unreadable or damaged.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +10,18 @@ use minfs_proto::cluster_id::{is_later_epoch, split};
 
 use crate::{Error, Listed, Manifest, Place, Result};
 
-/// The backup that a restore takes.
+/// The backup that was chosen for a restore.
 #[derive(Debug)]
 pub struct Chosen {
-    /// Its manifest.
+    /// The manifest of the chosen backup.
     pub manifest: Manifest,
-    /// A sentence on each newer backup that matters, and why it is not taken. Empty: there is none.
+    /// One sentence about each relevant newer backup, which explains why it was not chosen. The list is empty if there
+    /// is no newer backup.
     pub newer: Vec<String>,
 }
 
 impl Chosen {
-    /// Says whether a newer backup exists.
+    /// Returns a message that tells the user whether a newer backup exists.
     pub fn standing(&self) -> String {
         match self.newer.is_empty() {
             true => "It is the newest backup.".to_owned(),
@@ -28,7 +30,7 @@ impl Chosen {
     }
 }
 
-/// The oldest first.
+/// Sorts backups from oldest to newest.
 pub(crate) fn sorted(listed: Vec<Listed>) -> Vec<Listed> {
     let (mut sound, damaged): (Vec<_>, Vec<_>) = listed
         .into_iter()
@@ -38,7 +40,8 @@ pub(crate) fn sorted(listed: Vec<Listed>) -> Vec<Listed> {
         manifest.map(|manifest| (split(&manifest.cluster).1, manifest.log_index))
     };
     sound.sort_by_key(by_log);
-    // Release 0.4.0 gives no sequence. Its backups follow those of earlier epochs, and those with fewer log entries.
+    // Backups from release 0.4.0 have no sequence number. Such a backup sorts after the backups of earlier epochs, and
+    // after those with a lower log index.
     let mut highest = 0;
     let numbered = sound.into_iter().map(|listed| {
         let own = listed.manifest.as_ref().map_or(0, |manifest| manifest.sequence);
@@ -55,18 +58,20 @@ pub(crate) fn sorted(listed: Vec<Listed>) -> Vec<Listed> {
     all
 }
 
-/// The newest backup of another epoch that writes to the same place as `cluster`, as the server of a rehearsal does. It counts until
-/// `cluster` has made two backups after it. `manifests`: the oldest first.
+/// Detects another copy of `cluster` that writes to the same backup location, such as a server that was restored as a
+/// rehearsal. Returns the newest backup of that copy, unless `cluster` has made two backups since. `manifests` must be
+/// sorted from oldest to newest.
 pub fn rival_of<'m>(cluster: &str, manifests: &'m [Manifest]) -> Option<&'m Manifest> {
     let is_own = |manifest: &Manifest| manifest.cluster == cluster;
     let at = manifests.iter().rposition(|manifest| !is_own(manifest))?;
-    // The epochs that this one was restored from have ended before it began.
+    // Do not count the epochs from which this cluster was restored. They ended before this epoch made its first backup.
     let is_alive = manifests[..at].iter().any(is_own) || is_later_epoch(&manifests[at].cluster, cluster);
     (is_alive && manifests.len() - at <= 2).then(|| &manifests[at])
 }
 
-/// The last backup of each epoch and schedule that has written between two backups of another one, and those two, which show that. Nobody
-/// can tell which of them is the original. `manifests`: the oldest first.
+/// Finds writers (epochs or schedules) that have made a backup between two backups of another writer. For each, returns
+/// its last backup, and the two surrounding backups that prove the overlap. A prune keeps all three, because it cannot
+/// tell which writer is the original cluster. `manifests` must be sorted from oldest to newest.
 pub(crate) fn last_of_rivals(manifests: &[Manifest]) -> Vec<[&Manifest; 3]> {
     let writers: [fn(&Manifest) -> Option<&String>; 2] = [|it| Some(&it.cluster), |it| it.schedule.as_ref()];
     let mut found = Vec::new();
@@ -89,14 +94,15 @@ pub(crate) fn last_of_rivals(manifests: &[Manifest]) -> Vec<[&Manifest; 3]> {
 }
 
 impl Place {
-    /// The backup of this name, or else the newest one whose metadata are sound. With `needs_content`, only those with content count.
+    /// Chooses the backup to restore: the one called `name`, or else the newest one with undamaged metadata. If
+    /// `needs_content` is set, only backups with content are considered.
     ///
     /// # Errors
-    /// Those of [`Place::find`].
+    /// Fails with the same errors as [`Place::find`].
     pub fn choose(&self, name: Option<String>, needs_content: bool) -> BoxFuture<'_, Result<Chosen>> {
         Box::pin(async move {
             let all = match (self.list().await, &name) {
-                // A key may be allowed to read, and not to list.
+                // A named backup needs no listing. The S3 credentials may allow reading but not listing.
                 (Err(_), Some(_)) => Vec::new(),
                 (all, _) => all?,
             };
@@ -106,7 +112,7 @@ impl Place {
                 .filter(|manifest| !needs_content || manifest.content.is_some());
             let mut candidates: Vec<_> = candidates.filter(|_| name.is_none()).collect();
             let mut newer = Vec::new();
-            // If the last one is damaged, too, its restore says so.
+            // The last remaining candidate is not verified here. If it is damaged too, the restore reports that.
             while let [_, .., newest] = candidates[..]
                 && let Err(error @ Error::Damaged { .. }) = self.verify_metadata(newest).await
             {

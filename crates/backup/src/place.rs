@@ -1,4 +1,4 @@
-//! Where backups lie: a directory, or a part of an S3 bucket.
+//! Opens a backup location, which is a directory or a prefix in an S3 bucket, and finds the backups in it.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -22,12 +22,12 @@ const S3: &str = "s3://";
 /// How many manifests are read at once.
 const MANIFESTS: usize = 16;
 
-/// A directory, or a part of an S3 bucket. Cheap to clone.
+/// A backup location: a directory, or a prefix in an S3 bucket. Cloning is cheap.
 #[derive(Clone)]
 pub struct Place {
     text: String,
     pub(crate) store: Store,
-    /// Has room for a state on its way to S3.
+    /// The local directory in which the metadata is buffered before it is uploaded to S3.
     pub(crate) scratch: PathBuf,
     key: Option<Key>,
     schedule: Option<String>,
@@ -36,9 +36,9 @@ pub struct Place {
 /// A backup in a list.
 #[derive(Debug)]
 pub struct Listed {
-    /// Its name.
+    /// The name of the backup.
     pub name: String,
-    /// Its manifest, or why it cannot be read.
+    /// The backup's manifest, or the error from reading it.
     pub manifest: Result<Manifest>,
 }
 
@@ -49,12 +49,13 @@ impl fmt::Display for Place {
 }
 
 impl Place {
-    /// Opens `s3://bucket/path` or a directory, which must exist. At the end of `text` there may be the name of a backup,
-    /// which is returned, too. The settings of S3 come from the environment and from the shared files, as for every
-    /// program of AWS.
+    /// Opens a backup location: `s3://bucket/path`, or an existing directory. If `text` ends with the name of a backup,
+    /// that name is split off and returned too. The S3 settings come from the environment and from the files in
+    /// `~/.aws`, as for AWS's own tools.
     ///
     /// # Errors
-    /// [`Error::Usage`] or [`Error::Place`].
+    /// Fails with [`Error::Usage`] if `text` or the S3 settings are invalid, and with [`Error::Place`] if the directory
+    /// cannot be read.
     pub fn open(text: &str) -> Result<(Place, Option<String>)> {
         if text.trim().is_empty() {
             let why = "the place of the backups is empty: name a directory or s3://bucket/path";
@@ -76,7 +77,7 @@ impl Place {
                 return Err(Error::Usage(why));
             }
             None => {
-                // Only the root is empty without its last slash.
+                // `place` is empty only if it was the root directory, whose slash was trimmed above.
                 let path = minfs_input::home::expand(if place.is_empty() { "/" } else { place });
                 let dir = Directory::open(&path).map_err(|error| Error::local(&path, error))?;
                 (path.display().to_string(), Store::Directory(dir))
@@ -95,7 +96,8 @@ impl Place {
         ))
     }
 
-    /// The same place for the schedule with this id. A state waits in `scratch` on its way to S3, and not in `TMPDIR`.
+    /// Configures this location for the backup schedule `id`. Metadata for S3 is then buffered in `scratch` instead of
+    /// `TMPDIR`.
     pub fn for_schedule(self, id: String, scratch: PathBuf) -> Place {
         Place {
             scratch,
@@ -104,7 +106,8 @@ impl Place {
         }
     }
 
-    /// Lets root write for the account of the MetaServers, whose schedule uses this place. It must be able to read and prune all backups.
+    /// Makes the MetaServers' account the owner of the files that root writes here. The schedule runs under that
+    /// account, and must be able to read and prune all backups.
     #[must_use]
     pub fn for_account(mut self, uid: u32, gid: u32) -> Place {
         if let Store::Directory(dir) = &mut self.store {
@@ -113,7 +116,8 @@ impl Place {
         self
     }
 
-    /// Gives the account of this place the files that root has left there, if root calls this. Returns how many it has given.
+    /// If this process runs as root, transfers all root-owned backup files to the account that owns this location.
+    /// Returns the number of changed entries.
     pub fn hand_over(&self) -> u64 {
         match &self.store {
             Store::Directory(dir) => dir.hand_over(),
@@ -121,7 +125,7 @@ impl Place {
         }
     }
 
-    /// Where the file system of a directory is mounted.
+    /// Returns the mount point of the backup directory's file system, or `None` for S3.
     pub fn mount_point(&self) -> Option<PathBuf> {
         match &self.store {
             Store::Directory(dir) => dir.mount_point(),
@@ -129,10 +133,10 @@ impl Place {
         }
     }
 
-    /// The same place with the key in this file: it encrypts new backups, and decrypts those that are there.
+    /// Loads the encryption key from `file`. The key encrypts new backups, and decrypts existing ones.
     ///
     /// # Errors
-    /// Those of [`Key::read`].
+    /// Fails if [`Key::read`] fails.
     pub fn with_key_file(self, file: Option<&std::path::Path>) -> Result<Place> {
         let key = file.map(Key::read).transpose()?;
         Ok(Place { key, ..self })
@@ -142,7 +146,7 @@ impl Place {
         self.key.is_some()
     }
 
-    /// What encrypts new backups of this cluster.
+    /// Returns the cipher that encrypts new backups of this cluster.
     pub(crate) fn cipher_for(&self, cluster: &str) -> Cipher {
         self.key
             .as_ref()
@@ -150,7 +154,7 @@ impl Place {
             .unwrap_or_default()
     }
 
-    /// What decrypts this backup.
+    /// Returns the cipher that decrypts this backup. Fails if the key is missing or wrong.
     pub(crate) fn cipher_of(&self, manifest: &Manifest) -> Result<Cipher> {
         let name = &manifest.name;
         match (&manifest.key_id, &self.key) {
@@ -179,7 +183,7 @@ impl Place {
     /// Checks that the backup can be decrypted.
     ///
     /// # Errors
-    /// [`Error::Key`].
+    /// Fails with [`Error::Key`] if the key is missing or wrong.
     pub fn check_key(&self, manifest: &Manifest) -> Result<()> {
         self.cipher_of(manifest).map(drop)
     }
@@ -187,7 +191,8 @@ impl Place {
     /// The content of the cluster's `secrets.key`, if the backup has it.
     ///
     /// # Errors
-    /// [`Error::Key`], [`Error::Damaged`].
+    /// Fails with [`Error::Key`] if the key is missing or wrong, and with [`Error::Damaged`] if the secret cannot be
+    /// decrypted.
     pub fn secret_of(&self, manifest: &Manifest) -> Result<Option<Vec<u8>>> {
         let Some(sealed) = &manifest.sealed_secret else {
             return Ok(None);
@@ -198,10 +203,11 @@ impl Place {
         })?))
     }
 
-    /// The names of the backups, sorted. [`Place::list`] tells which is newer.
+    /// Returns the names of the backups in alphabetical order. Use [`Place::list`] for an order by age that does not
+    /// depend on clocks.
     ///
     /// # Errors
-    /// [`Error::Place`].
+    /// Fails with [`Error::Place`] if the backup location cannot be listed.
     pub async fn names(&self) -> Result<Vec<String>> {
         self.names_with(".json").await
     }
@@ -215,10 +221,10 @@ impl Place {
             .collect())
     }
 
-    /// The backups, the oldest first.
+    /// Returns all backups, from oldest to newest.
     ///
     /// # Errors
-    /// [`Error::Place`].
+    /// Fails with [`Error::Place`] if the backup location cannot be listed.
     pub fn list(&self) -> BoxFuture<'_, Result<Vec<Listed>>> {
         Box::pin(async move {
             let read = |name: String| async {
@@ -232,19 +238,21 @@ impl Place {
         })
     }
 
-    /// The manifests that can be read, the oldest first.
+    /// Returns all readable manifests, from oldest to newest.
     ///
     /// # Errors
-    /// [`Error::Place`].
+    /// Fails with [`Error::Place`] if the backup location cannot be listed.
     pub async fn manifests(&self) -> Result<Vec<Manifest>> {
         let listed = self.list().await?.into_iter();
         Ok(listed.filter_map(|listed| listed.manifest.ok()).collect())
     }
 
-    /// The manifest of a backup; of the newest one without a name. With `needs_content`, only those with content count.
+    /// Returns the manifest of the backup `name`, or of the newest backup if `name` is `None`. If `needs_content` is
+    /// set, only backups with content are considered.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::Place`], [`Error::Damaged`]; [`Error::Usage`]: it has no content.
+    /// Fails with [`Error::NotFound`] if there is no such backup, with [`Error::Place`] or [`Error::Damaged`] if its
+    /// manifest cannot be read, and with [`Error::Usage`] if it lacks the required content.
     pub fn find(&self, name: Option<String>, needs_content: bool) -> BoxFuture<'_, Result<Manifest>> {
         Box::pin(async move {
             let lacks = |manifest: &Manifest| needs_content && manifest.content.is_none();
@@ -266,10 +274,12 @@ impl Place {
         })
     }
 
-    /// The manifests that can be read, if the place is that of the cluster with this id, in any epoch.
+    /// Returns all intact manifests, after checking that this location is empty or belongs to `cluster`, in any of its
+    /// epochs.
     ///
     /// # Errors
-    /// [`Error::Usage`]: another cluster makes its backups here. Each would delete those of the other. [`Error::Place`].
+    /// Fails with [`Error::Usage`] if another cluster stores its backups here, because each cluster would prune the
+    /// other's backups. Fails with [`Error::Place`] if the location cannot be listed.
     pub async fn manifests_of(&self, cluster: &str) -> Result<Vec<Manifest>> {
         let mut all = self.manifests().await?;
         all.retain(Manifest::is_intact);
@@ -283,8 +293,8 @@ impl Place {
         }
     }
 
-    /// Checks that this cluster may add a backup, and returns its [`Manifest::sequence`]. Another key would silently begin a
-    /// second series of backups.
+    /// Checks that this cluster may add a backup, and returns the new backup's [`Manifest::sequence`]. The key must
+    /// match the newest backup, because a different key would silently start a second series of backups.
     pub(crate) async fn check_new(&self, cluster: &str) -> Result<u64> {
         let all = self.manifests_of(cluster).await?;
         all.last().map_or(Ok(()), |newest| self.check_key(newest))?;
@@ -297,7 +307,7 @@ impl Place {
         let bytes = found.ok_or_else(|| Error::NotFound(format!("there is no backup {name} in {self}")))?;
         let damaged = |what: &dyn fmt::Display| Error::damaged(name, format!("its manifest: {what}"));
         let manifest: Manifest = serde_json::from_slice(&bytes).map_err(|error| damaged(&error))?;
-        // Both are parts of the paths of its objects.
+        // Validate the name and the cluster id, because both are used in the paths of the backup's objects.
         let is_id = |id: &str| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
         match manifest.name == name && (manifest.content.is_none() || is_id(without_epoch(&manifest.cluster)))
         {
@@ -306,7 +316,7 @@ impl Place {
         }
     }
 
-    /// Writes the manifest, and so ends the backup.
+    /// Writes the manifest, which completes the backup.
     pub(crate) async fn put_manifest(&self, mut manifest: Manifest) -> Result<Manifest> {
         (manifest.manifest_checksum, manifest.schedule) =
             (Some(manifest.own_checksum()), self.schedule.clone());
@@ -372,7 +382,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// Writes such a manifest.
+    /// Writes a test manifest into `dir`.
     fn store(dir: &std::path::Path, unix_ms: i64, cluster: &str, log_index: u64) -> Manifest {
         let manifest = manifest(unix_ms, cluster, log_index);
         let text = serde_json::to_vec(&manifest).unwrap();

@@ -1,6 +1,35 @@
-//! Deletes backups.
+//! Prunes and deletes backups.
 //!
-//! Invariant: a prune deletes a backup only if a newer one stays that holds as much, and has just been found sound.
+//! # How a prune works
+//!
+//! Deleting old backups is dangerous in three ways. A wrong clock can make all backups look old. The newer backups may
+//! be damaged. And backups share bundles of blocks, so a backup's folder cannot simply be removed. A prune therefore
+//! has three steps:
+//!
+//! - `retention` selects the backups that no rule keeps, in a way that tolerates a wrong clock.
+//! - `Place::outdated` looks for a replacement for those backups: a newer backup of the same cluster that is kept, and
+//!   is at least as complete. (A backup without content never replaces one with content.) It verifies the replacement.
+//!   If none passes, the old backup stays.
+//! - `Place::delete_all` deletes the manifests. Then the *sweep* reads the indexes of all remaining backups, deletes
+//!   unused bundles, and rewrites bundles that are more than 10% unused.
+//!
+//! For example, with the rule "keep the last backup":
+//!
+//! ```text
+//! backup   needs blocks  bundle  before  after
+//! Monday   1 2 3         A       1 2     1          (rewritten)
+//! Tuesday  1 4           B       3       (deleted)
+//!                        C       4       4
+//! ```
+//!
+//! To verify Tuesday, the prune reads its metadata and block 4. It does not read block 1: if that block is damaged,
+//! keeping Monday would not help. Bundle A keeps its name when it is rewritten, so Tuesday's index stays valid.
+//!
+//! Invariant: a prune deletes a backup only if a newer, equally complete backup remains and has just been verified.
+//! Without the encryption key, nothing can be verified, and then no content is deleted.
+//!
+//! The trade-off is that a prune reads a part of the backups, and leaves up to a tenth of each bundle unused. It frees
+//! no bundles while the manifest or the index of a remaining backup is damaged.
 
 use futures::future::BoxFuture;
 use minfs_client::Client;
@@ -10,29 +39,30 @@ use crate::order::last_of_rivals;
 use crate::retention::{rank, series};
 use crate::{Error, Keep, Manifest, Place, Result};
 
-/// What a prune may delete.
+/// The backups that a prune may delete.
 #[derive(Debug, Default)]
 pub struct Outdated {
-    /// The backups, the oldest first.
+    /// The names of the backups to delete, from oldest to newest.
     pub names: Vec<String>,
-    /// Why others stay that seem outdated.
+    /// Messages that explain why other backups are kept although they seem outdated.
     pub reasons: Vec<String>,
 }
 
-/// What was deleted.
+/// The result of deleting backups.
 #[derive(Debug, Default)]
 pub struct Deleted {
-    /// The backups.
+    /// The names of the deleted backups.
     pub names: Vec<String>,
-    /// The bytes of bundles that no backup needed any more.
+    /// The number of bytes that were freed because no backup needs them any more.
     pub freed_bytes: u64,
 }
 
 impl Place {
-    /// The backups that `keep` does not keep, and that a sound one replaces.
+    /// Returns the backups that may be deleted: no rule in `keep` retains them, and a verified newer backup replaces
+    /// them.
     ///
     /// # Errors
-    /// [`Error::Place`].
+    /// Fails with [`Error::Place`] if the backup location cannot be read.
     pub fn outdated<'a>(&'a self, keep: &'a Keep) -> BoxFuture<'a, Result<Outdated>> {
         self.outdated_at(keep, chrono::Utc::now())
     }
@@ -66,7 +96,8 @@ impl Place {
                             && without_epoch(&other.cluster) == without_epoch(&last.cluster)
                             && !outdated.contains(other)
                     };
-                    // The oldest differs least from those that go, so it is the quickest to check.
+                    // Try the oldest replacement first. It shares the most blocks with the backups to delete, so it is
+                    // the quickest to verify.
                     let newer = all.iter().skip_while(|other| *other != last).skip(1);
                     if self
                         .has_sound(newer.filter(replaces).collect(), &doomed, &mut damaged)
@@ -82,7 +113,8 @@ impl Place {
                     doomed.pop();
                 }
             }
-            // No rule can judge a damaged manifest, and nothing is freed while it is there. It goes with a newer backup.
+            // The rules cannot be applied to a damaged manifest, but the sweep frees nothing while it exists. So delete
+            // it as soon as a newer backup is deleted.
             let goes = |name: &String| outdated.iter().any(|manifest| manifest.name == *name);
             let end = listed
                 .iter()
@@ -96,7 +128,8 @@ impl Place {
         })
     }
 
-    /// Whether one of the `candidates` is sound wherever one of the `doomed` may be. Adds those that are not to `damaged`.
+    /// Returns whether any of the `candidates` passes verification as a replacement for the `doomed` backups. Adds the
+    /// candidates that fail to `damaged`.
     async fn has_sound<'m>(
         &self,
         candidates: Vec<&'m Manifest>,
@@ -108,7 +141,7 @@ impl Place {
                 continue;
             }
             match self.verify_against(candidate, doomed).await {
-                // Without the key, no content is deleted.
+                // A missing key can be accepted here, because `delete_all` deletes no content without the key.
                 Ok(()) | Err(Error::Key(_)) => return Ok(true),
                 Err(Error::Damaged { .. } | Error::NotFound(_) | Error::Place { .. }) => {
                     damaged.push(candidate)
@@ -122,22 +155,23 @@ impl Place {
     /// Deletes one backup.
     ///
     /// # Errors
-    /// [`Error::NotFound`], and those of [`Place::delete_all`].
+    /// Fails with [`Error::NotFound`] if the backup does not exist, and otherwise like [`Place::delete_all`].
     pub async fn delete(&self, client: &Client, name: &str) -> Result<Deleted> {
         let deleted = self.delete_all(client, &[name.to_owned()]).await?;
-        // An interrupted deletion leaves only bundles.
+        // An interrupted deletion may have left only bundles. Freeing those counts as success.
         match deleted.names.is_empty() && deleted.freed_bytes == 0 {
             true => Err(Error::NotFound(format!("there is no backup {name} in {self}"))),
             false => Ok(deleted),
         }
     }
 
-    /// Deletes these backups, and frees all content that no other one needs. Of a backup without content it also deletes the
-    /// snapshot: only that needs the cluster.
+    /// Deletes these backups, and frees all content that no remaining backup needs. For a backup without content, it
+    /// also deletes the backup's snapshot. Only that step needs the cluster.
     ///
     /// # Errors
-    /// [`Error::Key`], [`Error::Place`], [`Error::Cluster`]; [`Error::Damaged`]: it is not known what a backup needs. It can be
-    /// repeated.
+    /// Fails with [`Error::Key`], [`Error::Place`] or [`Error::Cluster`] if the key, the backup location or the cluster
+    /// is unusable. Fails with [`Error::Damaged`] if a remaining backup is so damaged that its blocks are unknown. The
+    /// call can safely be repeated.
     pub fn delete_all<'a>(
         &'a self,
         client: &'a Client,
@@ -158,7 +192,7 @@ impl Place {
                 }
                 self.remove(&format!("{name}.json")).await?;
                 match readable().find(|manifest| manifest.name == *name && manifest.content.is_some()) {
-                    // On a full disk this makes room for the sweep.
+                    // Remove the metadata right away. On a full disk, this makes room for the sweep.
                     Some(manifest) => self.remove(&manifest.state()).await?,
                     None => self.remove(&format!("{name}.state")).await?,
                 }
@@ -170,7 +204,7 @@ impl Place {
             let freed = self.sweep().await;
             for name in snapshots {
                 match client.delete_snapshot(name).await {
-                    // The cluster has deleted it already.
+                    // `NotFound` means that the cluster has already deleted the snapshot.
                     Ok(()) | Err(minfs_client::Error::NotFound(_)) => {}
                     Err(error) => return Err(error.into()),
                 }

@@ -1,33 +1,34 @@
-//! The content of a backup: the records of a state, one after the other.
+//! The format of the metadata in a backup: the records of the MetaServers' state, one after the other.
 //!
-//! A record is the number of its table (1 byte), the length of its key (2 bytes), the length of its value (4 bytes), the
-//! key and the value. Numbers are big-endian. [`Reader`] takes a state in pieces of any size, and computes its hash and its
-//! checksum meanwhile. So nobody needs the whole state, or a database, to know whether it is sound.
+//! A record consists of its table number (1 byte), the length of its key (2 bytes), the length of its value (4 bytes),
+//! the key and the value. Numbers are big-endian. [`Reader`] accepts a state in pieces of any size, and computes its
+//! hash and its checksum along the way. So a backup can be verified without holding the whole state in memory, and
+//! without a database.
 
 pub use minfs_proto::state_hash::Record;
 use minfs_proto::state_hash::{StateHash, record_hash};
 use xxhash_rust::xxh3::Xxh3;
 
-/// The bytes before a key.
+/// The size of a record's header in bytes: the table number and the two lengths.
 const HEAD: usize = 7;
 
-/// The longest record. A longer one is damage.
+/// The maximum length of a record's value in bytes. A larger length means that the data is damaged.
 const MAX_RECORD: usize = 256 << 20;
 
 /// Adds a record to `to`.
 pub fn write_record(to: &mut Vec<u8>, (table, key, value): Record<'_>) {
     to.push(table);
-    // LMDB's keys have 511 bytes at most.
+    // The length fits into two bytes, because LMDB's keys have at most 511 bytes.
     to.extend_from_slice(&(key.len() as u16).to_be_bytes());
     to.extend_from_slice(&(value.len() as u32).to_be_bytes());
     to.extend_from_slice(key);
     to.extend_from_slice(value);
 }
 
-/// What was read of a state.
+/// The hash, checksum and size of a state that has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// The sum of the hashes of its records.
+    /// The state hash: the sum of the hashes of all records.
     pub hash: StateHash,
     /// XXH3-64 of all bytes.
     pub checksum: u64,
@@ -65,7 +66,7 @@ impl Reader {
         Ok(Records(std::mem::replace(&mut self.rest, rest)))
     }
 
-    /// Ends the reading.
+    /// Finishes reading, and returns the summary of the state.
     ///
     /// # Errors
     /// The last record is not complete.
@@ -81,11 +82,11 @@ impl Reader {
     }
 }
 
-/// Some complete records.
+/// A sequence of complete records.
 pub struct Records(Vec<u8>);
 
 impl Records {
-    /// Each of them.
+    /// Returns an iterator over the records.
     pub fn iter(&self) -> impl Iterator<Item = Record<'_>> {
         let mut rest = &self.0[..];
         std::iter::from_fn(move || {

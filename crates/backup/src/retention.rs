@@ -1,7 +1,9 @@
-//! Which backups the rules keep. It is pure.
+//! Decides which backups the retention rules keep. This module does no I/O, and reads no clock.
 //!
-//! Invariant: one wrong reading of a clock makes no backup outdated. So an age is a sum of the gaps between backups, and a gap that
-//! is much longer than the others is not believed.
+//! Invariant: a single wrong clock reading never makes a backup outdated. So the age of a backup is the sum of the gaps
+//! between the backups that follow it, and a gap of more than twice the usual length is not trusted. It counts as one
+//! usual gap at most. For example, if backups are daily and the clock jumps ahead by a year, the earlier backups age by
+//! a day at most.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,30 +13,31 @@ use minfs_proto::cluster_id::without_epoch;
 
 use crate::manifest::{Manifest, time_of};
 
-/// Without a schedule, every gap up to this length is believed.
+/// If the interval of the schedule is unknown, every gap between backups of up to this length is trusted.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Which backups stay. Each rule keeps some, and the newest one always stays. Days, weeks and months are those of UTC, and count
-/// only if they have a backup.
+/// The retention rules. A backup is kept if any rule keeps it, and the newest backup is always kept. Days, weeks and
+/// months are in UTC, and only those that contain a backup are counted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Keep {
-    /// All that are younger.
+    /// Keeps all backups that are younger than this.
     pub within: Duration,
-    /// So many of the newest ones.
+    /// Keeps this number of newest backups.
     pub last: usize,
-    /// The newest one of so many days.
+    /// Keeps the newest backup of each day, for this number of days.
     pub daily: usize,
-    /// The same for weeks, which begin on Monday.
+    /// Keeps the newest backup of each week, for this number of weeks. A week begins on Monday.
     pub weekly: usize,
-    /// The same for months.
+    /// Keeps the newest backup of each month, for this number of months.
     pub monthly: usize,
-    /// All with content.
+    /// Whether to keep all backups that have content.
     pub all_with_content: bool,
-    /// The usual time between two backups. `None`: the median.
+    /// The usual interval between two backups. If `None`, the median of the actual gaps is used.
     pub every: Option<Duration>,
 }
 
-/// A backup must not displace one with a higher number: 2 with all content, 1 with a part of it, 0 without.
+/// Returns how complete a backup is: 2 with all content, 1 with a part of the content, and 0 with only metadata. A
+/// backup never replaces one with a higher rank.
 pub(crate) fn rank(manifest: &Manifest) -> u8 {
     manifest
         .content
@@ -42,7 +45,7 @@ pub(crate) fn rank(manifest: &Manifest) -> u8 {
         .map_or(0, |content| 1 + u8::from(content.unreadable_files == 0))
 }
 
-/// The backups in groups of one cluster and one rank.
+/// Groups the backups by cluster and by rank.
 pub(crate) fn series<'m>(manifests: impl IntoIterator<Item = &'m Manifest>) -> Vec<Vec<&'m Manifest>> {
     let mut series = BTreeMap::<_, Vec<_>>::new();
     for manifest in manifests {
@@ -57,7 +60,8 @@ fn time(manifest: &Manifest) -> DateTime<Utc> {
 }
 
 impl Keep {
-    /// The backups that no rule keeps, and whether a gap was not believed. `manifests`: the oldest first.
+    /// Returns the backups that no rule keeps, and whether a recent gap was distrusted as a possible clock error.
+    /// `manifests` must be sorted from oldest to newest.
     pub(crate) fn outdated<'m>(
         &self,
         manifests: &'m [Manifest],
@@ -67,16 +71,16 @@ impl Keep {
             return (Vec::new(), false);
         };
         let times: Vec<_> = manifests.iter().map(time).chain([now]).collect();
-        // `None`: the clock went back.
+        // A gap is `None` where the clock went backwards.
         let gaps = Vec::from_iter(times.windows(2).map(|pair| (pair[1] - pair[0]).to_std().ok()));
         let mut sorted: Vec<_> = gaps.iter().flatten().collect();
         sorted.sort();
         let median = sorted.get(sorted.len().saturating_sub(1) / 2).copied().copied();
         let usual = self.every.unwrap_or(median.unwrap_or_default().max(DAY / 2));
         let is_jump = |at: usize| gaps[at].is_none_or(|gap| gap > usual.saturating_mul(2));
-        // The time of the newest backup is believed when another one has followed.
+        // Distrust a long gap just before or after the newest backup, until another backup has confirmed that time.
         let is_in_doubt = |at: usize| at + 2 >= gaps.len() && is_jump(at);
-        // The gap after a clock that went back may be the way from there.
+        // A long gap next to a backward step may be the other half of the same clock error, so it does not count.
         let is_doubled = |at: usize| at > 0 && gaps[at - 1].is_none() || gaps.get(at + 1) == Some(&None);
         let (mut kept, mut age) = (BTreeSet::from([&*newest.name]), Duration::ZERO);
         for (at, manifest) in manifests.iter().enumerate().rev() {
@@ -88,7 +92,8 @@ impl Keep {
             let is_young = age < self.within;
             kept.extend((is_young || self.all_with_content && rank(manifest) > 0).then_some(&*manifest.name));
         }
-        // Either end of a step back may be wrong, and so may the newest backup after a jump.
+        // The time may be wrong for both backups around a backward step, and for the newest backup if it follows a
+        // jump.
         let ends_of_steps = (0..gaps.len())
             .filter(|at| gaps[*at].is_none())
             .flat_map(|at| [at, at + 1]);
@@ -101,7 +106,8 @@ impl Keep {
             let whole = backups.last().filter(|last| rank(last) == 2);
             let last = backups.iter().rev().take(self.last).chain(whole);
             kept.extend(last.map(|manifest| &*manifest.name));
-            // A backup whose time may be wrong takes the period of no other one.
+            // Also apply the rules without the doubtful backups, so that a wrong date never takes another backup's day,
+            // week or month.
             let believed = backups
                 .iter()
                 .copied()
@@ -120,7 +126,7 @@ impl Keep {
         )
     }
 
-    /// Those of a series that the rules for days, weeks and months keep.
+    /// Returns the names of the backups in `series` that the daily, weekly and monthly rules keep.
     fn of_periods<'m>(&self, series: impl DoubleEndedIterator<Item = &'m Manifest> + Clone) -> Vec<&'m str> {
         type Period = fn(DateTime<Utc>) -> (i32, u32);
         let rules: [(usize, Period); 3] = [

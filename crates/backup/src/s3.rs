@@ -1,4 +1,4 @@
-//! A place in a bucket of S3: its requests, and when they are repeated. `http` sends them.
+//! A backup location in an S3 bucket: the requests to it, and their retries. The `http` module sends the requests.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::objects::{Object, Objects};
 
 type Result<T, E = object_store::Error> = std::result::Result<T, E>;
 
-/// Throttling, errors of the server and broken connections are waited out for minutes.
+/// The retry policy: throttling, server errors and broken connections are retried for up to five minutes.
 const RETRY: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
         init_backoff: Duration::from_millis(200),
@@ -34,7 +34,8 @@ const RETRY: RetryConfig = RetryConfig {
     retry_timeout: Duration::from_secs(300),
 };
 
-/// The library repeats a request with its first signature, and not after these errors. They get so many new ones.
+/// The S3 errors after which a request must be signed again. The library does not retry them, and its own retries reuse
+/// the first signature. `SIGNATURES` is the maximum number of attempts.
 const SIGN_AGAIN: [&str; 4] = [
     "ExpiredToken",
     "TokenRefreshRequired",
@@ -43,10 +44,10 @@ const SIGN_AGAIN: [&str; 4] = [
 ];
 const SIGNATURES: u32 = 4;
 
-/// While uploads take longer, they go one at a time: more would only share the link.
+/// While uploads take longer than this, they run one at a time. Parallel uploads would only compete for a slow link.
 const QUICK: Duration = Duration::from_secs(5);
 
-/// A part of a bucket.
+/// A client for the objects below one prefix in an S3 bucket.
 pub(crate) struct Bucket {
     store: AmazonS3,
     prefix: Path,
@@ -56,7 +57,8 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// `address` is `bucket/path`. `environment`: see [`aws::settings`](crate::aws::settings). Sends nothing.
+    /// Creates the client for `address` (`bucket/path`), without sending any request.
+    /// [`aws::settings`](crate::aws::settings) derives the settings from `environment`.
     ///
     /// # Errors
     /// A setting is invalid, or there are no credentials or no CA certificates.
@@ -68,7 +70,8 @@ impl Bucket {
         let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
         let settings = crate::aws::settings(environment.clone())?;
         let credentials = Renewed::new(environment, &settings).map(Arc::new);
-        // A bucket with object lock takes no put without a checksum. The signature needs this one anyway.
+        // A bucket with object lock refuses a put without a checksum. SHA-256 costs nothing extra, because the
+        // signature needs it anyway.
         let mut builder = AmazonS3Builder::new().with_checksum_algorithm(Checksum::SHA256);
         if let Some(credentials) = &credentials {
             builder = builder.with_credentials(credentials.clone());
@@ -101,7 +104,8 @@ impl Bucket {
         request().await
     }
 
-    /// Runs a request that sends `body` when it is its turn.
+    /// Runs a request that uploads `body`. On a slow link, a large upload first waits until no other large upload is
+    /// running.
     async fn upload<T, F: Future<Output = Result<T>>>(
         &self,
         body: PutPayload,
@@ -121,7 +125,7 @@ impl Bucket {
         answer
     }
 
-    /// See [`Place::objects`](crate::Place::objects).
+    /// Lists the objects in `folder`, as [`Place::objects`](crate::Place::objects) describes.
     pub async fn list(&self, folder: &str) -> Result<Objects> {
         let (path, root) = (self.path(folder), self.prefix.parts().count());
         let below = Some(&path).filter(|path| !path.is_root());
@@ -199,15 +203,15 @@ impl Bucket {
         completed.await.map(drop)
     }
 
-    /// It may be complete, or aborted already.
+    /// Aborts a multipart upload. Errors are ignored, because the upload may already be completed or aborted.
     pub async fn abort(&self, (object, id): &(String, String)) {
         let _ = self.store.abort_multipart(&self.path(object), id).await;
     }
 }
 
 fn connect(builder: AmazonS3Builder, settings: &Values) -> Result<AmazonS3, String> {
-    // TLS needs a provider of cryptography. If there is one already, this call changes nothing. The other provider,
-    // aws-lc, takes minutes to build.
+    // Install `ring` as the cryptography provider for TLS, unless one is installed already. The alternative, aws-lc,
+    // takes minutes to build.
     #[expect(deprecated)]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let connector = Connector::new(settings.get("AWS_CA_BUNDLE"))?;
@@ -227,7 +231,8 @@ fn connect(builder: AmazonS3Builder, settings: &Values) -> Result<AmazonS3, Stri
         Ok(store) => return Ok(store),
         Err(error) => with_causes(&error),
     };
-    // The library does not say so, but it fails without the system's CAs, also for plain HTTP.
+    // The library fails if the system has no CA certificates, even for plain HTTP, and its error does not say why.
+    // Detect that case by building again without them.
     let without_cas = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
     match builder.with_config(without_cas, "true").build() {
         Ok(store) if is_plain => Ok(store),
@@ -240,7 +245,7 @@ fn connect(builder: AmazonS3Builder, settings: &Values) -> Result<AmazonS3, Stri
     }
 }
 
-/// The message of an error with those of its causes, which the HTTP client leaves out.
+/// Returns the message of an error followed by the messages of its causes, which the HTTP client omits.
 pub(crate) fn with_causes(error: &(dyn Error + 'static)) -> String {
     let causes = std::iter::successors(error.source(), |&cause| cause.source());
     causes.fold(error.to_string(), |text, cause| {

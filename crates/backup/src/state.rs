@@ -1,4 +1,4 @@
-//! The metadata of a backup: writes the state of a MetaServer to a place, and reads it.
+//! Writes the metadata of a cluster (the MetaServers' *state*) to a backup location, and reads it back.
 
 use std::fs::File;
 use std::io::{Seek, Write};
@@ -18,14 +18,16 @@ use crate::records::{Reader, Records, Summary};
 use crate::s3::Bucket;
 use crate::{Error, Place, Result, blocking};
 
-/// The bytes of one part of an upload. S3 takes 10,000 parts.
+/// The minimum part size for a multipart upload, in bytes. Parts are larger if the upload would exceed S3's limit of
+/// 10,000 parts.
 const PART_BYTES: u64 = 8 << 20;
 
 impl Place {
     /// Makes a backup without content: reads the state from a follower, writes it, reads it back, and compares its hash.
     ///
     /// # Errors
-    /// All of [`Error`]. Nothing of the backup is left then, as far as the place and the cluster still answer.
+    /// Can fail with any variant of [`Error`]. The partial backup is then removed, if the backup location and the
+    /// cluster are still reachable.
     pub fn create<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<Manifest>> {
         Box::pin(async move {
             self.remove_leftovers(client).await;
@@ -52,7 +54,8 @@ impl Place {
             };
             let made = made.await;
             if made.is_err() {
-                // What is left does no harm: without its manifest it is no backup, and the next one removes it.
+                // Ignore errors during the cleanup. Without a manifest the leftovers are not a backup, and the next
+                // backup removes them.
                 let _ = self.remove(&object).await;
                 let _ = client.delete_snapshot(&name).await;
             }
@@ -82,7 +85,8 @@ impl Place {
             .await?)
     }
 
-    /// Writes the state of the backup `name` to `object`, and hands out its blocks. Returns the manifest, without the content.
+    /// Writes the state of the backup `name` to `object`, and passes the ranges of blocks that the state uses to
+    /// `take`. Returns the manifest, whose `content` is not filled in yet.
     pub(crate) async fn write_state(
         &self,
         lease: &Lease<'_>,
@@ -113,7 +117,8 @@ impl Place {
                     .map_err(self.file_failed(object))?;
                 read
             }
-            // The MetaServer does not wait for a slow link, or for minutes of retries.
+            // Buffer the state in a local file, so that the MetaServer need not wait for a slow link, or for minutes of
+            // retries.
             Store::Bucket(bucket) => {
                 let local = |error| Error::local(&self.scratch, error);
                 let mut file = tempfile::tempfile_in(&self.scratch).map_err(local)?;
@@ -137,7 +142,8 @@ impl Place {
         Ok(Manifest::new(name.to_owned(), summary, read, cipher.id()))
     }
 
-    /// Sends all that was written to `file`. The lease names a multipart upload, so that it is aborted after a failure or a kill.
+    /// Uploads the content of `file`. A multipart upload is recorded in the lease, so that it is aborted if this
+    /// process fails or is killed.
     async fn upload(&self, bucket: &Bucket, lease: &Lease<'_>, object: &str, mut file: File) -> Result<()> {
         let local = |error| Error::local(&self.scratch, error);
         let size = file.stream_position().map_err(local)?;
@@ -164,7 +170,8 @@ impl Place {
         lease.set_upload(None).await
     }
 
-    /// Closes the backups in a directory to other accounts. The directory is the operator's, and keeps its mode.
+    /// Makes the files of earlier backups unreadable for other accounts. The directory itself belongs to the operator,
+    /// and keeps its permissions.
     async fn close_earlier(&self) -> Result<()> {
         let Store::Directory(dir) = &self.store else {
             return Ok(());
@@ -180,7 +187,8 @@ impl Place {
     /// Reads the state of a backup and compares it with its manifest.
     ///
     /// # Errors
-    /// [`Error::Damaged`], [`Error::Key`], [`Error::Place`].
+    /// Fails with [`Error::Damaged`] if the state does not match the manifest, with [`Error::Key`] if the key is
+    /// missing or wrong, and with [`Error::Place`] if the backup location cannot be read.
     pub async fn verify(&self, manifest: &Manifest) -> Result<()> {
         if !manifest.is_intact() {
             return Err(Error::damaged(&manifest.name, crate::place::NOT_INTACT));
@@ -188,10 +196,10 @@ impl Place {
         self.read(manifest, |_| Ok::<_, Error>(())).await
     }
 
-    /// The same, and hands out the records.
+    /// Reads the state of a backup, passes its records to `take`, and finally compares the state with the manifest.
     ///
     /// # Errors
-    /// Those of [`Place::verify`] and of `take`.
+    /// Fails with the same errors as [`Place::verify`], or with an error from `take`.
     pub async fn read<E: From<Error>>(
         &self,
         manifest: &Manifest,

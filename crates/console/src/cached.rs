@@ -1,4 +1,4 @@
-//! The result of a check that is too costly to repeat for each page.
+//! Caches the result of a check that is too expensive to repeat for each page view.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -7,15 +7,16 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use tokio::time::timeout;
 
-/// A check runs at most a tenth of the time.
+/// After a check, the next one waits this many times the check's duration. So checks run at most a tenth of the time.
 const PAUSE: u32 = 9;
 
-/// A check that takes so long is costly. After a good result it rests [`LONG_PAUSE`] times its duration, up to [`LONGEST_REST`].
+/// A check that takes at least this long counts as expensive. Its good result is reused for [`LONG_PAUSE`] times its
+/// duration, up to [`LONGEST_REST`].
 const COSTLY: Duration = Duration::from_secs(1);
 const LONG_PAUSE: u32 = 300;
 const LONGEST_REST: Duration = Duration::from_secs(3600);
 
-/// How long a page waits for a check under way.
+/// How long a page waits for a running check before it uses the previous result.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 type Running<T> = Shared<BoxFuture<'static, Option<T>>>;
@@ -30,7 +31,7 @@ struct Last<T> {
 }
 
 impl<T> Last<T> {
-    /// For how long it is not renewed.
+    /// Returns how long this result is reused before the check runs again.
     fn rest(&self, inputs: u64) -> Duration {
         let rest = self.took * PAUSE;
         match self.took >= COSTLY && self.good_for == Some(inputs) {
@@ -55,13 +56,14 @@ impl<T> Default for Cached<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> Cached<T> {
-    /// The newest result. It holds for `at_least` so long. `None`: the first check is under way.
+    /// Returns the latest result, and starts `check` in the background if that result is too old. A result is reused
+    /// for `at_least` this long. Returns `None` while the first check is still running.
     pub(crate) async fn get(&self, at_least: Duration, check: BoxFuture<'static, T>) -> Option<T> {
         self.get_for(at_least, 0, |_| false, check).await
     }
 
-    /// The same, but a good result of a costly check holds far longer while `inputs` stays the same. That is a hash of what
-    /// the result depends on.
+    /// Returns the latest result like `get`, but reuses a good result of an expensive check much longer, as long as
+    /// `inputs` is unchanged. `inputs` is a hash of the data on which the result depends.
     pub(crate) async fn get_for(
         &self,
         at_least: Duration,

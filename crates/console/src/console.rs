@@ -1,4 +1,4 @@
-//! What all requests share.
+//! The settings of a console, and the state that all of its requests share.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,29 +17,30 @@ use crate::cached::Cached;
 use crate::signature;
 use crate::text::Time;
 
-/// The memory for blocks in transfer, in MiB: of all requests, and of one.
+/// The memory for blocks in transfer, in MiB: (total for all requests, limit for one request).
 const MEMORY: (usize, usize) = (256, 32);
 
-/// The changes that may be under way. One goes on when its browser leaves.
+/// The maximum number of changes that run at the same time. A change continues even if the browser disconnects.
 const MAX_CHANGES: usize = 64;
 
-/// The most keys that are remembered for an outage.
+/// The maximum number of access keys that are cached for use during an outage.
 const MAX_REMEMBERED: usize = 1000;
 
-/// How long a link that signs in once is valid.
+/// How long a one-time sign-in link is valid.
 const LINK_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// The settings of a console.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The URL of an S3 gateway, for the commands that pages show. `None`: `s3_port` on the host of the console.
+    /// The URL of an S3 gateway, used in the example commands that pages show. If `None`, the pages use the console's
+    /// host with `s3_port`.
     pub s3_endpoint: Option<String>,
-    /// Default: 9000.
+    /// The port of the S3 gateway, used if `s3_endpoint` is `None`. Default: 9000.
     pub s3_port: u16,
-    /// The directory whose directories are the buckets of that gateway. Default: `/`.
+    /// The directory whose subdirectories the S3 gateway serves as buckets. Default: `/`.
     pub s3_root: String,
-    /// Gets a line for each refused sign-in.
+    /// The audit log, which gets a line for each refused sign-in.
     pub record: Recorder,
     /// The providers of single sign-on.
     pub sign_on: Option<Arc<SignOn>>,
@@ -68,14 +69,16 @@ pub struct Console {
     pub(crate) certificates: Cached<Vec<(String, Time)>>,
     files: Files,
     keys: Arc<dyn Keys>,
-    /// The keys as they were found last. Without a leader no key is found, and then the page of the cluster is needed most.
+    /// The last successful lookup of each access key. Without a Raft leader no key can be looked up, and that is when
+    /// the cluster page is needed most.
     remembered: Mutex<HashMap<String, ScopedKey>>,
-    /// The secret of the link that signs in once, the id of its key, and when it was made.
+    /// The current one-time sign-in link: its secret, the id of its access key, and its creation time.
     link: Mutex<Option<(String, String, Instant)>>,
 }
 
 impl Console {
-    /// `client` must be allowed to act for users: it has the certificate of a gateway, or is in the MetaServer's process.
+    /// Creates a console. `client` must be allowed to act for users: it must have a gateway's certificate, or run in
+    /// the MetaServer's process.
     pub fn new(client: Client, keys: Arc<dyn Keys>, settings: Settings) -> Self {
         let options = TransferOptions {
             jobs: MEMORY.0,
@@ -96,7 +99,8 @@ impl Console {
         }
     }
 
-    /// The end of a URL that signs in with this key: once, and within an hour. An earlier link ends.
+    /// Creates a one-time link that signs in with `access_key`, and returns it as a relative URL. The link is valid for
+    /// an hour, and invalidates any earlier link.
     pub fn link_for(&self, access_key: &str) -> String {
         let secret = signature::random();
         let link = (secret.clone(), access_key.to_owned(), Instant::now());
@@ -104,26 +108,28 @@ impl Console {
         format!("login?once={secret}")
     }
 
-    /// Uses the link up. Returns the id of its key.
+    /// Consumes the one-time link if `said` is its secret. Returns the id of its access key, unless the link has
+    /// expired.
     pub(crate) fn use_link(&self, said: &str) -> Option<String> {
         let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
         let (_, key, made) = link.take_if(|(secret, ..)| signature::is_same(secret, said))?;
         (made.elapsed() < LINK_LIFETIME).then_some(key)
     }
 
-    /// The client without a user.
+    /// Returns the console's own client, which acts for no user.
     pub(crate) fn client(&self) -> &Client {
         self.files.client()
     }
 
-    /// Whether other machines reach the site with TLS, so that it can invite people.
+    /// Returns whether other machines can reach this site over TLS, which invitations require.
     pub(crate) fn has_entrance(&self) -> bool {
         let tls = &self.client().options().tls;
         tls.mode() != Mode::Off || tls.https().own.is_some()
     }
 
     pub(crate) fn files_of(&self, key: &ScopedKey) -> Files {
-        // A page shows what its user has just changed, whatever the servers' setting `reads` says.
+        // Always use linearizable reads, regardless of the servers' `reads` setting, so that a page shows what its user
+        // has just changed.
         let client = self
             .client()
             .acting_for(&key.user)
@@ -133,7 +139,8 @@ impl Console {
     }
 
     pub(crate) async fn key(&self, id: &str) -> minfs_client::Result<Option<ScopedKey>> {
-        // Here a pod could turn its temporary key into a lasting one.
+        // Refuse temporary keys that were issued to programs. Otherwise a Kubernetes pod could sign in here, and create
+        // a permanent key.
         if TemporaryKey::parse(id).is_some_and(|id| id.holder == Holder::Program) {
             return Ok(None);
         }
@@ -149,7 +156,8 @@ impl Console {
         Ok(found)
     }
 
-    /// The same, or what was found last if the cluster does not answer soon.
+    /// Looks up an access key like `key`, but falls back to the last known result if the cluster fails or does not
+    /// answer within two seconds.
     pub(crate) async fn key_in_outage(&self, id: &str) -> minfs_client::Result<Option<ScopedKey>> {
         let remembered = self
             .remembered

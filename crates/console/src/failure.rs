@@ -1,4 +1,4 @@
-//! What went wrong, and what to do about it.
+//! The errors that the console shows. Each one says what went wrong, and what the user can do about it.
 
 use http::StatusCode;
 use minfs_client::files::TransferError;
@@ -7,13 +7,13 @@ use minfs_client::{Error, Reason};
 
 pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
 
-/// An error for a person.
+/// An error to show to the user.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub status: StatusCode,
-    /// What happened.
+    /// A description of what went wrong.
     pub what: String,
-    /// What to do.
+    /// Advice on what the user can do next.
     pub advice: &'static str,
 }
 
@@ -25,7 +25,7 @@ impl Failure {
         Failure { status, what, advice }
     }
 
-    /// The request is wrong.
+    /// Creates the error for an invalid request (status 400).
     pub(crate) fn invalid(what: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, what, CORRECT)
     }
@@ -38,7 +38,7 @@ impl Failure {
         )
     }
 
-    /// Its heading.
+    /// Returns the heading of the error page.
     pub(crate) fn title(&self) -> &'static str {
         match self.status {
             StatusCode::NOT_FOUND => "Not found",

@@ -1,13 +1,17 @@
-//! The web console of MinFS: files, their past, the cluster and its users in a browser.
+//! The web console of MinFS. It shows files, their history, the cluster and its users in a browser.
 //!
-//! A [`Console`] has no state that outlives it. It acts for the user who is signed in, so the MetaServers decide what is allowed.
-//! The server renders all pages from `templates/`; the scripts in `assets/` add dialogs, uploads, the slider and the plots.
+//! The `minfs` command creates a [`Console`] and calls its `serve` method. A console stores no persistent state. It
+//! acts for the signed-in user, so the MetaServers decide what is allowed. The server renders all pages from
+//! `templates/`. The scripts in `assets/` add dialogs, uploads, the time slider and the plots.
 //!
-//! - `server`, `routes`: the port, and which page answers. `console`: what all requests share
-//! - `visit`, `signature`: who makes a request. `params`, `place`: what it asks for
-//! - `pages`: one module for each subject
-//! - `cached`: costly checks
-//! - `response`, `failure`, `text`: what a page says
+//! Begin reading in `routes`, which maps each request to a page.
+//!
+//! - `server` accepts connections, and `console` holds the state that all requests share.
+//! - `visit` and `signature` authenticate a request.
+//! - `params` parses the parameters of a request, and `place` represents a path at a point in time.
+//! - `pages` has one module for each subject.
+//! - `cached` caches the results of expensive checks.
+//! - `response`, `failure` and `text` build responses, error pages and formatted values.
 
 mod cached;
 mod console;
@@ -24,5 +28,6 @@ mod visit;
 
 pub use self::console::{Console, Settings};
 
-/// The default port is so far above that of S3. It is not the next one, where the S3 gateway of a second server may be.
+/// The console's default port is the S3 port plus this offset. The offset is not 1, because the S3 gateway of a second
+/// server may use the next port.
 pub const PORT_OFFSET: u16 = 4000;

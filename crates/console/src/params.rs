@@ -1,4 +1,4 @@
-//! The values of a query and a form, as people type them.
+//! Parses the parameters in a query or a form, including the values that users type.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use percent_encoding::percent_decode_str;
 use crate::failure::{Failure, Result};
 use crate::place::Place;
 
-/// The moment of a change in this century has at least so many digits. No other form of a time has.
+/// The minimum number of digits of a stamp in this century. No other way to write a time has this many digits, so the
+/// length identifies a stamp.
 const STAMP_DIGITS: usize = 17;
 
 #[derive(Debug, Default)]
@@ -23,7 +24,7 @@ impl Params {
         self.0.extend(form_urlencoded::parse(encoded).into_owned());
     }
 
-    /// Empty if it is missing.
+    /// Returns the value of a parameter, or an empty string if it is missing.
     pub(crate) fn get(&self, name: &str) -> &str {
         let found = self.0.iter().find(|(key, _)| key == name);
         found.map_or("", |(_, value)| value)
@@ -33,7 +34,7 @@ impl Params {
         !self.get(name).is_empty()
     }
 
-    /// A value that must be typed. `what` names it in the error.
+    /// Returns the trimmed value of a required field. `what` names the field in the error message.
     pub(crate) fn typed(&self, name: &str, what: &str) -> Result<&str> {
         match self.get(name).trim() {
             "" => Err(Failure::invalid(format!("{what} is missing"))),
@@ -51,7 +52,8 @@ impl Params {
         values::parse_duration(self.typed(name, "the duration")?).map_err(Failure::invalid)
     }
 
-    /// A path that is typed, as any program of MinFS or S3 writes it.
+    /// Parses a path that the user has typed. The prefixes `s3://` and `minfs:` are accepted, and the leading slash is
+    /// optional.
     pub(crate) fn typed_path(&self, name: &str) -> Result<CleanPath> {
         let typed = self.typed(name, "the path")?;
         let path = ["s3://", "minfs:"]
@@ -60,7 +62,8 @@ impl Params {
         Ok(CleanPath::parse(&format!("/{}", path.unwrap_or(typed)))?)
     }
 
-    /// The selected names of a folder. They are encoded once more, because browsers change line breaks in forms.
+    /// Returns the names that the user has selected in a folder. The names are percent-encoded twice, because browsers
+    /// alter line breaks in form values.
     pub(crate) fn items(&self) -> Result<Vec<String>> {
         let items = self.0.iter().filter(|(key, _)| key == "item");
         let items = items.map(|(_, item)| one_name(&percent_decode_str(item).decode_utf8_lossy()));
@@ -77,7 +80,7 @@ impl Params {
         ))?)
     }
 
-    /// A moment: the number of a change, the name of a snapshot, or a time as `--at` takes it.
+    /// Parses a moment: a stamp, the name of a snapshot, or a time in any form that `--at` accepts.
     pub(crate) async fn moment(&self, name: &str, client: &Client) -> Result<Moment> {
         let typed = self.get(name).trim();
         if typed.is_empty() {
@@ -120,7 +123,7 @@ impl Params {
     }
 }
 
-/// Checks that `name` leads nowhere but into its folder.
+/// Checks that `name` is a single path component, which cannot lead out of its folder.
 pub(crate) fn one_name(name: &str) -> Result<String> {
     if ["", ".", ".."].contains(&name) || name.contains('/') {
         return Err(Failure::invalid(format!(

@@ -1,7 +1,7 @@
-//! A path at a moment, and the URLs of its views.
+//! A path at a point in time, and the URLs of the pages that show it.
 //!
-//! Invariant: every URL is relative and has no slash before its query. So the console works below any path of a proxy, and no
-//! browser or proxy changes a name such as `a%2Fb`.
+//! Invariant: every URL is relative, and has no slash before its query. So the console works under any path prefix of a
+//! proxy, and no browser or proxy normalizes a file name such as `a%2Fb`.
 
 use minfs_client::proto::path::CleanPath;
 use minfs_client::tree::{Mode, Plan};
@@ -16,7 +16,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_');
 
-/// A value in a query.
+/// Percent-encodes a value for use in a query.
 pub(crate) fn encode(value: &str) -> String {
     utf8_percent_encode(value, ESCAPED).to_string()
 }
@@ -50,7 +50,8 @@ impl Place {
         Place { path, at: self.at }
     }
 
-    /// The root is its own parent. A version of a file is in the present folder.
+    /// Returns the parent folder. The root is its own parent. If this refers to a specific version of a file, the
+    /// parent is the folder in the present.
     pub(crate) fn parent(&self) -> Place {
         let path = self
             .path
@@ -60,7 +61,7 @@ impl Place {
         Place { path, at }
     }
 
-    /// Empty for the root.
+    /// Returns the last component of the path, or an empty string for the root.
     pub(crate) fn name(&self) -> &str {
         self.path.names().last().unwrap_or_default()
     }
@@ -72,7 +73,7 @@ impl Place {
         }
     }
 
-    /// The folders above it, from the root on.
+    /// Returns all parent folders, starting with the root.
     pub(crate) fn ancestors(&self) -> Vec<Place> {
         let above = |place: &Place| (!place.path.is_root()).then(|| place.parent());
         let mut ancestors: Vec<_> = std::iter::successors(above(self), above).collect();
@@ -88,22 +89,22 @@ impl Place {
         }
     }
 
-    /// What is there. A link is not followed.
+    /// Returns the entry at this path and moment, or `None` if there is none. A symbolic link is not followed.
     pub(crate) async fn find(&self, client: &Client) -> Result<Option<Node>, Error> {
         client.at(self.at).find(self.path.as_str()).await
     }
 
-    /// One side of a [`Listing`](minfs_client::tree::Listing).
+    /// Returns this folder as one of the two sides that a [`Listing`](minfs_client::tree::Listing) compares.
     pub(crate) fn side(&self, client: &Client) -> (Client, Target) {
         (client.at(self.at), self.path.as_str().into())
     }
 
-    /// Makes the present of its path like it.
+    /// Returns a plan that restores this path to its state at this moment.
     pub(crate) fn restore(&self, client: &Client, mode: Mode) -> Plan<'static> {
         Plan::new(&client.at(self.at), self.path.as_str(), self.path.as_str(), mode)
     }
 
-    /// The same, if it must exist.
+    /// Returns the entry at this path and moment, and fails if there is none. A symbolic link is not followed.
     pub(crate) async fn stat(&self, client: &Client) -> Result<Node, Error> {
         client.at(self.at).stat_link(self.path.as_str()).await
     }

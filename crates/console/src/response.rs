@@ -1,4 +1,4 @@
-//! Answers: pages in their frame, redirects, and the headers that keep a browser safe.
+//! Builds HTTP responses: pages in the common layout, redirects, and the security headers.
 
 use askama::Template;
 use bytes::Bytes;
@@ -15,18 +15,19 @@ use crate::text::{Icon, shown};
 
 pub(crate) type Response = http::Response<http1::Body>;
 
-/// Only this console's own files run or load, and no other site can put a page into a frame.
+/// The content security policy of all pages: only the console's own files can run or load, and no other site can embed
+/// a page in a frame.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; media-src 'self'; \
                       frame-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 pub(crate) const HTML: &str = "text/html; charset=utf-8";
 
-/// Who is signed in.
+/// The signed-in user, as the page layout needs it.
 #[derive(Clone, Debug)]
 pub(crate) struct Viewer {
     pub user: String,
     pub is_administrator: bool,
-    /// Each change must carry it.
+    /// The anti-forgery (CSRF) token, which every modifying request must carry.
     pub token: String,
 }
 
@@ -47,7 +48,7 @@ struct FailurePage<'a> {
     folder: Option<Place>,
 }
 
-/// A whole page. `content` is what a template has made.
+/// Wraps `content`, the HTML that a template has rendered, in the common page layout.
 pub(crate) fn page(viewer: Option<&Viewer>, section: &str, title: &str, content: &str) -> Result<Response> {
     let layout = Layout {
         viewer,
@@ -58,7 +59,7 @@ pub(crate) fn page(viewer: Option<&Viewer>, section: &str, title: &str, content:
     Ok(whole(HTML, layout.render()?))
 }
 
-/// `folder`: where the user can go on.
+/// Renders an error page. `folder` is a folder that the page links to, so that the user can continue there.
 pub(crate) fn failed(viewer: Option<&Viewer>, failure: &Failure, folder: Option<Place>) -> Response {
     let what = &shown(&failure.what);
     let content = FailurePage {
@@ -79,7 +80,8 @@ pub(crate) fn whole(content_type: &str, content: impl Into<Bytes>) -> Response {
     response
 }
 
-/// An error in `pieces` ends the connection, so that the browser does not keep a part as the whole.
+/// Returns a streaming response. An error in `pieces` closes the connection, so that the browser does not mistake a
+/// partial download for a complete one.
 pub(crate) fn streamed(pieces: impl Stream<Item = std::io::Result<Bytes>> + Send + 'static) -> Response {
     Response::new(http1::boxed(StreamBody::new(
         pieces.map(|piece| piece.map(Frame::data)),
@@ -98,14 +100,14 @@ pub(crate) fn redirect(to: &str) -> Response {
     response
 }
 
-/// A value with a line break is left out.
+/// Sets a response header. An invalid value, such as one with a line break, is skipped.
 pub(crate) fn set(response: &mut Response, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         response.headers_mut().insert(name, value);
     }
 }
 
-/// Adds the headers of all answers, unless this one has its own.
+/// Adds the default security and caching headers, except those that the response has already set.
 pub(crate) fn secure(response: &mut Response) {
     for (name, value) in [
         ("content-security-policy", POLICY),

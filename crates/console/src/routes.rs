@@ -1,6 +1,7 @@
-//! Which page answers a request.
+//! Routes each request to its page, after checking the sign-in.
 //!
-//! Invariants: a GET changes no file, and no user but one that a provider has just signed in. Every other request needs a sign-in and its token, except the sign-in itself.
+//! Invariants: a GET never changes a file. It changes a user only when it completes that user's single sign-on. Every
+//! other request, except the sign-in itself, requires a signed-in user and that session's anti-forgery token.
 
 use std::time::Duration;
 
@@ -17,15 +18,15 @@ use crate::pages::{
 use crate::response::{self, Response, redirect};
 use crate::visit::{Request, Visit};
 
-/// The limits of a form.
+/// The maximum size of a form in bytes, and the time limit for receiving it.
 const FORM: (usize, Duration) = (1 << 20, Duration::from_secs(30));
 
-/// Answers a request, also with its error.
+/// Handles a request. An error is turned into an error page.
 pub(crate) async fn answer(method: Method, request: Request, body: Incoming) -> Response {
     let is_scripted = request.headers.contains_key("x-minfs-token");
     let answered = of_anybody(method, request, body).await;
     let mut response = answered.unwrap_or_else(|failure| response::failed(None, &failure, None));
-    // The script goes there itself. Otherwise the page would be made twice.
+    // The page's script navigates to `Location` itself. With a real redirect, the target page would be rendered twice.
     if is_scripted && response.status() == StatusCode::SEE_OTHER {
         *response.status_mut() = StatusCode::NO_CONTENT;
     }
@@ -119,7 +120,8 @@ async fn read(visit: &Visit) -> Result<Response> {
     }
 }
 
-/// A restore that ended with its connection would leave a folder that never existed.
+/// Runs a change in its own task, so that it completes even if the browser disconnects. An interrupted restore would
+/// leave a folder in a state that never existed.
 async fn to_its_end(visit: Visit) -> Result<Response> {
     let permit = visit.request.console.changes.clone().try_acquire_owned();
     let permit = permit.map_err(|_| Failure::busy("too many changes are under way"))?;

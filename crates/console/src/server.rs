@@ -1,4 +1,4 @@
-//! The port of the console.
+//! Accepts connections on the console's port, and passes their requests to `routes`.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -19,13 +19,13 @@ const CONNECTIONS: usize = 512;
 
 const LIMITS: http1::Limits = http1::Limits {
     headers: Duration::from_secs(60),
-    // The restore of a large folder answers at its end.
+    // This limit is long because the restore of a large folder sends no response until it is done.
     silence: Duration::from_secs(900),
     linger: Some(Duration::from_secs(10)),
     keep_alive: true,
 };
 
-/// How long requests may take when the console stops.
+/// How long a stopping console waits for its running requests.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 
 struct Server {
@@ -34,7 +34,8 @@ struct Server {
 }
 
 impl Console {
-    /// Serves on `listener` until `stop` completes. Then lets running requests finish. It uses TLS if its client does.
+    /// Serves on `listener` until `stop` completes, and then lets running requests finish. The console uses TLS if its
+    /// cluster client does.
     pub fn serve(self, listener: TcpListener, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         let mut port = Port::new("console", listener, CONNECTIONS, &ConnectionMetrics::default());
         port.when_full = WhenFull::Evict;
@@ -79,7 +80,7 @@ impl Protocol for Server {
                 let request = Request {
                     console: self.console.clone(),
                     peer: peer.clone(),
-                    // A proxy may leave its own path before it.
+                    // Use only the last path segment, because a proxy may leave its own prefix in the path.
                     view: head.uri.path().rsplit('/').next().unwrap_or_default().to_owned(),
                     query,
                     headers: head.headers,

@@ -1,12 +1,14 @@
-//! Cookies, tokens of forms, and links to share. Each is signed with the secret of the user's key.
+//! Signs session cookies, the anti-forgery tokens of forms, and share links. Each is signed with the secret of the
+//! user's access key.
 //!
-//! So any console of the cluster can verify them without a state, and all of them end when the key is deleted.
+//! So any console of the cluster can verify them without storing anything, and deleting the key invalidates all of
+//! them.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ring::hmac;
 
-/// A signature for one purpose is worth nothing for another one.
+/// What a signature is for. The purpose is signed too, so a signature cannot be reused for another purpose.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose {
     Cookie = 1,
@@ -14,12 +16,12 @@ pub(crate) enum Purpose {
     Share = 3,
 }
 
-/// Signs with one secret.
+/// Creates and verifies signatures with the secret of one access key.
 pub(crate) struct Signer(hmac::Key);
 
 impl Signer {
     pub(crate) fn new(secret: &str) -> Self {
-        // S3 and tokens sign with the same secret.
+        // Derive a key for the console only, because S3 requests and tokens are signed with the same secret.
         let own = hmac::sign(
             &hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
             b"minfs console 1",
@@ -31,7 +33,7 @@ impl Signer {
         BASE64.encode(hmac::sign(&self.0, &[&[purpose as u8], text.as_bytes()].concat()))
     }
 
-    /// Compares in constant time.
+    /// Verifies a signature in constant time.
     pub(crate) fn verify(&self, purpose: Purpose, text: &str, signature: &str) -> bool {
         let signed = [&[purpose as u8], text.as_bytes()].concat();
         BASE64
@@ -45,19 +47,20 @@ pub(crate) fn is_same(secret: &str, guess: &str) -> bool {
     Signer::new(secret).verify(Purpose::Form, "", &Signer::new(guess).sign(Purpose::Form, ""))
 }
 
-/// A text that nobody can guess.
+/// Returns a random string that cannot be guessed.
 pub(crate) fn random() -> String {
     BASE64.encode(rand::random::<[u8; 18]>())
 }
 
-/// What a cookie says.
+/// The content of a session cookie.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Session {
-    /// The id of the key.
+    /// The id of the access key with which the user has signed in.
     pub key: String,
-    /// Unix milliseconds.
+    /// The time at which the session expires, in Unix milliseconds.
     pub until_ms: i64,
-    /// Only decides which links a page shows. The MetaServers decide what is allowed.
+    /// Whether pages show the links for administrators. This flag gives no rights: the MetaServers decide what is
+    /// allowed.
     pub is_administrator: bool,
 }
 
@@ -73,7 +76,7 @@ impl Session {
         format!("{text}.{}", signer.sign(Purpose::Cookie, &text))
     }
 
-    /// What a cookie claims. [`Self::is_signed`] verifies it.
+    /// Parses a cookie without verifying it. The caller must verify it with [`Self::is_signed`].
     pub(crate) fn claimed_by(cookie: &str) -> Option<Session> {
         let mut parts = cookie.split('.');
         Some(Session {

@@ -1,4 +1,4 @@
-//! Sizes, times and names as pages show them. Templates escape all of it, except [`Time`] and [`Icon`].
+//! Formats sizes, times and names for the pages. The templates HTML-escape all results, except [`Time`] and [`Icon`].
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,7 +9,7 @@ use encoding_rs::{UTF_8, WINDOWS_1252};
 use minfs_client::Moment;
 use unicode_normalization::UnicodeNormalization;
 
-/// A size such as `1.5 MiB`.
+/// Formats a size, such as `1.5 MiB`.
 pub(crate) fn size(bytes: u64) -> String {
     let mut value = bytes as f64;
     for unit in ["B", "KiB", "MiB", "GiB", "TiB", "PiB"] {
@@ -22,7 +22,7 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{value:.1} EiB")
 }
 
-/// A number such as `1,000`.
+/// Formats a number with thousands separators, such as `1,000`.
 pub(crate) fn number(number: u64) -> String {
     let mut digits = number.to_string();
     for position in (1..digits.len()).rev().skip(2).step_by(3) {
@@ -31,12 +31,12 @@ pub(crate) fn number(number: u64) -> String {
     digits
 }
 
-/// `1 item`, `2 items`.
+/// Formats a count with its noun, such as `1 item` or `2 items`.
 pub(crate) fn count(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", number(count), if count == 1 { "" } else { "s" })
 }
 
-/// A name with escapes for the characters that are invisible, or that reorder the text around them.
+/// Makes a name safe to display, by escaping control characters and characters that change the text direction.
 pub(crate) fn shown(name: &str) -> Cow<'_, str> {
     let is_hidden =
         |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
@@ -50,7 +50,7 @@ pub(crate) fn shown(name: &str) -> Cow<'_, str> {
     name.chars().map(escape).collect()
 }
 
-/// A name as a filter compares it: in lower case, and with its accents composed.
+/// Normalizes a name for comparison with a filter: lower case, in Unicode form NFC.
 pub(crate) fn folded(name: &str) -> String {
     match name.is_ascii() {
         true => name.to_ascii_lowercase(),
@@ -58,7 +58,7 @@ pub(crate) fn folded(name: &str) -> String {
     }
 }
 
-/// A word for a shell.
+/// Quotes a word for a shell command line, if necessary.
 pub(crate) fn quoted(word: &str) -> String {
     match word
         .bytes()
@@ -69,9 +69,10 @@ pub(crate) fn quoted(word: &str) -> String {
     }
 }
 
-/// The content of a file as text. `None`: it is binary.
+/// Decodes the content of a file as text. Returns `None` if the content is binary.
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
-    // A log may have a bad byte, and a preview may end within a character. So the majority of what is not ASCII decides.
+    // A log may contain a bad byte, and a preview may end in the middle of a character. So assume UTF-8 if at least
+    // half of the non-ASCII sequences are valid.
     let bad = bytes.utf8_chunks().filter(|chunk| !chunk.invalid().is_empty());
     let valid = bytes.utf8_chunks().flat_map(|chunk| chunk.valid().chars());
     let is_utf8 = valid.filter(|c| !c.is_ascii()).count() >= bad.count();
@@ -105,7 +106,7 @@ impl fmt::Display for Time {
 
 impl HtmlSafe for Time {}
 
-/// A symbol of `icons.html`.
+/// An icon, identified by the name of its SVG symbol in `icons.html`.
 pub(crate) struct Icon(pub &'static str);
 
 impl fmt::Display for Icon {

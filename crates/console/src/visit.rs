@@ -1,4 +1,4 @@
-//! A request, and who makes it.
+//! A request to the console, and the authentication of its user.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(crate) struct Peer {
     pub has_guessed: AtomicBool,
 }
 
-/// A request of anybody.
+/// A request that has not been authenticated yet.
 pub(crate) struct Request {
     pub console: Arc<Console>,
     pub peer: Arc<Peer>,
@@ -38,7 +38,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// Empty if it is missing.
+    /// Returns the value of a header, or an empty string if it is missing.
     pub(crate) fn header(&self, name: &str) -> &str {
         self.headers
             .get(name)
@@ -67,7 +67,8 @@ impl Request {
                 .is_some_and(|it| it.is_https_at(self.host()))
     }
 
-    /// Whether a page of another origin has sent it. Browsers say so directly only over TLS and to `localhost`.
+    /// Returns whether a page of another origin has sent this request. Browsers send `Sec-Fetch-Site` only over TLS and
+    /// to `localhost`, so `Origin` is the fallback.
     pub(crate) fn is_foreign(&self) -> bool {
         match (self.header("sec-fetch-site"), self.header("origin")) {
             ("", "") => false,
@@ -82,7 +83,8 @@ impl Request {
         self.peer.connection.address()
     }
 
-    /// Every check of a secret or a signature comes after this, and ends with [`Self::judge`].
+    /// Delays the request if its address has sent too many wrong secrets. Call this before every check of a secret or a
+    /// signature, and do the check with [`Self::judge`].
     pub(crate) async fn take_turn(&self) -> Result<()> {
         match self.peer.connection.is_verified() || self.console.guesses.take_turn(self.address()).await {
             true => Ok(()),
@@ -93,7 +95,8 @@ impl Request {
         }
     }
 
-    /// Returns the key if it exists and `is_proven`. Otherwise the request counts as a guess.
+    /// Returns `key` if it exists and `is_proven` accepts it. Otherwise counts the request as a guess, and writes it to
+    /// the audit log.
     pub(crate) fn judge(
         &self,
         key: Option<ScopedKey>,
@@ -117,7 +120,8 @@ impl Request {
         key
     }
 
-    /// Browsers send a cookie to each port of a host, so its name has the port that the browser uses.
+    /// Returns the name of the session cookie. The name includes the port, because browsers send a cookie to all ports
+    /// of a host, and two consoles must not share one.
     pub(crate) fn cookie_name(&self) -> String {
         let mut named = ["x-forwarded-host", "x-forwarded-port", "host"].into_iter();
         let port = named.find_map(|name| {
@@ -135,7 +139,7 @@ impl Request {
         cookies.find_map(|cookie| str::from_utf8(cookie).ok()?.trim().strip_prefix(&start))
     }
 
-    /// Who is signed in. `None`: nobody, or the sign-in has ended.
+    /// Returns the signed-in user, or `None` if the session cookie is missing, invalid or expired.
     pub(crate) async fn authenticate(&self) -> Result<Option<Identity>> {
         let cookie = self.cookie(&self.cookie_name()).unwrap_or_default();
         let Some(session) = Session::claimed_by(cookie).filter(|it| it.until_ms > Time::now().0) else {
@@ -166,22 +170,22 @@ impl Request {
     }
 }
 
-/// What a cookie proves.
+/// The identity that a verified session cookie proves.
 pub(crate) struct Identity {
     pub viewer: Viewer,
-    /// The id of the key.
+    /// The id of the access key with which the user has signed in.
     pub key: String,
-    /// The user and the scope of that key.
+    /// The user of the access key, and the rights to which the key is restricted.
     pub rights: ScopedKey,
-    /// Whether the request comes from a page of this sign-in.
+    /// Whether the request carries this session's anti-forgery token, which proves that it comes from a console page.
     pub has_token: bool,
 }
 
-/// A request of a user.
+/// An authenticated request.
 pub(crate) struct Visit {
     pub request: Request,
     pub identity: Identity,
-    /// It acts for the user.
+    /// The client that accesses the cluster with the signed-in user's rights.
     pub files: Files,
 }
 
@@ -198,7 +202,7 @@ impl Visit {
         &self.identity.viewer.token
     }
 
-    /// A page in a `section` of the navigation.
+    /// Renders `content` as a whole page, which belongs to `section` in the navigation.
     pub(crate) fn page(&self, section: &str, title: &str, content: &dyn DynTemplate) -> Result<Response> {
         response::page(
             Some(&self.identity.viewer),

@@ -1,9 +1,11 @@
-//! Which account of this machine has opened a TCP connection. `minfs server` trusts its owner and root, and nobody else.
+//! Finds out which Unix account on this machine has opened a TCP connection. Without a token, `minfs server` trusts
+//! only its owner and root.
 //!
-//! The kernel knows the uid of the socket at the other end. `sock_diag(7)` finds it by its addresses in one step. Where that is
-//! missing or forbidden, `/proc/net/tcp` has the same in a list.
+//! The kernel knows the uid of the socket at the other end. `sock_diag(7)` looks that socket up by its addresses. If
+//! `sock_diag` is missing or forbidden, this module searches `/proc/net/tcp` instead.
 //!
-//! Invariant: only a socket that is open in both directions counts. The kernel reports uid 0 for one that was closed.
+//! Invariant: only a socket that is open in both directions counts. The kernel reports uid 0 for a closed socket, which
+//! would look like root.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -13,36 +15,37 @@ use rustix::net::netlink::SOCK_DIAG;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
 use tokio::net::TcpStream;
 
-/// The refusal for a request of another account that shows no token.
+/// The error message for a request from another Unix account that has no token.
 pub const NEEDS_TOKEN: &str = "this `minfs server` belongs to another account: set MINFS_TOKEN or MINFS_TOKEN_FILE to a token, \
      which its owner makes with `minfs user token NAME`. For old clients, the owner can set security.open_to_all: true in \
      its config.yaml";
 
-/// The refusal for a request that comes through the relay and shows no token.
+/// The error message for a request through the relay that has no token.
 pub const NEEDS_INVITATION: &str = "this `minfs server` needs a token: its administrator makes an invitation with \
      `minfs user invite NAME`, and you give that to `minfs connect`";
 
-/// The refusal on a port where no token counts.
+/// The error message for another Unix account on a port that does not accept tokens.
 pub const OWNER_ONLY: &str = "this port of `minfs server` serves only its owner and root. The owner can set \
      security.open_to_all: true in its config.yaml";
 
 /// `TCP_ESTABLISHED` of the kernel.
 const ESTABLISHED: u8 = 1;
 
-/// From `linux/sock_diag.h` and `linux/netlink.h`.
+/// This constant and the next come from `linux/sock_diag.h` and `linux/netlink.h`.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLM_F_REQUEST: u16 = 1;
 const IPPROTO_TCP: u8 = 6;
 
-/// The bytes of `nlmsghdr`, and of it together with `inet_diag_req_v2` and with `inet_diag_msg`.
+/// The size of `nlmsghdr` in bytes. A request adds an `inet_diag_req_v2` to this header, and an answer adds an
+/// `inet_diag_msg`.
 const HEADER: usize = 16;
 const REQUEST: usize = HEADER + 56;
 const ANSWER: usize = HEADER + 72;
 
-/// Who has opened a connection.
+/// The kind of Unix account that has opened a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Account {
-    /// The server treats all accounts alike.
+    /// The account was not checked, because the server treats all accounts alike.
     Any,
     /// The account that runs the server, or root.
     Owner,
@@ -65,10 +68,11 @@ enum Lookup {
 }
 
 impl Owner {
-    /// The account of this process. A connection to itself shows which lookup works on this system.
+    /// Returns the account of this process. Opens a test connection to itself, to find out which lookup method works on
+    /// this system.
     ///
     /// # Errors
-    /// None does.
+    /// Fails if the test connection cannot be opened, or if no lookup method works.
     pub fn of_this_process() -> io::Result<Owner> {
         let uid = rustix::process::geteuid().as_raw();
         let listener = net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -85,7 +89,7 @@ impl Owner {
         })
     }
 
-    /// Who is at the other end of a connection that this process has accepted.
+    /// Returns which account is at the other end of a connection that this process has accepted.
     pub fn account_of(self, socket: &TcpStream) -> Account {
         let ends = socket
             .peer_addr()
@@ -115,7 +119,7 @@ impl Lookup {
     }
 }
 
-/// An IPv6 socket may have an IPv4 connection.
+/// Converts an IPv4-mapped IPv6 address to IPv4, because an IPv6 socket can carry an IPv4 connection.
 fn canonical(mut address: SocketAddr) -> SocketAddr {
     address.set_ip(address.ip().to_canonical());
     address
@@ -133,7 +137,7 @@ fn ask_kernel(from: SocketAddr, to: SocketAddr) -> Option<u32> {
             .map(u16::to_ne_bytes)
             .concat(),
     );
-    // No sequence number and no sender.
+    // Leave the sequence number and the sender's port id at zero.
     request.resize(HEADER, 0);
     request.extend([family.as_raw() as u8, IPPROTO_TCP, 0, 0]);
     request.extend((1u32 << ESTABLISHED).to_ne_bytes());
@@ -147,23 +151,24 @@ fn ask_kernel(from: SocketAddr, to: SocketAddr) -> Option<u32> {
         request.resize(end, 0);
     }
     request.extend(interface.to_ne_bytes());
-    // INET_DIAG_NOCOOKIE
+    // Fill the socket cookie with `INET_DIAG_NOCOOKIE` (all bits set).
     request.resize(REQUEST, 0xff);
 
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let kernel = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(SOCK_DIAG)).ok()?;
-    // The kernel answers before this call returns.
+    // The kernel queues its answer before `send` returns, so the non-blocking `recv` finds it.
     send(&kernel, &request, SendFlags::empty()).ok()?;
     let mut answer = [0; ANSWER];
     let (length, _) = recv(&kernel, &mut answer[..], RecvFlags::empty()).ok()?;
     let is_socket = length == ANSWER && answer[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes();
-    // The kernel does not apply the states of the request to a single socket. It may even answer with a listening one.
+    // Check the state here: the kernel ignores the request's state filter when it looks up a single socket, and may
+    // even return a listening socket.
     let is_open = answer[HEADER + 1] == ESTABLISHED;
     let [.., a, b, c, d, _, _, _, _] = answer;
     (is_socket && is_open).then_some(u32::from_ne_bytes([a, b, c, d]))
 }
 
-/// The uid in a line of `/proc/net/tcp`, if the line has this connection.
+/// Returns the uid from a line of `/proc/net/tcp`, if the line describes this connection and it is established.
 fn uid_in_line(line: &str, from: SocketAddr, to: SocketAddr) -> Option<u32> {
     let mut fields = line.split_whitespace().skip(1);
     let mut has =
@@ -174,7 +179,8 @@ fn uid_in_line(line: &str, from: SocketAddr, to: SocketAddr) -> Option<u32> {
     fields.nth(3)?.parse().ok()
 }
 
-/// Reads `0100007F:2382`. The address consists of 32-bit words in the byte order of this machine.
+/// Parses an address and port such as `0100007F:2382`. The address consists of 32-bit words in this machine's byte
+/// order.
 fn address_in(field: &str) -> Option<(IpAddr, u16)> {
     let (ip, port) = field.split_once(':')?;
     let mut octets = Vec::new();

@@ -1,7 +1,8 @@
-//! The cluster's own CA: a directory with its key, and below it one directory for each certificate.
+//! The cluster's own certificate authority (CA): a directory with the CA's key, and one subdirectory for each issued
+//! certificate.
 //!
-//! Each of those has all files that its owner needs, and is copied to the owner's machine as `security.dir`. The CA's key is
-//! needed only to make certificates. No server needs it.
+//! Each subdirectory contains all files that the certificate's owner needs, and is copied to the owner's machine as
+//! `security.dir`. The CA's key is needed only to issue and revoke certificates. No server needs it.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -21,59 +22,59 @@ use crate::certificates::{
 use crate::tickets::{SECRET, SECRET_BYTES};
 use crate::{Identity, Role};
 
-/// The kind of all keys. `ring` signs with P-256 many times as fast as with P-384, so a connection opens sooner.
+/// The algorithm of all keys. `ring` signs many times faster with P-256 than with P-384, which shortens each handshake.
 const KEYS: &SignatureAlgorithm = &PKCS_ECDSA_P256_SHA256;
 
-/// The CA's private key.
+/// The name of the file with the CA's private key.
 const CA_KEY: &str = "ca.key";
 
 /// How long the CA's certificate is valid.
 pub(crate) const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// Certificates are valid from this time before they were made, because clocks differ.
+/// Certificates are backdated by this much, so that a machine whose clock is behind accepts them.
 const CLOCK_DIFFERENCE: Duration = Duration::from_secs(3600);
 
-/// Files that only their owner may read, and files for all.
+/// The permissions of files that only their owner may read. `PUBLIC_MODE` is for files that everybody may read.
 const SECRET_MODE: u32 = 0o600;
 pub(crate) const PUBLIC_MODE: u32 = 0o644;
 
-/// Why a certificate was not made.
+/// The reason why a CA or a certificate could not be created or revoked.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// There is a CA already.
+    /// The directory already contains a CA.
     #[error("{} exists: this directory has a CA already", .0.display())]
     Exists(PathBuf),
-    /// There is no CA.
+    /// The directory contains no CA.
     #[error("{} is missing: make a CA with `minfs security init`, or give its directory", .0.display())]
     NoAuthority(PathBuf),
-    /// The directory of a certificate belongs to somebody else.
+    /// The directory for this name already contains the certificate of another identity.
     #[error("{} belongs to {owner}: choose another name", path.display())]
     Taken {
-        /// The directory.
+        /// The certificate's directory.
         path: PathBuf,
-        /// Who has it.
+        /// The owner of the existing certificate.
         owner: Identity,
     },
     /// There is no certificate to revoke.
     #[error("no certificate of {0} is known here: name its file with --certificate")]
     NotIssued(Identity),
-    /// A name or host that no certificate can have.
+    /// The name or the host is not valid in a certificate.
     #[error("{0}")]
     Name(String),
     /// A file cannot be read or written.
     #[error("{}: {source}", path.display())]
     File {
-        /// Which one.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The CA's files are damaged, or cannot sign.
+    /// The CA's files are damaged, or signing has failed.
     #[error("{}: {what}", path.display())]
     Authority {
-        /// Which file.
+        /// The path of the affected file or directory.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         what: String,
     },
 }
@@ -88,7 +89,7 @@ impl Authority {
     /// Makes a CA in `dir`. An existing CA is never replaced.
     ///
     /// # Errors
-    /// There is one already, or the files cannot be written.
+    /// Fails if `dir` already contains a CA, or if the files cannot be written.
     pub fn create(dir: &Path) -> Result<Authority, IssueError> {
         for name in [CA, CA_KEY] {
             if dir.join(name).exists() {
@@ -97,7 +98,8 @@ impl Authority {
         }
         let failed = |error: rcgen::Error| authority_error(dir, error);
         let key = KeyPair::generate_for(KEYS).map_err(failed)?;
-        // With the same name, the certificates of another cluster would only seem to be damaged.
+        // Give each CA a random name. If all CAs had the same name, a certificate from another cluster would look
+        // damaged instead of foreign.
         let mut number = [0; 4];
         let drawn = SystemRandom::new().fill(&mut number);
         drawn.map_err(|_| failed(rcgen::Error::RingUnspecified))?;
@@ -112,10 +114,11 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Opens the CA in `dir`: one of `minfs security`, or any other whose key is in `ca.key`.
+    /// Opens the CA in `dir`. This can be a CA that `minfs security` has created, or any other CA whose key is in
+    /// `ca.key`.
     ///
     /// # Errors
-    /// There is none, or its files cannot be used.
+    /// Fails if `dir` contains no CA, or if the CA's files cannot be used.
     pub fn open(dir: &Path) -> Result<Authority, IssueError> {
         let failed = |error| match error {
             TlsError::Read { path, source } if source.kind() == io::ErrorKind::NotFound => {
@@ -133,8 +136,8 @@ impl Authority {
         })
     }
 
-    /// Makes a certificate for `identity`, or renews it. Returns its directory. With `hosts`, clients accept a server with
-    /// it only at these.
+    /// Issues or renews the certificate for `identity`, and returns its directory. If `hosts` is not empty, clients
+    /// accept a server with this certificate only at those hosts.
     ///
     /// # Errors
     /// The name cannot be used, or the files cannot be written.
@@ -173,7 +176,7 @@ impl Authority {
 }
 
 impl Authority {
-    /// The secret that all MetaServers of the cluster have. The first use draws it.
+    /// Returns the secret that all MetaServers of the cluster share. The first call generates it.
     fn secret(&self) -> Result<Vec<u8>, IssueError> {
         let path = self.dir.join(SECRET);
         let file = |source| IssueError::File {
@@ -230,7 +233,7 @@ pub(crate) fn identity_params(
     Ok(params)
 }
 
-/// The name becomes that of a directory, and a part of a URI.
+/// Checks that `name` is safe to use as a directory name and as a part of a URI.
 fn check_name(name: &str) -> Result<(), IssueError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
     match (1..=64).contains(&name.len()) && name.chars().all(plain) && !name.starts_with('.') {
@@ -241,7 +244,7 @@ fn check_name(name: &str) -> Result<(), IssueError> {
     }
 }
 
-/// Whose certificate a directory has.
+/// Returns the owner of the certificate in `dir`.
 fn owner(dir: &Path) -> Option<Identity> {
     let chain = read_chain(&dir.join(CERTIFICATE)).ok()?;
     Identity::of(chain.first()?)
@@ -249,7 +252,7 @@ fn owner(dir: &Path) -> Option<Identity> {
 
 fn host_name(host: &str) -> Result<SanType, IssueError> {
     let wrong = |_| IssueError::Name(format!("not a host name or IP address: `{host}`"));
-    // In an address with a port, people write an IPv6 address in brackets.
+    // Accept an IPv6 address in brackets, as it is written when a port follows.
     match host.trim_matches(['[', ']']).parse() {
         Ok(ip) => Ok(SanType::IpAddress(ip)),
         Err(_) => {
@@ -268,7 +271,7 @@ fn valid_for(time: Duration) -> CertificateParams {
 pub(crate) fn valid_between(from: SystemTime, until: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.not_before = from.into();
-    // The second that a certificate names is its last one.
+    // `not_after` is inclusive, so subtract a second.
     params.not_after = (until - Duration::from_secs(1)).into();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params
@@ -297,11 +300,12 @@ fn create_dir(dir: &Path) -> Result<(), IssueError> {
     })
 }
 
-/// Replaces a file in one step. Nobody else can read a secret, also not before the file is complete.
+/// Atomically replaces a file. The temporary file is created with `mode`, so a secret is never readable by other
+/// accounts.
 pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> Result<(), IssueError> {
     let temporary = path.with_extension("new");
     let write = || {
-        // A file that an interrupted run left may have other permissions.
+        // Remove a temporary file from an interrupted run, because it may have different permissions.
         match fs::remove_file(&temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}

@@ -1,14 +1,14 @@
-//! The files of `security.dir`, and the TLS configurations that are made of them.
+//! Reads the files in `security.dir`, and builds the TLS configurations from them.
 //!
 //! | file | content |
 //! |---|---|
-//! | `ca.pem` | the certificates of the CAs that this cluster trusts; two while one takes the other's place |
-//! | `node.pem` | this program's certificate, followed by those between it and the CA, if there are any |
-//! | `node.key` | its private key |
-//! | `crl.pem` | which certificates are revoked; may be missing |
+//! | `ca.pem` | the certificates of the CAs that this cluster trusts; there are two while one CA replaces another |
+//! | `node.pem` | this program's certificate, followed by any intermediate certificates |
+//! | `node.key` | this program's private key |
+//! | `crl.pem` | the lists of revoked certificates; this file is optional |
 //!
-//! This is the only module that makes TLS configurations. Sessions are never resumed: a resumed session skips the check of
-//! the certificate, and connections live long.
+//! All TLS configurations for connections within a cluster are built here. Session resumption is disabled, because a
+//! resumed session skips the certificate check. That costs little, because connections are long-lived.
 
 use std::fs::{self, Metadata};
 use std::io;
@@ -35,7 +35,7 @@ pub(crate) const CERTIFICATE: &str = "node.pem";
 pub(crate) const KEY: &str = "node.key";
 pub(crate) const CRL: &str = "crl.pem";
 
-/// HTTP/2, which all connections speak.
+/// The ALPN name of HTTP/2, which connections within a cluster use.
 pub(crate) const PROTOCOL: &[u8] = b"h2";
 
 /// Why the files of `security.dir` cannot be used.
@@ -44,34 +44,35 @@ pub enum TlsError {
     /// A file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
     Read {
-        /// Which one.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// A file has the wrong content.
     #[error("{}: {what}", path.display())]
     Invalid {
-        /// Which one.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         what: String,
     },
 }
 
-/// What was read from `security.dir`.
+/// The certificates from `security.dir`, and the TLS configurations built from them.
 #[derive(Debug)]
 pub(crate) struct Certificates {
-    /// Whose certificates are accepted.
+    /// The trusted CAs and their revocation lists.
     pub trust: Trust,
     pub client: Arc<ClientConfig>,
-    /// `None` without a certificate: such a program cannot serve.
+    /// The configuration for accepting connections. `None` if the program has no certificate, and so cannot be a TLS
+    /// server.
     pub server: Option<Arc<ServerConfig>>,
     /// The owner of `node.pem`.
     pub identity: Option<Identity>,
     /// When `node.pem` expires.
     pub expires: Option<SystemTime>,
-    /// When the first certificate in that file does. It may have intermediate ones.
+    /// The earliest expiry among all certificates in `node.pem`, including intermediate ones.
     pub chain_expires: Option<SystemTime>,
 }
 
@@ -128,10 +129,10 @@ impl Certificates {
     }
 }
 
-/// `ring`, as everywhere in MinFS. It is deprecated only because it has no post-quantum algorithms; aws-lc, which has them,
-/// takes minutes to build.
+/// Returns the cryptography provider `ring`, which MinFS uses everywhere. It is deprecated only because it has no
+/// post-quantum algorithms. The alternative, aws-lc, has them, but takes minutes to build.
 ///
-/// X25519 comes first: with P-384, rustls' first choice, a handshake takes several times as long.
+/// X25519 is preferred for the key exchange. With P-384, rustls' first choice, a handshake takes several times as long.
 #[allow(deprecated)]
 pub(crate) fn provider() -> CryptoProvider {
     CryptoProvider {
@@ -140,7 +141,7 @@ pub(crate) fn provider() -> CryptoProvider {
     }
 }
 
-/// The configuration of a server that asks its clients for no certificates.
+/// Builds the configuration for a server that does not request client certificates.
 pub(crate) fn server_without_clients(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -173,17 +174,17 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     })
 }
 
-/// The blocks of a PEM file, at least one.
+/// Reads the blocks of a PEM file. Fails unless there is at least one.
 pub(crate) fn read_blocks(path: &Path, content: Content) -> Result<Vec<Block>, TlsError> {
     pem::parse(&read(path)?, content).map_err(|what| invalid(path, what))
 }
 
-/// The certificates in a file that may have their key, too.
+/// Reads the certificates from a file that may also contain their private key.
 pub(crate) fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     read_blocks(path, Content::Chain).map(certificates)
 }
 
-/// The certificates in a file that has nothing else.
+/// Reads the certificates from a file that must contain nothing else.
 pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     read_blocks(path, Content::Certificates).map(certificates)
 }
@@ -236,7 +237,7 @@ pub(crate) fn validity(certificate: &CertificateDer<'_>) -> Option<(SystemTime, 
     ))
 }
 
-/// Which versions of the files were read: it changes with each of them.
+/// The inode, mtime and size of each file in `security.dir`. Comparing two values shows whether any file has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileVersions([Option<(u64, i64, i64, u64)>; 4]);
 

@@ -34,15 +34,15 @@ const NEXT_ADDRESS: Duration = Duration::from_millis(250);
 type Connecting<'a> = Pin<Box<dyn Future<Output = Result<Channel, tonic::transport::Error>> + Send + 'a>>;
 
 impl Tls {
-    /// A connection to a server of this role. It opens at the first request.
+    /// Returns a channel to a server with this role. The connection is opened at the first request.
     pub fn connect_lazy(&self, endpoint: &Endpoint, role: Role) -> Channel {
         endpoint.connect_with_connector_lazy(self.connector(role))
     }
 
-    /// The same, opened at once.
+    /// Connects to a server with this role immediately, and returns the channel.
     ///
     /// # Errors
-    /// The server cannot be reached, or is another one.
+    /// Fails if the server is unreachable, or if its certificate is not the expected one.
     pub async fn connect_now(
         &self,
         endpoint: &Endpoint,
@@ -51,15 +51,17 @@ impl Tls {
         self.connecting(endpoint, role).await
     }
 
-    /// Boxed, so that HTTP/2 and TLS are not compiled again in each crate that connects.
+    /// Returns the connect future in a box, so that the HTTP/2 and TLS code is not compiled again in each calling
+    /// crate.
     fn connecting<'a>(&'a self, endpoint: &'a Endpoint, role: Role) -> Connecting<'a> {
         Box::pin(endpoint.connect_with_connector(self.connector(role)))
     }
 
-    /// Opens a connection to the server of this role at `address` (`host:port`), also for something else than gRPC.
+    /// Opens a raw connection to the server with this role at `address` (`host:port`). The stream can carry gRPC or
+    /// another protocol.
     ///
     /// # Errors
-    /// The server cannot be reached, or is another one.
+    /// Fails if the server is unreachable, or if its certificate is not the expected one.
     pub async fn connect_to(&self, address: &str, role: Role) -> io::Result<Stream> {
         if let Some(relay) = self.relay.before(address) {
             return self.connect_through(&relay, address).await;
@@ -76,7 +78,8 @@ impl Tls {
         Ok(stream)
     }
 
-    /// A relay has the certificate of a MetaServer, whichever server is behind it.
+    /// Connects to the server at `address` through `relay`. A relay always presents a MetaServer's certificate, even
+    /// when the target is a DataServer.
     async fn connect_through(&self, relay: &str, address: &str) -> io::Result<Stream> {
         let (protocol, expected) = (
             format!("{} {address}", relay::PROTOCOL),
@@ -124,8 +127,11 @@ fn speaks(stream: &Stream, protocol: &str) -> bool {
     matches!(stream, Stream::Tls(stream) if stream.protocol() == Some(protocol.as_bytes()))
 }
 
-/// In a home network, either machine may get another address, and nobody closes the old connections. So the kernel ends those that
-/// get no answer, also the idle ones. Otherwise a write would wait for each of them in turn.
+/// Opens a TCP connection to a relay, with short keepalive timeouts.
+///
+/// In a home network, either machine can get a new address, and the old connections then die without being closed. The
+/// keepalive makes the kernel close them, even while they are idle. Otherwise a write would wait for each dead
+/// connection in turn.
 async fn dial_relay(relay: &str) -> io::Result<TcpStream> {
     const PROBE: Duration = Duration::from_secs(3);
     const GIVE_UP_MS: u32 = 9000;
@@ -137,7 +143,8 @@ async fn dial_relay(relay: &str) -> io::Result<TcpStream> {
     Ok(socket)
 }
 
-/// Of the addresses of a name, each is tried when the one before has failed or takes long (RFC 8305).
+/// Opens a TCP connection. If the host has several addresses, the next one is tried as soon as the previous attempt
+/// fails or is slow (RFC 8305).
 async fn dial(address: &str) -> io::Result<TcpStream> {
     let (mut addresses, mut attempts) = (
         lookup_host(address).await?.collect::<Vec<_>>().into_iter(),
@@ -155,12 +162,12 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
             Ok(Some(Err(_))) | Err(_) => {}
         }
     };
-    // Without it a small request waits until the server has acknowledged the one before.
+    // Disable Nagle's algorithm. Otherwise a small request waits until the server has acknowledged the previous one.
     socket.set_nodelay(true)?;
     Ok(socket)
 }
 
-/// One connection per address, to servers of one role. Clones share them.
+/// A pool with one gRPC connection per address, for servers with one role. Clones share the pool.
 #[derive(Clone, Debug)]
 pub struct Channels {
     tls: Tls,
@@ -170,7 +177,7 @@ pub struct Channels {
 }
 
 impl Channels {
-    /// `tune` sets the timeouts and flow control windows of each endpoint.
+    /// Creates an empty pool. `tune` sets the timeouts and flow control windows of each endpoint.
     pub fn new(tls: Tls, role: Role, tune: fn(Endpoint) -> Endpoint) -> Self {
         Self {
             tls,
@@ -217,7 +224,8 @@ pub fn with_root_cause(status: &Status) -> String {
     }
 }
 
-/// Whether a call failed because somebody is there and refuses this program, or is not who this program looks for.
+/// Returns whether a call failed because of authentication: the server is reachable, but it refuses this program, or it
+/// is not the expected server.
 pub fn is_refusal(status: &Status) -> bool {
     let by_status = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);
     let mut source = status.source();
@@ -226,7 +234,7 @@ pub fn is_refusal(status: &Status) -> bool {
         if error.is::<rustls::Error>() || io.is_some_and(|io| io.kind() == io::ErrorKind::PermissionDenied) {
             return true;
         }
-        // An I/O error names the error inside as itself.
+        // `io::Error::source` skips the wrapped error, so get that error with `get_ref`.
         let inside = io
             .and_then(io::Error::get_ref)
             .map(|inside| inside as &(dyn Error + 'static));

@@ -1,7 +1,8 @@
-//! Encrypts a long message in segments, each of which can be decrypted by itself. For backups, and for SSE-C.
+//! Encrypts a long message in segments, each of which can be decrypted independently. Backups and SSE-C use this.
 //!
-//! The format is Tink's AES-GCM-HKDF Streaming with AES-256 and SHA-256, so other libraries can decrypt it. `ring` has the
-//! primitives. Each message has a key of its own, and is bound to its associated data.
+//! The format is Tink's AES-GCM-HKDF Streaming with AES-256 and SHA-256, so other libraries can decrypt it. The
+//! primitives come from `ring`. Each message is encrypted with its own derived key, and is bound to its associated
+//! data.
 
 use std::ops::Range;
 
@@ -9,14 +10,14 @@ use bytes::Bytes;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce};
 use ring::hkdf;
 
-/// The bytes that authenticate a segment, at its end.
+/// The length of the authentication tag at the end of each segment, in bytes.
 pub const TAG: usize = 16;
 
-/// The bytes before the first segment: their own number, a salt, and the beginning of the nonces.
+/// The length of a message's header in bytes. The header contains its own length, a salt, and the prefix of the nonces.
 pub const HEADER: usize = 1 + SALT + 7;
 const SALT: usize = 32;
 
-/// The bytes of an encrypted segment. The first one includes the header.
+/// The size of an encrypted segment in bytes. The header counts as part of the first segment.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentSize(pub usize);
 
@@ -25,28 +26,30 @@ impl SegmentSize {
         (self.0 - TAG) as u64
     }
 
-    /// The segment that has this byte of the plaintext.
+    /// Returns the index of the segment that contains the plaintext byte at `offset`.
     pub fn index_of(self, offset: u64) -> u64 {
         offset.saturating_add(HEADER as u64) / self.room()
     }
 
-    /// The segments of a plaintext of this length.
+    /// Returns the number of segments for a plaintext of `length` bytes.
     pub fn count(self, length: u64) -> u64 {
         length.saturating_add(HEADER as u64).div_ceil(self.room())
     }
 
-    /// The length of its ciphertext.
+    /// Returns the length of the ciphertext for a plaintext of `length` bytes.
     pub fn sealed_length(self, length: u64) -> u64 {
         length.saturating_add(HEADER as u64 + self.count(length) * TAG as u64)
     }
 
-    /// The reverse. `None`: no ciphertext has this length.
+    /// Returns the length of the plaintext for a ciphertext of `sealed` bytes, or `None` if no valid ciphertext has
+    /// that length.
     pub fn plain_length(self, sealed: u64) -> Option<u64> {
         let length = sealed.checked_sub(HEADER as u64 + sealed.div_ceil(self.0 as u64) * TAG as u64)?;
         (self.sealed_length(length) == sealed).then_some(length)
     }
 
-    /// Where a segment is in a plaintext of this length, and where in its ciphertext.
+    /// Returns the byte ranges of the segment `index` in the plaintext and in the ciphertext. `length` is the length of
+    /// the whole plaintext.
     pub fn place_of(self, index: u64, length: u64) -> (Range<u64>, Range<u64>) {
         let begin = |index: u64| (index * self.room()).saturating_sub(HEADER as u64).min(length);
         let (plain, before) = (begin(index)..begin(index + 1), HEADER as u64 + index * TAG as u64);
@@ -64,7 +67,8 @@ pub struct Message {
 }
 
 impl Message {
-    /// That of the ciphertext that begins with `sealed`. `None`: it has no header.
+    /// Derives a message's key and nonces from the header at the start of `sealed`. Returns `None` if there is no valid
+    /// header.
     pub fn after(key: &[u8; 32], associated: &[u8], sealed: &[u8]) -> Option<Message> {
         let header: &[u8; HEADER] = sealed.first_chunk()?;
         (header[0] == HEADER as u8).then(|| Message::new(key, associated, header))
@@ -93,7 +97,8 @@ impl Message {
         Nonce::assume_unique_for_key(nonce)
     }
 
-    /// Decrypts a segment in place, and cuts its tag off. The first one comes without the header. `None`: it is not authentic.
+    /// Decrypts a segment in place, and returns its plaintext. Pass the first segment without the header. Returns
+    /// `None` if authentication fails.
     pub fn open<'s>(&self, index: u64, is_last: bool, segment: &'s mut [u8]) -> Option<&'s [u8]> {
         let opened = self
             .key
@@ -102,14 +107,14 @@ impl Message {
     }
 }
 
-/// Encrypts a message in pieces.
+/// Encrypts a message incrementally.
 pub struct Sealer {
     message: Message,
     size: usize,
     done: u64,
     /// The segment that is not full yet.
     waiting: Vec<u8>,
-    /// The most bytes that follow. So a segment is allocated once.
+    /// An upper bound for the number of bytes still to come. It allows each segment's buffer to be allocated only once.
     expected: usize,
 }
 
@@ -127,11 +132,11 @@ impl Sealer {
         }
     }
 
-    /// Takes the next bytes. Returns what is encrypted now.
+    /// Adds the next bytes of plaintext. Returns the encrypted segments that this completes.
     pub fn push(&mut self, mut piece: &[u8]) -> Vec<Bytes> {
         let mut sealed = Vec::new();
         while !piece.is_empty() {
-            // Only now it is known that a full segment is not the last one.
+            // Encrypt a full segment only when more input follows, because the last segment needs a different nonce.
             if self.waiting.len() == self.size - TAG {
                 sealed.push(self.seal(false));
             }
@@ -145,7 +150,7 @@ impl Sealer {
         sealed
     }
 
-    /// Returns the rest.
+    /// Ends the message, and returns its last encrypted segment.
     pub fn finish(mut self) -> Bytes {
         self.seal(true)
     }
@@ -166,7 +171,7 @@ impl Sealer {
     }
 }
 
-/// Decrypts a whole message. `None`: it is not authentic.
+/// Decrypts a whole message. Returns `None` if authentication fails.
 pub fn open(key: &[u8; 32], associated: &[u8], size: SegmentSize, sealed: &[u8]) -> Option<Vec<u8>> {
     let (message, length) = (
         Message::after(key, associated, sealed)?,

@@ -29,8 +29,10 @@ pub fn client_trusting(pem: &str) -> Result<ClientConfig, String> {
         .with_no_client_auth())
 }
 
-/// `openssl req -x509` marks its certificate as that of a CA, and webpki lets no server use such a one. OpenSSL and Go accept it if
-/// the client trusts exactly this certificate, and so does this verifier.
+/// A verifier that also accepts a self-signed server certificate, if exactly that certificate is trusted.
+///
+/// `openssl req -x509` marks its certificate as a CA certificate, and webpki refuses such a certificate for a server.
+/// OpenSSL and Go accept it, so this verifier does too.
 #[derive(Debug)]
 struct AlsoSelfSigned {
     chains: Arc<WebPkiServerVerifier>,
@@ -50,7 +52,7 @@ impl ServerCertVerifier for AlsoSelfSigned {
             .chains
             .verify_server_cert(certificate, intermediates, name, ocsp, now)
         {
-            // webpki has checked the dates before it comes to this error.
+            // The validity dates need no check here, because webpki checks them before it reports this error.
             Err(rustls::Error::InvalidCertificate(CertificateError::Other(why)))
                 if why.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
                     && self.trusted.contains(certificate) =>

@@ -10,7 +10,8 @@ pub const TARGETS: [(&str, Target); 2] = [("token", token), ("ticket", ticket)];
 
 const SECRET: &str = "no seed is made with this secret";
 
-/// A token survives its text, also with any path as a limit. No input is a valid token.
+/// Checks that a token survives formatting and parsing, even with an arbitrary path as its limit, and that no fuzzer
+/// input passes as a validly signed token.
 fn token(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     if let Ok(token) = text.parse::<Token>() {
@@ -23,8 +24,8 @@ fn token(data: &[u8]) {
     assert!(read == made && read.is_made_with(SECRET));
 }
 
-/// The input is a ticket, and also a change of a real one: it is combined with it by XOR, because the fuzzer cannot find an HMAC.
-/// No change lets a ticket allow more.
+/// Checks that no modification lets a ticket allow more. The input is tried as a ticket itself. Because the fuzzer
+/// cannot guess an HMAC, the input is also combined with a real ticket by XOR.
 fn ticket(data: &[u8]) {
     const BLOCK: u64 = 7;
     let office = TicketOffice::with_secret(SECRET.as_bytes(), &[]);
@@ -53,7 +54,7 @@ fn ticket(data: &[u8]) {
     assert!(found.ok().is_none_or(|found| found == Some(limit)));
 }
 
-/// As long as `change`.
+/// Returns `real` XOR `change`. The result has the length of `change`.
 fn changed(real: &[u8], change: &[u8]) -> Vec<u8> {
     let real = real.iter().chain(std::iter::repeat(&0));
     change.iter().zip(real).map(|(a, b)| a ^ b).collect()

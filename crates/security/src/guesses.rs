@@ -1,24 +1,25 @@
-//! Counts wrong secrets by address, so that a server can slow down whoever guesses.
+//! Counts failed authentications by IP address, so that a server can slow down clients that guess secrets.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// So many wrong secrets from one address in [`PERIOD`] are too many, until the period ends.
+/// An address that sends this many wrong secrets within one [`PERIOD`] is throttled until the period ends.
 const MAX_WRONG: u32 = 10;
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Addresses that are counted at once.
+/// The maximum number of counters that are kept at the same time.
 const MAX_GUESSERS: usize = 65_536;
 
-/// How long a request waits for its turn.
+/// The longest time that a throttled request waits in the queue.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
-/// By address, and by what is guessed at.
+/// The number of failures for each address and key id. The key id is empty for failures that count for the whole
+/// address.
 type Counts = HashMap<(IpAddr, String), u32>;
 
-/// Wrong tokens or signatures by address.
+/// Counts the wrong tokens and signatures from each IP address.
 #[derive(Debug)]
 pub struct Guesses {
     counts: Mutex<(Instant, Counts)>,
@@ -35,7 +36,8 @@ impl Default for Guesses {
 }
 
 impl Guesses {
-    /// The time of one turn: at most ten guesses a second are looked at.
+    /// The delay for each throttled request. Throttled requests pass one at a time, so at most ten are checked each
+    /// second.
     pub const TURN: Duration = Duration::from_millis(100);
 
     fn with<T>(&self, look: impl FnOnce(&mut Counts) -> T) -> T {
@@ -49,20 +51,22 @@ impl Guesses {
         look(wrong)
     }
 
-    /// Whether ten wrong ones came from this address in the present period of ten seconds.
+    /// Returns whether this address has sent ten wrong secrets in the current period of ten seconds.
     pub fn are_too_many(&self, address: IpAddr) -> bool {
         self.are_too_many_at(address, "")
     }
 
-    /// The same for those that [`Self::add_at`] has counted for this `key`.
+    /// Returns whether this address has sent ten wrong secrets for `key` in the current period, as counted by
+    /// [`Self::add_at`].
     pub fn are_too_many_at(&self, address: IpAddr, key: &str) -> bool {
         let of = (address, key.to_owned());
         self.with(|wrong| wrong.get(&of).is_some_and(|count| *count >= MAX_WRONG))
     }
 
-    /// Waits until a request from this address may be looked at. False: too many wait.
+    /// Waits until a request from this address may be checked. Returns `false` if too many requests are waiting.
     ///
-    /// Many clients may share the address of a load balancer. So an address that guesses is not locked out: its requests take turns.
+    /// Many clients may share the address of a load balancer. So an address that sends wrong secrets is not locked out.
+    /// Its requests are only queued and delayed.
     pub async fn take_turn(&self, address: IpAddr) -> bool {
         if self.are_too_many(address) {
             let Ok(_turn) = tokio::time::timeout(MAX_WAIT, self.turn.lock()).await else {
@@ -73,12 +77,12 @@ impl Guesses {
         true
     }
 
-    /// Counts a wrong one.
+    /// Counts a wrong secret from `address`.
     pub fn add(&self, address: IpAddr) {
         self.add_at(address, "");
     }
 
-    /// Counts a wrong secret of one key.
+    /// Counts a wrong secret from `address` for one specific `key`.
     pub fn add_at(&self, address: IpAddr, key: &str) {
         let of = (address, key.to_owned());
         self.with(|wrong| {

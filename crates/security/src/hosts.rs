@@ -1,11 +1,11 @@
-//! The hosts that a certificate lists.
+//! Checks a host against the names in a certificate.
 
 use rustls::pki_types::{CertificateDer, ServerName};
 use webpki::EndEntityCert;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Whether a server with this certificate may be at `host`: the certificate lists it, or lists no hosts at all.
+/// Returns whether a certificate is valid for `host`. A certificate that lists no hosts is valid for every host.
 pub(crate) fn allows(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
         return false;

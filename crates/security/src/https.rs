@@ -1,7 +1,8 @@
 //! The TLS handshake on the ports of S3 and the console.
 //!
-//! Such a port can have two certificates. One is of a public CA, and a client gets it if it asks for one of its hosts (SNI). All other
-//! clients get the certificate of the site's own CA, so internal names and IP addresses keep working with `ca.pem`.
+//! Such a port can have two certificates. The first comes from a public CA, and a client gets it when it asks (through
+//! SNI) for a host that this certificate lists. All other clients get the certificate from the site's own CA, so
+//! internal names and IP addresses keep working with `ca.pem`.
 
 use std::io;
 use std::sync::Arc;
@@ -18,39 +19,41 @@ use crate::stream::Encrypted;
 use crate::tls::{MUST_ENCRYPT, Shared, begins_with_handshake, refused};
 use crate::{Mode, OwnCertificate, PublicCertificate, Stream};
 
-/// How long the rest of a refused request is read. A socket that is closed with unread bytes is reset, and the answer is lost.
+/// How long to keep reading a refused request before closing the socket. Closing a socket with unread bytes resets the
+/// connection, and the client would lose the response.
 const LINGER: Duration = Duration::from_secs(2);
 
 const USE_HTTPS: &str = "This port speaks only HTTPS: begin its address with https://";
 
-/// The certificates that a program has for HTTPS, beside those in its `security.dir`.
+/// The certificates that a program has for HTTPS, in addition to those in its `security.dir`.
 #[derive(Debug, Clone, Default)]
 pub struct Https {
-    /// That of `minfs server --network`.
+    /// The certificate that `minfs server --network` issues for itself.
     pub own: Option<Arc<OwnCertificate>>,
-    /// That of `--https-cert`.
+    /// The certificate from a public CA, given with `--https-cert`.
     pub public: Option<Arc<PublicCertificate>>,
 }
 
 impl Https {
-    /// Whether there is any certificate. Then no request is served without TLS.
+    /// Returns whether either certificate is configured. If so, requests without TLS are refused.
     pub fn is_on(&self) -> bool {
         self.own.is_some() || self.public.is_some()
     }
 
     /// Whether a client that asks for `host` gets the certificate of the public CA.
     pub fn is_public(&self, host: &str) -> bool {
-        // No client names an IP address in its handshake.
+        // Clients send no SNI for an IP address, so an address never selects the public certificate.
         let is_name = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_err();
         is_name && self.public.iter().any(|it| it.config(Some(host)).is_some())
     }
 
-    /// What an operator must mend.
+    /// Returns the problems with the public certificate that an operator must fix.
     pub fn problems(&self) -> Vec<String> {
         Vec::from_iter(self.public.as_ref().and_then(|it| it.problem(SystemTime::now())))
     }
 
-    /// `cluster` has the certificates in `security.dir`.
+    /// Accepts an HTTP connection, and performs the TLS handshake if one is needed. `cluster` holds the certificates
+    /// from `security.dir`.
     pub(crate) async fn accept(
         &self,
         socket: TcpStream,
@@ -81,19 +84,19 @@ impl Https {
     }
 }
 
-/// The same configuration for another application protocol (ALPN).
+/// Returns a copy of `config` that offers only the application `protocol` (ALPN).
 pub(crate) fn speaking(config: &ServerConfig, protocol: &[u8]) -> Arc<ServerConfig> {
     let mut config = config.clone();
     config.alpn_protocols = vec![protocol.to_vec()];
     Arc::new(config)
 }
 
-/// Answers a request without TLS with `advice`, and returns the error for the audit log.
+/// Responds to an unencrypted HTTP request with the text `advice`. Returns the error for the audit log.
 pub(crate) async fn refuse_plain_http(mut socket: TcpStream, advice: &str) -> io::Error {
     let answer = async {
         let mut head = [0; 2048];
         let length = socket.read(&mut head).await?;
-        // S3 clients show only an error in XML.
+        // S3 clients display an error message only if it is XML.
         let is_s3 = String::from_utf8_lossy(&head[..length])
             .to_ascii_lowercase()
             .contains("x-amz-");
@@ -112,7 +115,7 @@ pub(crate) async fn refuse_plain_http(mut socket: TcpStream, advice: &str) -> io
         socket.shutdown().await?;
         tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
     };
-    // The client is refused in any case.
+    // Ignore any error while responding, because the client is refused anyway.
     let _ = timeout(LINGER, answer).await;
     refused(MUST_ENCRYPT)
 }

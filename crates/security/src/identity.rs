@@ -1,7 +1,8 @@
-//! Who is at the other end of a connection, as its certificate says.
+//! The identity of the other end of a connection, as its certificate states it.
 //!
-//! A certificate of `minfs security` names its owner as a URI: `minfs://metaserver/meta-9090`. A certificate of another CA
-//! may lack it; then it belongs to the user of its common name.
+//! A certificate that `minfs security` has issued names its owner with a URI such as `minfs://metaserver/meta-9090`. A
+//! certificate from another CA may lack this URI. Its owner is then the user whose name is the certificate's common
+//! name.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +14,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// The beginning of the URI that names the owner of a certificate.
 const SCHEME: &str = "minfs://";
 
-/// What the owner of a certificate is.
+/// The role of a certificate's owner in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
     /// A MetaServer of the cluster. It may forward the requests of others.
@@ -29,7 +30,7 @@ pub enum Role {
 impl Role {
     const ALL: [Role; 4] = [Role::MetaServer, Role::DataServer, Role::Gateway, Role::User];
 
-    /// Its name in certificates and on the command line.
+    /// Returns the role's name, as used in certificates and on the command line.
     pub fn as_str(self) -> &'static str {
         match self {
             Role::MetaServer => "metaserver",
@@ -55,17 +56,17 @@ impl FromStr for Role {
     }
 }
 
-/// Who is at the other end of a connection.
+/// The role and the name of a certificate's owner.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Identity {
-    /// What it is.
+    /// The owner's role.
     pub role: Role,
     /// The node's id, or the user's name.
     pub name: String,
 }
 
 impl Identity {
-    /// The owner of a certificate. `None`: it names nobody, or more than one.
+    /// Returns the owner of a certificate, or `None` if the certificate names no owner or more than one.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Identity> {
         let parsed = EndEntityCert::try_from(certificate).ok()?;
         let mut ours = parsed.valid_uri_names().filter(|uri| uri.starts_with(SCHEME));
@@ -83,7 +84,7 @@ impl Identity {
         }
     }
 
-    /// The URI that names it in a certificate.
+    /// Returns the URI that represents this identity in a certificate.
     pub fn to_uri(&self) -> String {
         format!("{SCHEME}{}/{}", self.role, self.name)
     }

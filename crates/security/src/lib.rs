@@ -1,13 +1,15 @@
-//! Who speaks to whom in a secured cluster.
+//! Authentication and encryption for MinFS: TLS, certificates, tokens and block tickets. All servers and clients use
+//! this crate.
 //!
-//! [`Tls`] opens and accepts all connections of a program. The other end proves its [`Identity`] with a certificate. The
-//! servers put that into the extensions of each request. [`Authority`] makes certificates. A [`Token`] proves a user without a
-//! certificate. [`Secrets`] encrypts what the replicated state must not show.
+//! Begin with [`Tls`], which opens and accepts all connections of a program. The other end proves its [`Identity`] with
+//! a certificate, and the servers attach that identity to each request as an extension. [`Authority`] issues
+//! certificates. A [`Token`] authenticates a user who has no certificate. [`Secrets`] encrypts the values that must not
+//! appear in the replicated state as plaintext.
 //!
-//! A single server has an [`OwnAuthority`] instead, and other machines reach it through its [`relay`]. [`Https`] has the certificates
-//! for S3 and the console.
+//! A standalone `minfs server` manages its own CA with [`OwnAuthority`], and other machines reach it through its
+//! [`relay`]. [`Https`] holds the certificates for S3 and the console.
 //!
-//! `docs/guides/security.md` is for operators.
+//! Operators should read `docs/guides/security.md`.
 
 pub mod accounts;
 mod authority;

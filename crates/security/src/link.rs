@@ -1,9 +1,10 @@
-//! Tells a slow link from a silent server.
+//! Distinguishes a slow network link from a server that has stopped responding.
 //!
-//! A call sees its bytes only when they enter a buffer, or when a whole message has come. On a slow link that takes long although
-//! bytes move all the time. So the sockets note when they move bulk data, and time limits look at that.
+//! A gRPC call notices progress only when its bytes enter a buffer, or when a whole message has arrived. On a slow link
+//! that can take a long time, although bytes are moving constantly. So the sockets record when they transfer bulk data,
+//! and timeouts are extended while they do.
 //!
-//! A link belongs to the process, not to one client: all connections to one address share its [`Link`].
+//! This information belongs to the process, not to one client: all connections to the same address share one [`Link`].
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -17,30 +18,32 @@ use tokio::time::{Instant, timeout};
 
 use crate::Stream;
 
-/// A shorter read may be a ping or a small answer. A full packet has more.
+/// The minimum size of a read that counts as bulk data. A shorter read may be a ping or a small response, whereas a
+/// full packet is larger.
 const BULK: usize = 1 << 10;
 
-/// With more links, those that nobody uses are forgotten.
+/// When the process knows this many links, the unused ones are dropped.
 const MAX_LINKS: usize = 1024;
 
-/// When bytes have moved last. Clones share it.
+/// The time at which data was last transferred. Clones share the value.
 #[derive(Clone, Debug, Default)]
 pub struct Movement(Arc<Mutex<Option<Instant>>>);
 
 impl Movement {
-    /// Bytes have moved now.
+    /// Records that data has just been transferred.
     pub fn note(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    /// For how long none have moved.
+    /// Returns the time since data was last transferred.
     pub fn silence(&self) -> Duration {
         let last = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         last.map_or(Duration::MAX, |last| last.elapsed())
     }
 }
 
-/// The result of `work`, or `None` when it has waited for `limit`, and none of the `signs` has moved in that time.
+/// Runs `work` with an inactivity timeout. Returns `None` if `work` is unfinished, and none of the `signs` has recorded
+/// a transfer for `limit`.
 pub async fn unless_silent<T>(
     limit: Duration,
     signs: &[&Movement],
@@ -56,17 +59,18 @@ pub async fn unless_silent<T>(
     }
 }
 
-/// The way to one server.
+/// The recent transfer activity between this process and one server.
 #[derive(Clone, Debug, Default)]
 pub struct Link {
-    /// A socket that was full has taken more. So the link is what a sender waits for.
+    /// The last time that a full socket accepted more bytes. This shows that the sender is limited by the link, and is
+    /// still making progress.
     pub sent: Movement,
-    /// A socket has received more than small messages.
+    /// The last time that a socket received bulk data.
     pub received: Movement,
 }
 
 impl Link {
-    /// That to `address` (`host:port`).
+    /// Returns the process-wide link to `address` (`host:port`).
     pub fn to(address: &str) -> Link {
         static LINKS: Mutex<BTreeMap<String, Link>> = Mutex::new(BTreeMap::new());
         let mut links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,7 +83,7 @@ impl Link {
         links.entry(address.to_owned()).or_default().clone()
     }
 
-    /// Lets a connection to its server note when it moves bulk data.
+    /// Wraps a connection so that it records its bulk transfers in this link.
     pub fn watch(self, stream: Stream) -> Watched {
         Watched {
             stream,

@@ -1,19 +1,20 @@
-//! Old clients of a secured cluster: they know neither TLS nor tickets. Servers have a port of its own for them.
+//! Support for legacy ("old") clients in a secured cluster. These clients support neither TLS nor tickets, so each
+//! server offers them a separate port.
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use minfs_proto::address::HostPort;
 
-/// The port for old clients is this much above that for the others, on MetaServers and on DataServers.
+/// The port for old clients is the server's normal port plus this offset, on both MetaServers and DataServers.
 const PORT_OFFSET: u16 = 2000;
 
-/// Which old clients are served, and as whom.
+/// The settings for old clients: where they may connect from, and which user they act as.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OldClients {
-    /// Their networks. Empty: there are no ports for them.
+    /// The networks from which old clients may connect. If the list is empty, no ports are opened for old clients.
     pub networks: Vec<IpNet>,
-    /// The user that their requests count as.
+    /// The user with whose rights the requests of old clients run.
     pub user: String,
     /// The ids of the old DataServers that may send heartbeats from these networks.
     pub data_servers: Vec<String>,
@@ -26,20 +27,20 @@ impl OldClients {
     }
 }
 
-/// Marks a request of an old client, among its extensions.
+/// A request extension that marks a request from an old client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FromOldClient;
 
-/// The port for old clients of a server whose others use `port`.
+/// Returns the port for old clients of a server whose normal port is `port`.
 ///
 /// # Errors
-/// There is no port so high.
+/// Fails if the result would exceed 65535.
 pub fn port_for_old_clients(port: u16) -> Result<u16, String> {
     port.checked_add(PORT_OFFSET)
         .ok_or_else(|| format!("the port for old clients is {PORT_OFFSET} above {port}, which is too high"))
 }
 
-/// Where old clients reach the server at `address` (`host:port`).
+/// Returns the address at which old clients reach the server whose normal address is `address` (`host:port`).
 pub fn address_for_old_clients(address: &str) -> String {
     let port = HostPort::split(address).map(|address| port_for_old_clients(address.port));
     match (port, address.rsplit_once(':')) {
@@ -51,7 +52,7 @@ pub fn address_for_old_clients(address: &str) -> String {
 /// Reads a network such as `10.1.0.0/16`, or a single address.
 ///
 /// # Errors
-/// The text is neither.
+/// Fails if `text` is neither a network nor an IP address.
 pub fn parse_network(text: &str) -> Result<IpNet, String> {
     let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     network.map_err(|_| format!("must be a network such as 10.1.0.0/16, is `{text}`"))

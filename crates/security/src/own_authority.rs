@@ -1,10 +1,11 @@
-//! The CA of `minfs server --network`. It has no files: its key is derived from `secrets.key`.
+//! The CA of `minfs server --network`. This CA has no files of its own: its key is derived from `secrets.key`.
 //!
-//! So the CA is on every disk that has this secret, it comes back with a backup that has it, and a full disk cannot keep a certificate
-//! from being renewed. The signatures are deterministic (RFC 6979). Each start therefore makes the same certificates, and a browser
-//! that was told to accept one does not ask again.
+//! So the CA survives on every disk and in every backup that contains that secret, and a full disk cannot prevent the
+//! renewal of a certificate. The signatures are deterministic (RFC 6979). Each start therefore produces identical
+//! certificates, and a browser that was told to accept one does not ask again.
 //!
-//! Invariant: the derivation never changes, because people have stored the certificate of the CA. A test has its bytes.
+//! Invariant: the derivation must never change, because users have stored the CA's certificate. A test checks the
+//! certificate's exact bytes.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -26,8 +27,8 @@ const DAY: u64 = 24 * 3600;
 /// The CA is valid from 2020 to 2120, in Unix seconds. It never needs to be replaced on the machines that trust it.
 const CA_VALIDITY: (u64, u64) = (1_577_836_800, 4_733_510_400);
 
-/// A certificate is served for one period. It is valid for a period before and after that, too, because clocks differ. Together
-/// that is less than the 398 days that browsers accept.
+/// The time for which one certificate is served, in seconds. The certificate is also valid for one period before and
+/// one period after, to tolerate wrong clocks. The three periods together stay below the 398 days that browsers accept.
 const PERIOD: u64 = 120 * DAY;
 
 /// A key that is derived from a secret.
@@ -39,7 +40,7 @@ struct DerivedKey {
 impl DerivedKey {
     fn new(secret: &hmac::Key, purpose: &str) -> DerivedKey {
         let mut bytes = hmac::sign(secret, purpose.as_bytes());
-        // About one number in four billions is too large for a key.
+        // About one value in four billion is too large to be a P-256 key. In that case, hash again.
         let key = loop {
             match SigningKey::from_slice(bytes.as_ref()) {
                 Ok(key) => break key,
@@ -71,7 +72,7 @@ impl rcgen::SigningKey for DerivedKey {
     }
 }
 
-/// The CA of a single server.
+/// The CA of a standalone `minfs server`.
 pub struct OwnAuthority {
     secret: hmac::Key,
     issuer: Issuer<'static, DerivedKey>,
@@ -87,14 +88,14 @@ fn time_of(seconds: u64) -> SystemTime {
 }
 
 impl OwnAuthority {
-    /// The CA of the server that has these `secrets`.
+    /// Derives the CA from the server's `secrets`.
     ///
     /// # Errors
-    /// Its certificate cannot be signed.
+    /// Fails if the CA's certificate cannot be signed.
     pub fn new(secrets: &Secrets) -> Result<Arc<OwnAuthority>, IssueError> {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, secrets.file());
         let key = DerivedKey::new(&secret, "key of the CA");
-        // Programs find a CA by its name, so the CAs of two servers need different ones.
+        // Programs look up a CA by its name, so the CAs of two servers need different names.
         let name = format!("MinFS server CA {}", hex(&key.public[1..5]));
         let params = authority_params(
             name,
@@ -105,15 +106,16 @@ impl OwnAuthority {
         Ok(Arc::new(OwnAuthority { secret, issuer, pem }))
     }
 
-    /// The certificate of the CA, as `ca.pem` has it.
+    /// Returns the CA's certificate as PEM, for a `ca.pem` file.
     pub fn pem(&self) -> &str {
         &self.pem
     }
 
-    /// The certificate for a port of the server. Without `hosts`, MinFS accepts it at every address.
+    /// Issues a self-renewing certificate for one of the server's ports. If `hosts` is empty, MinFS clients accept it
+    /// at any address.
     ///
     /// # Errors
-    /// One of the hosts is no host name and no IP address.
+    /// Fails if an entry of `hosts` is neither a host name nor an IP address.
     pub fn certificate(
         self: &Arc<Self>,
         role: Role,
@@ -132,7 +134,8 @@ impl OwnAuthority {
         let name = "server".to_owned();
         let [from, until] = [period.saturating_sub(1), period + 2].map(|it| time_of(it * PERIOD));
         let params = identity_params(&Identity { role, name }, hosts, valid_between(from, until))?;
-        // The serial number follows from the key. Firefox refuses two certificates with the same one.
+        // Each certificate needs its own key: the serial number is derived from the key, and Firefox refuses two
+        // certificates with the same serial number.
         let purpose = format!("key of the {role} at {} in period {period}", hosts.join(","));
         let key = DerivedKey::new(&self.secret, &purpose);
         let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
@@ -160,7 +163,8 @@ impl std::fmt::Debug for OwnCertificate {
 }
 
 impl OwnCertificate {
-    /// The configuration for a connection that is opened `now`. A clock that was wrong leaves nothing behind.
+    /// Returns the TLS configuration for a connection that is opened at `now`. The certificate depends only on the
+    /// current time, so a clock that was wrong earlier has no lasting effect.
     pub(crate) fn config(&self, now: SystemTime) -> Arc<ServerConfig> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let period = period_of(now);

@@ -1,11 +1,13 @@
-//! Whether a request comes from the process that answers it, or from the one that has started it.
+//! A per-process secret, with which a server recognizes requests from its own process, or from the process that started
+//! it.
 
 use std::sync::OnceLock;
 
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// Drawn at the first use. Empty: the system has no randomness, and nobody is recognized.
+/// The secret of this process, generated at its first use. It is empty if the system provides no randomness, and then
+/// no request is recognized.
 static SAID: OnceLock<String> = OnceLock::new();
 
 fn secret() -> &'static str {
@@ -16,18 +18,19 @@ fn secret() -> &'static str {
     })
 }
 
-/// What only this process can say.
+/// Returns the secret that proves that a request comes from this process.
 pub fn this_process() -> String {
     secret().to_owned()
 }
 
-/// Makes this process count as its parent, whose [`this_process`] is `said`. Returns whether that was in time.
+/// Adopts the parent's secret `said`, which the parent got from [`this_process`]. Returns `false` if this process
+/// already has a secret.
 #[must_use]
 pub fn act_as_process(said: String) -> bool {
     SAID.set(said).is_ok()
 }
 
-/// Whether this process said it. Compares in constant time.
+/// Returns whether `said` is the secret of this process. The comparison takes constant time.
 pub fn is_this_process(said: &str) -> bool {
     static TAG: OnceLock<(hmac::Key, hmac::Tag)> = OnceLock::new();
     let (key, tag) = TAG.get_or_init(|| {

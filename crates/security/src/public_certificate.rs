@@ -1,7 +1,8 @@
-//! A certificate of a public CA for S3 and the console, in the files that certbot, cert-manager or `tailscale cert` write.
+//! Serves a certificate from a public CA for S3 and the console, using the files that certbot, cert-manager or
+//! `tailscale cert` write.
 //!
-//! A thread compares the contents of the files every second. So it notices each way to replace them, also that of a symbolic link
-//! to a directory, and no connection waits for a disk.
+//! A thread compares the contents of the files every second. So it notices every way of replacing them, including
+//! switching a symbolic link to another directory, and no connection has to wait for a disk.
 //!
 //! Invariant: a certificate that works for a host is replaced only by another one that works for this host.
 
@@ -19,7 +20,8 @@ use crate::certificates::{
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A certificate is overdue in the last sixth of its life, but not before its last 14 days. certbot renews it in the last third.
+/// A renewal is overdue during the last sixth of a certificate's lifetime or its last 14 days, whichever is shorter.
+/// certbot renews earlier, when a third is left.
 const OVERDUE: (u32, Duration) = (6, Duration::from_secs(14 * 24 * 3600));
 
 /// A certificate with its key, which is read again when the files change.
@@ -32,11 +34,11 @@ pub struct PublicCertificate {
 
 #[derive(Debug, Default)]
 struct State {
-    /// `None`: the files have never been usable.
+    /// The certificate in use. `None` if the files have never been usable.
     served: Option<Served>,
     /// An earlier certificate with a host that `served` lacks. It serves that host until it expires, or until the next start.
     former: Option<Served>,
-    /// Why the present files are not served.
+    /// The reason why the current content of the files was rejected, if it was.
     refusal: Option<String>,
 }
 
@@ -73,7 +75,7 @@ impl Served {
             rustls::Error::InconsistentKeys(_) => {
                 invalid(key_file, format!("is not the key of {}", chain_file.display()))
             }
-            // rustls has this one error for all keys that it cannot use.
+            // rustls reports this same generic error for every key that it cannot use.
             rustls::Error::General(_) => invalid(
                 key_file,
                 "the key is damaged, or of a kind that is not supported, such as P-521: use P-256, P-384 or RSA",
@@ -95,7 +97,7 @@ impl Served {
         crate::hosts::allows(&self.certificate, host)
     }
 
-    /// The first of its hosts for which the certificate `new` is not valid.
+    /// Returns the first host of this certificate that the certificate `new` does not cover.
     fn host_lost_in(&self, new: &Served) -> Option<String> {
         let kept = hosts(&new.certificate);
         let mut own = hosts(&self.certificate).into_iter();
@@ -120,8 +122,8 @@ impl PublicCertificate {
                     return;
                 };
                 let now = certificate.contents();
-                // The two files are replaced one after the other, so they must have stayed the same for a moment. A refused
-                // certificate is tried again, because its time may come.
+                // The two files are replaced one after the other, so load them only after they have been unchanged for
+                // one interval. Keep retrying a rejected certificate, because it may just not be valid yet.
                 if now == before && (now != loaded || certificate.state().refusal.is_some()) {
                     certificate.load(SystemTime::now());
                     loaded.clone_from(&now);
@@ -153,7 +155,8 @@ impl PublicCertificate {
                 if state.served.is_some() {
                     log::info!("new certificate from {}", self.chain.display());
                 }
-                // If there is a former one, the one in between was a mistake, and its hosts need not stay.
+                // If `former` is already set, the certificate served since then was a mistake, and its hosts need not
+                // be kept.
                 let former = state.former.take().filter(|old| old.is_valid(now));
                 let old = former.or(state.served.take());
                 state.former = old.filter(|old| old.host_lost_in(&new).is_some());
@@ -166,14 +169,14 @@ impl PublicCertificate {
     /// Checks that there is a certificate to serve.
     ///
     /// # Errors
-    /// Why the files cannot be used.
+    /// Fails if no certificate has been loaded. The message explains why the files cannot be used.
     pub fn check(&self) -> Result<(), String> {
         let state = self.state();
         let refusal = state.refusal.clone().filter(|_| state.served.is_none());
         refusal.map_or(Ok(()), Err)
     }
 
-    /// What an operator must mend at the time `now`.
+    /// Returns the problem with this certificate that an operator must fix at the time `now`, if any.
     pub(crate) fn problem(&self, now: SystemTime) -> Option<String> {
         let (state, file) = (self.state(), self.chain.display());
         let (from, until) = match (&state.served, &state.refusal) {
@@ -203,10 +206,12 @@ impl PublicCertificate {
         Some(format!("the certificate for HTTPS in {file} {what}"))
     }
 
-    /// The configuration that serves it. With a `host`, only if the certificate is for this host.
+    /// Returns the TLS configuration that serves this certificate. If `host` is given, returns `None` unless an
+    /// unexpired certificate covers that host.
     pub(crate) fn config(&self, host: Option<&str>) -> Option<Arc<ServerConfig>> {
         let state = self.state();
-        // A client that also trusts the site's own CA is better off with that certificate than with an expired one.
+        // Skip an expired certificate, so that the caller falls back to the certificate from the site's own CA. That
+        // still works for clients that trust this CA.
         let works_for = |served: &Served, host| served.is_for(host) && SystemTime::now() <= served.valid.1;
         let mut all = state.served.iter().chain(&state.former);
         let found = all.find(|served| host.is_none_or(|host| works_for(served, host)));

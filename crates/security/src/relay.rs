@@ -1,17 +1,21 @@
-//! The protocol of the relay: the one port at which other machines reach all servers of a `minfs server --network`.
+//! The protocol of the relay: the single port through which other machines reach all servers of a
+//! `minfs server --network`.
 //!
-//! These servers listen on loopback, and name each other as `localhost:PORT`. There are two for each disk. The relay ends TLS and
-//! passes the bytes on, so a firewall needs one port, and the servers need no certificates. `docs/decisions/0050-relay.md` has the
-//! reasons.
+//! These servers listen on loopback, and refer to each other as `localhost:PORT`. There are two servers for each disk.
+//! The relay terminates TLS and forwards the bytes, so a firewall needs only one open port, and the servers need no
+//! certificates. `docs/decisions/0050-relay.md` gives the reasons.
 //!
-//! 1. A client that connects to a MetaServer offers the application protocol (ALPN) `minfs-relay` beside `h2`. A MetaServer chooses
-//!    `h2`. A relay chooses `minfs-relay`, and connects the client to any of its MetaServers. So the client needs no setting.
-//! 2. From then on, the client opens each connection to a loopback address through that relay. It names the address in the
-//!    protocol: `minfs-relay localhost:8001`. The relay connects first and then completes the handshake. So a server that is down
-//!    is a failed connect, as without a relay, and no further round trip is needed.
-//! 3. The relay begins each of its connections with a header that has the client's address.
+//! 1. A client that connects to a MetaServer offers the application protocols (ALPN) `h2` and `minfs-relay`. A
+//!    MetaServer chooses `h2`. A relay chooses `minfs-relay`, and connects the client to any of its MetaServers. So the
+//!    client detects a relay without any setting.
+//! 2. From then on, the client opens each connection to a loopback address through that relay. It puts the address into
+//!    the protocol name: `minfs-relay localhost:8001`. The relay first connects to the server, and then completes the
+//!    handshake. So a server that is down shows up as a failed connect, just as without a relay, and no extra round
+//!    trip is needed.
+//! 3. The relay begins each connection to a server with a header that contains the client's address.
 //!
-//! Invariant: a server treats a connection with that header as one from another account. The relay's own account gives no rights.
+//! Invariant: a server treats a connection with that header as coming from another Unix account. So clients gain no
+//! rights from the account that runs the relay.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr};
@@ -31,10 +35,11 @@ use crate::{OwnCertificate, Stream};
 
 pub(crate) const PROTOCOL: &str = "minfs-relay";
 
-/// The first byte of the header. No other protocol of the servers begins with it. The client's IPv6 or mapped IPv4 address follows.
+/// The first byte of the header that the relay sends to a server. No other protocol of the servers begins with this
+/// byte. The client's address follows, as IPv6 or IPv4-mapped IPv6.
 const HEADER: u8 = 0x01;
 
-/// The relay that has answered a client last. Clones share it.
+/// The address of the relay that a client has most recently detected. Clones share the value.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KnownRelay(Arc<Mutex<Option<String>>>);
 
@@ -47,18 +52,19 @@ impl KnownRelay {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(address.to_owned());
     }
 
-    /// The relay through which the server at `address` is reached. `None`: it is reached directly.
+    /// Returns the relay through which the server at `address` must be reached, or `None` for a direct connection.
     pub fn before(&self, address: &str) -> Option<String> {
         let is_loopback = HostPort::split(address).is_some_and(|it| it.is_loopback());
         self.get().filter(|relay| is_loopback && relay != address)
     }
 }
 
-/// What has come on a new connection to a relay.
+/// The kind of client on a new connection to a relay.
 pub enum Opening {
-    /// A client of MinFS.
+    /// A client that has begun a TLS handshake.
     Request(Box<Request>),
-    /// Perhaps a client of MinFS without TLS. It understands only an answer in gRPC.
+    /// An unencrypted HTTP/2 connection, probably from a MinFS client without TLS. Such a client understands a refusal
+    /// only in gRPC.
     PlainGrpc(TcpStream),
 }
 
@@ -68,10 +74,11 @@ pub struct Request {
     protocol: String,
 }
 
-/// Reads what a client of the relay wants. The caller limits the time.
+/// Reads the start of a new connection to the relay, to find out which server the client wants. The caller must apply a
+/// timeout.
 ///
 /// # Errors
-/// It is no client of MinFS, or one of a release without relays.
+/// Fails if the client disconnects, or begins with neither a valid TLS handshake nor HTTP/2.
 pub async fn open(socket: TcpStream) -> io::Result<Opening> {
     if first_byte(&socket).await? != HANDSHAKE {
         let mut begun = [0; 3];
@@ -88,18 +95,20 @@ pub async fn open(socket: TcpStream) -> io::Result<Opening> {
         .filter_map(|offered| str::from_utf8(offered).ok())
         .find(|offered| offered.split(' ').next() == Some(PROTOCOL))
         .map(str::to_owned);
-    // Without a protocol in common, the handshake ends with the alert that says so.
+    // If the client does not offer the relay protocol, the handshake later fails with the TLS alert for "no common
+    // protocol".
     let protocol = protocol.unwrap_or_default();
     Ok(Opening::Request(Box::new(Request { begun, protocol })))
 }
 
 impl Request {
-    /// The address of the server that the client asks for. `None`: any MetaServer.
+    /// Returns the address of the server that the client asks for, or `None` if any MetaServer will do.
     pub fn target(&self) -> Option<&str> {
         Some(self.protocol.split_once(' ')?.1)
     }
 
-    /// Whether the client knows relays. Any other one would look for the DataServers on its own machine.
+    /// Returns whether the client supports relays. A client without that support would look for the DataServers on its
+    /// own machine.
     pub fn knows_relays(&self) -> bool {
         !self.protocol.is_empty()
     }
@@ -123,7 +132,7 @@ impl Request {
 /// Tells a server that this connection comes from a `client` of the relay.
 ///
 /// # Errors
-/// The server has closed it.
+/// Fails if the server has closed the connection.
 pub async fn introduce(server: &mut TcpStream, client: IpAddr) -> io::Result<()> {
     let address = match client {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
@@ -145,7 +154,8 @@ pub(crate) async fn read_header(socket: &mut TcpStream) -> io::Result<Option<IpA
     Ok(Some(Ipv6Addr::from(address).to_canonical()))
 }
 
-/// Explains why a relay has closed the connection instead of answering the handshake.
+/// Translates the error when a relay closes the connection during the handshake, which means that the server behind it
+/// is not running.
 pub(crate) fn unreachable(relay: &str, address: &str, error: io::Error) -> io::Error {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => io::Error::new(

@@ -1,4 +1,5 @@
-//! How a CA revokes certificates: it remembers those that it has made, and signs a list of the revoked ones.
+//! Revokes certificates. The CA keeps a copy of each certificate that it issues, and signs a list (CRL) of the revoked
+//! ones.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -18,17 +19,19 @@ use crate::certificates::{
 use crate::trust::{issuer_of, parse_lists};
 use crate::{Authority, Identity, IssueError};
 
-/// The certificate of the CA, and all that it has made. If the first one is missing, the CA is older than this record.
+/// The file that contains the CA's own certificate, followed by all certificates that it has issued. If the CA's
+/// certificate is not first, the CA is older than this file, and the list may be incomplete.
 const ISSUED: &str = "issued.pem";
 
-/// What was revoked.
+/// The result of a revocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Revoked {
-    /// Whose certificates.
+    /// The owner of the revoked certificates.
     pub identity: Identity,
-    /// How many.
+    /// The number of revoked certificates.
     pub certificates: usize,
-    /// Whether the CA may have made more for this name, which its record lacks.
+    /// Whether the CA may have issued further certificates for this identity, which are missing from `issued.pem` and
+    /// so were not revoked.
     pub may_have_more: bool,
 }
 
@@ -36,7 +39,7 @@ impl Authority {
     /// Revokes all certificates that were made for `identity` so far.
     ///
     /// # Errors
-    /// None is known, or the list cannot be signed and written.
+    /// Fails if no certificate of `identity` is known, or if the revocation list cannot be signed and written.
     pub fn revoke(&self, identity: &Identity) -> Result<Revoked, IssueError> {
         let own = self.certificate()?;
         let record = self.dir.join(ISSUED);
@@ -45,7 +48,7 @@ impl Authority {
             false => Vec::new(),
         };
         let may_have_more = issued.first() != Some(&own);
-        // This one may be older than the record.
+        // Also include the certificate in the identity's directory, which may be older than `issued.pem`.
         let present = read_chain(&self.dir.join(&identity.name).join(CERTIFICATE));
         issued.extend(present.into_iter().flatten().take(1));
         issued.retain(|certificate| Identity::of(certificate).as_ref() == Some(identity));
@@ -70,7 +73,7 @@ impl Authority {
     /// Revokes the first certificate in a file, and no other.
     ///
     /// # Errors
-    /// Another CA has made it, or the list cannot be signed and written.
+    /// Fails if another CA has issued the certificate, or if the revocation list cannot be signed and written.
     pub fn revoke_file(&self, path: &Path) -> Result<Revoked, IssueError> {
         let own = self.certificate()?;
         let certificate = read_chain(path)?.swap_remove(0);
@@ -87,7 +90,8 @@ impl Authority {
     /// Remembers a certificate, so that it can be revoked.
     pub(crate) fn remember(&self, certificate: &rcgen::Certificate) -> Result<(), IssueError> {
         let path = self.dir.join(ISSUED);
-        // An editor may have saved it in another encoding, or without the end of its last line.
+        // Normalize the file before appending. An editor may have saved it in another encoding, or without the final
+        // newline.
         if let Ok(old) = read(&path) {
             let text = text_file::decode(&old).map_err(|what| invalid(&path, what))?;
             if text.as_bytes() != old || text.ends_with(|last| last != '\n') {
@@ -105,8 +109,8 @@ impl Authority {
         })
     }
 
-    /// The host names and IP addresses in the last certificate of this name, which a renewal keeps. Its directory may have moved
-    /// to its server.
+    /// Returns the host names and IP addresses in the latest certificate for `name`, so that a renewal can keep them.
+    /// Falls back to `issued.pem`, because the certificate's directory may have been moved to its server.
     pub fn hosts_of(&self, name: &str) -> Vec<String> {
         let present = read_chain(&self.dir.join(name).join(CERTIFICATE)).unwrap_or_default();
         let issued = read_certificates(&self.dir.join(ISSUED)).unwrap_or_default();
@@ -145,7 +149,7 @@ impl Authority {
             .as_secs();
         let list = CertificateRevocationListParams {
             this_update: now.into(),
-            // It counts until there is a newer one, whatever this says.
+            // MinFS uses a revocation list until a newer one replaces it, regardless of this date.
             next_update: (now + CA_VALIDITY).into(),
             crl_number: seconds.into(),
             issuing_distribution_point: None,
@@ -154,12 +158,12 @@ impl Authority {
         };
         let list = list.signed_by(&self.issuer).and_then(|list| list.pem());
         let lists = list.map_err(failed)? + &others;
-        // What the servers would refuse must not replace what they have.
+        // Validate the new file first. A file that the servers would reject must not replace their working one.
         parse_lists(&path, lists.as_bytes(), &read_certificates(&self.dir.join(CA))?)?;
         self.publish(lists.as_bytes())
     }
 
-    /// Writes `crl.pem` into the directory of the CA, and into that of each certificate.
+    /// Writes `crl.pem` into the CA's directory, and into the directory of each certificate.
     fn publish(&self, lists: &[u8]) -> Result<(), IssueError> {
         let failed = |source| IssueError::File {
             path: self.dir.clone(),
@@ -176,7 +180,7 @@ impl Authority {
     }
 }
 
-/// The serial number of a certificate. `None`: this CA has not made it.
+/// Returns the serial number of a certificate, or `None` if `authority` has not issued it.
 fn serial(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> Option<Vec<u8>> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let (_, authority) = X509Certificate::from_der(authority).ok()?;
@@ -184,7 +188,7 @@ fn serial(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> O
     verified.ok().map(|()| certificate.raw_serial().to_vec())
 }
 
-/// What the lists in a file say: the entries of this CA, and the text of the other lists.
+/// Splits the revocation lists in a file into the entries of this CA, and the PEM text of the lists of other CAs.
 fn split(lists: &[Block], own: &CertificateDer<'_>) -> Result<(Vec<RevokedCertParams>, String), String> {
     let (mut revoked, mut others) = (Vec::new(), String::new());
     for list in lists {

@@ -1,8 +1,9 @@
-//! Secrets in the replicated state.
+//! Encrypts the secrets that are stored in the replicated state.
 //!
-//! MetaServers need the secrets of users themselves: to verify tokens, and for the signatures of S3. The state, its backups
-//! and its snapshots have them encrypted with a key that is in none of these: it comes from the file `secrets.key` in
-//! `security.dir`, which is the same on all MetaServers. Only a backup that is encrypted with `backup.key_file` has that file.
+//! MetaServers need the actual secrets of users' access keys, not just hashes, to verify tokens and S3 signatures. The
+//! state, its backups and its snapshots store these secrets encrypted. The encryption key is derived from the file
+//! `secrets.key` in `security.dir`, which is the same on all MetaServers, and is not part of the state. Only a backup
+//! that is encrypted with `backup.key_file` includes that file.
 
 use std::fs;
 use std::io;
@@ -14,10 +15,10 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::tickets::SECRET;
 
-/// Bytes of the key.
+/// The length of `secrets.key` in bytes.
 const KEY_LEN: usize = 32;
 
-/// Why the key cannot be used.
+/// The reason why `secrets.key` cannot be read, or a secret cannot be encrypted or decrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsError {
     /// The file cannot be read.
@@ -28,18 +29,18 @@ pub enum SecretsError {
         /// The system's error.
         source: io::Error,
     },
-    /// The file is no key.
+    /// The file does not have the length of a key.
     #[error("{} must have {KEY_LEN} bytes, has {found}: copy it from another MetaServer", path.display())]
     Length {
         /// The file.
         path: PathBuf,
-        /// Its length.
+        /// The file's actual length in bytes.
         found: usize,
     },
     /// The system has no randomness.
     #[error("the system gives no random numbers")]
     Random,
-    /// The secret was encrypted with another key, or for something else.
+    /// The secret was encrypted with another key, or for another owner.
     #[error("a secret in the state was encrypted with another {}", Secrets::FILE)]
     OtherKey,
 }
@@ -57,10 +58,10 @@ impl Secrets {
     /// The name of the file with the cluster's secret.
     pub const FILE: &'static str = SECRET;
 
-    /// Reads the key in `dir`. `None`: there is none.
+    /// Reads `secrets.key` in `dir`. Returns `None` if the file does not exist.
     ///
     /// # Errors
-    /// It cannot be read, or it is no key.
+    /// Fails if the file cannot be read, or has the wrong length.
     pub fn open(dir: &Path) -> Result<Option<Secrets>, SecretsError> {
         let path = dir.join(Secrets::FILE);
         let key = match fs::read(&path) {
@@ -75,19 +76,19 @@ impl Secrets {
         Secrets::new(key).map(Some)
     }
 
-    /// The same with the content of the file.
+    /// Derives the encryption key from `file`, the content of `secrets.key`.
     ///
     /// # Errors
-    /// It is no key.
+    /// Fails if no AES key can be derived from the content.
     pub fn new(file: Vec<u8>) -> Result<Secrets, SecretsError> {
-        // Tickets are signed with the same secret. So this has a key of its own.
+        // Derive a separate key for this purpose, because the keys for block tickets come from the same secret.
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &file);
         let key = hmac::sign(&secret, b"keys of users");
         let key = UnboundKey::new(&AES_256_GCM, key.as_ref()).map_err(|_| SecretsError::OtherKey)?;
         Ok(Secrets(LessSafeKey::new(key), file))
     }
 
-    /// The content of the file, for an encrypted backup.
+    /// Returns the content of `secrets.key`, so that an encrypted backup can include it.
     pub fn file(&self) -> &[u8] {
         &self.1
     }
@@ -108,7 +109,7 @@ impl Secrets {
     /// Decrypts what [`Secrets::seal`] made.
     ///
     /// # Errors
-    /// It was made with another key, for another owner, or it was changed.
+    /// Fails if `sealed` was encrypted with another key or for another owner, or if it has been modified.
     pub fn unseal(&self, owner: &str, sealed: &[u8]) -> Result<String, SecretsError> {
         let (nonce, sealed) = sealed.split_first_chunk().ok_or(SecretsError::OtherKey)?;
         let mut secret = sealed.to_vec();

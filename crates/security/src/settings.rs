@@ -1,5 +1,5 @@
-//! How a program secures its connections: `security` in `config.yaml`, and the options and environment variables of the other
-//! programs. All use the same words.
+//! The TLS settings of a program. A MetaServer reads them from `security` in `config.yaml`, and the other programs from
+//! options and environment variables. The names and values are the same everywhere.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,17 +8,18 @@ use std::str::FromStr;
 /// Whether connections are encrypted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// None is.
+    /// No connection is encrypted.
     #[default]
     Off,
-    /// Those are whose other end can do it. A cluster is switched over in this mode, one server at a time.
+    /// A connection is encrypted if the other end supports TLS. This mode lets a cluster switch to TLS one server at a
+    /// time.
     Optional,
-    /// All are.
+    /// All connections must be encrypted.
     Required,
 }
 
 impl Mode {
-    /// How the addresses of a server begin that speaks HTTP.
+    /// Returns the URL scheme (`http` or `https`) of an HTTP server in this mode.
     pub fn http_scheme(self) -> &'static str {
         match self {
             Mode::Off => "http",
@@ -53,7 +54,7 @@ impl FromStr for Mode {
 /// How a program secures its connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// Whether it encrypts them.
+    /// Whether the program encrypts its connections.
     pub tls: Mode,
     /// The directory with `ca.pem`, `node.pem` and `node.key`.
     pub dir: PathBuf,
@@ -69,14 +70,15 @@ impl Default for Settings {
     }
 }
 
-/// The options of a command line, or the environment variables of the same meaning.
+/// The command-line options for TLS. Each has an equivalent environment variable.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[group(id = "security")]
 pub struct Arguments {
     /// Directory with ca.pem, node.pem and node.key; turns TLS on [env: MINFS_SECURITY_DIR]
     #[arg(long, global = true, value_name = "DIR")]
     pub security_dir: Option<PathBuf>,
-    /// off, optional or required [env: MINFS_TLS] [default: required with --security-dir]
+    /// Whether to encrypt connections: off, optional or required [env: MINFS_TLS] [default: required with
+    /// --security-dir]
     #[arg(long, global = true, value_name = "MODE")]
     pub tls: Option<Mode>,
 }
@@ -84,9 +86,9 @@ pub struct Arguments {
 /// The environment variables that take the place of missing options. An empty variable counts as unset.
 #[derive(Debug, Clone, Default)]
 pub struct Environment {
-    /// `MINFS_SECURITY_DIR`.
+    /// The value of `MINFS_SECURITY_DIR`.
     pub security_dir: Option<String>,
-    /// `MINFS_TLS`.
+    /// The value of `MINFS_TLS`.
     pub tls: Option<String>,
 }
 
@@ -102,10 +104,10 @@ impl Environment {
 }
 
 impl Arguments {
-    /// The settings of these options and variables.
+    /// Combines these options with the environment variables. Options take precedence.
     ///
     /// # Errors
-    /// `MINFS_TLS` is needed and is not a mode.
+    /// Fails if `--tls` is not given and `MINFS_TLS` has an invalid value.
     pub fn settings(&self, environment: &Environment) -> Result<Settings, String> {
         let named = environment.security_dir.as_ref().map(minfs_input::home::expand);
         let dir = self.security_dir.clone().or(named);

@@ -15,17 +15,17 @@ use crate::Identity;
 use crate::certificates::Certificates;
 use crate::tls::{LOOK_INTERVAL, Shared, refused};
 
-/// A TCP connection, encrypted or not. Reads and writes are those of the content.
+/// A TCP connection, with or without TLS. Callers always read and write plaintext.
 #[derive(Debug)]
 pub enum Stream {
-    /// Not encrypted.
+    /// A connection without TLS.
     Plain(TcpStream),
-    /// Encrypted.
+    /// A connection with TLS.
     Tls(Box<Encrypted>),
 }
 
 impl Stream {
-    /// When the certificate of the other end expires. `None`: it has shown none.
+    /// Returns when the certificate of the other end expires, or `None` if it has presented no certificate.
     pub fn peer_expires(&self) -> Option<std::time::SystemTime> {
         match self {
             Stream::Plain(_) => None,
@@ -34,7 +34,8 @@ impl Stream {
     }
 }
 
-/// Does the same with both kinds, if the other end may still be there.
+/// Runs `$call` on the inner stream of either variant. For TLS, it first checks that the peer's certificate is still
+/// accepted.
 macro_rules! either {
     ($stream:expr, $inner:ident => $call:expr) => {
         match $stream.get_mut() {
@@ -83,19 +84,20 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// An encrypted connection. It breaks when the certificate of the other end is revoked, or when its CA is trusted no longer.
+/// A TLS connection. Reads and writes fail once the peer's certificate is revoked, or its CA is removed from `ca.pem`.
 #[derive(Debug)]
 pub struct Encrypted {
     stream: TlsStream<TcpStream>,
     opened: UnixTime,
-    /// The files of `security.dir`, and their version with which the other end was verified. `None`: this end has no such files.
+    /// The source of the current certificates, and the certificates with which the peer was last verified. `None` if
+    /// this end does not use `security.dir`.
     verified_with: Option<(Arc<Shared>, Arc<Certificates>)>,
     looked: Instant,
     is_refused: bool,
 }
 
 impl Encrypted {
-    /// A connection whose handshake used these certificates.
+    /// Wraps a connection after its handshake. `verified_with` contains the certificates that the handshake used.
     pub(crate) fn new(
         stream: impl Into<TlsStream<TcpStream>>,
         verified_with: Option<(Arc<Shared>, Arc<Certificates>)>,

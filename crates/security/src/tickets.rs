@@ -1,11 +1,12 @@
-//! Tickets: a DataServer serves, takes or deletes a block only for who has a ticket of a MetaServer for it.
+//! Tickets authorize access to blocks: a DataServer reads, stores or deletes a block only if the request has a ticket
+//! for it from a MetaServer.
 //!
-//! All MetaServers have one secret. From it they derive a key for each DataServer and each period of a quarter of an hour. A
-//! DataServer gets its own keys with the answers to its heartbeats, and verifies tickets without asking anybody. It cannot
-//! make tickets for other DataServers. No MetaServer has to tell another one anything, so tickets survive every failover.
+//! All MetaServers share one secret. From it they derive a key for each DataServer and each *period* of 15 minutes. A
+//! DataServer receives its own keys in the answers to its heartbeats, and verifies tickets locally. It cannot create
+//! tickets for other DataServers. The MetaServers need to exchange nothing, so tickets stay valid across a failover.
 //!
-//! A ticket has the operations that it allows, the period in which it was made, and one HMAC for each DataServer that has, or
-//! gets, the block:
+//! A ticket contains the allowed operations, the period in which it was issued, and one HMAC for each DataServer that
+//! stores or will store the block:
 //!
 //! | bytes | content |
 //! |---|---|
@@ -13,18 +14,19 @@
 //! | 4 | the period, big-endian |
 //! | 16 for each DataServer | the first half of HMAC-SHA256(key, operations and block number) |
 //!
-//! A client's ticket to write has a [`WriteLimit`], too. One more bit among its operations says so, and this follows:
+//! A client's write ticket also has a [`WriteLimit`]. An extra bit in the operations marks such a ticket, and these
+//! fields follow:
 //!
 //! | bytes | content |
 //! |---|---|
 //! | 16 for each DataServer | the first half of HMAC-SHA256(key, operations, block number and the next two fields) |
-//! | 4 | the most bytes of the block, big-endian |
+//! | 4 | the maximum size of the block in bytes, big-endian |
 //! | 8 | the writer, big-endian |
 //!
-//! Servers that know no limits verify the first HMACs, and ignore the bit and the rest. The bit is signed, so nobody can remove the
-//! limit.
+//! Older servers that do not support limits verify the first set of HMACs, and ignore the extra bit and fields. The bit
+//! is signed, so nobody can remove the limit.
 //!
-//! A ticket is valid until the end of the period after its own.
+//! A ticket is valid for the rest of its own period and the whole next period, which is 15 to 30 minutes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -39,35 +41,37 @@ use tonic::Status;
 
 use crate::TlsError;
 
-/// The secret of the cluster: 32 random bytes, the same for all MetaServers. Nobody else has it.
+/// The name of the file with the cluster's secret: 32 random bytes that all MetaServers share, and that nobody else
+/// has.
 pub(crate) const SECRET: &str = "secrets.key";
 pub(crate) const SECRET_BYTES: usize = 32;
 
-/// Seconds of one period.
+/// The length of one key period in seconds.
 const PERIOD: u64 = 15 * 60;
 
-/// No ticket is valid for longer.
+/// The longest time for which a ticket can be valid.
 pub const LIFETIME: Duration = Duration::from_secs(2 * PERIOD);
 
-/// Bytes of one HMAC in a ticket. Half of a SHA-256 is as hard to guess as a key of 128 bits.
+/// The length of one truncated HMAC in a ticket, in bytes. Half of a SHA-256 is as hard to guess as a 128-bit key.
 const TAG: usize = 16;
 
-/// The bytes before the HMACs.
+/// The length of a ticket's header (operations and period) in bytes.
 const HEAD: usize = 5;
 
-/// The bit among the operations of a ticket with a [`WriteLimit`].
+/// The bit in the operations that marks a ticket with a [`WriteLimit`].
 const LIMITED: Operations = 8;
 
-/// The bytes of a [`WriteLimit`]. With fewer than [`TAG`], nobody takes it for an HMAC.
+/// The length of an encoded [`WriteLimit`] in bytes. It is less than [`TAG`], so older servers do not mistake it for
+/// another HMAC.
 const LIMIT: usize = 12;
 
-/// How much a ticket allows to write, and for whom.
+/// The size limit of a write ticket, and the user to whom the ticket was issued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WriteLimit {
-    /// The most bytes of the block.
+    /// The maximum size of the block in bytes.
     pub bytes: u32,
-    /// The [`fingerprint`] of the user. A DataServer shares its capacity between users, also if a write comes through a gateway or
-    /// another DataServer.
+    /// The [`fingerprint`] of the user. A DataServer uses it to share its capacity between users, even if a write comes
+    /// through a gateway or another DataServer.
     pub writer: u64,
 }
 
@@ -87,7 +91,7 @@ impl WriteLimit {
     }
 }
 
-/// A number that stands for the name of a user.
+/// Returns a 64-bit hash of a user's name.
 pub fn fingerprint(name: &str) -> u64 {
     let hash = digest(&SHA256, name.as_bytes());
     hash.as_ref()
@@ -95,28 +99,28 @@ pub fn fingerprint(name: &str) -> u64 {
         .map_or(0, |first| u64::from_be_bytes(*first))
 }
 
-/// What a ticket allows.
+/// An operation on a block that a ticket can allow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// To read the block.
+    /// Reading the block.
     Read = 1,
-    /// To store it.
+    /// Storing the block.
     Write = 2,
-    /// To delete it.
+    /// Deleting the block.
     Delete = 4,
 }
 
 /// Several operations, one bit each.
 type Operations = u8;
 
-/// What is authenticated for a block.
+/// Returns the bytes that a ticket's HMAC covers: the operations and the block number.
 fn message(operations: Operations, block: u64) -> [u8; 9] {
     let mut message = [operations; 9];
     message[1..].copy_from_slice(&block.to_be_bytes());
     message
 }
 
-/// The same with a limit.
+/// Returns the bytes that the HMAC of a limited write ticket covers: the operations, the block number and the limit.
 fn limited_message(operations: Operations, block: u64, limit: WriteLimit) -> Vec<u8> {
     [&message(operations, block)[..], &limit.encode()].concat()
 }
@@ -126,7 +130,7 @@ fn period_at(time: SystemTime) -> u32 {
     u32::try_from(seconds / PERIOD).unwrap_or(u32::MAX)
 }
 
-/// Makes tickets. Every MetaServer has one. Clones share the secret.
+/// Derives the keys with which a MetaServer issues tickets. Clones share the cluster's secret.
 #[derive(Clone)]
 pub struct TicketOffice {
     secret: Option<Arc<hmac::Key>>,
@@ -144,7 +148,7 @@ impl std::fmt::Debug for TicketOffice {
 pub struct TicketKey(hmac::Key);
 
 impl TicketOffice {
-    /// Makes no tickets: the cluster is open.
+    /// Returns an office that issues no tickets, for a cluster without authentication.
     pub fn closed() -> TicketOffice {
         TicketOffice {
             secret: None,
@@ -152,10 +156,11 @@ impl TicketOffice {
         }
     }
 
-    /// Reads the secret in `security.dir`. `old_data_servers`: the ids of those that know no tickets.
+    /// Reads the cluster's secret from `security.dir`. `old_data_servers` lists the ids of the legacy DataServers,
+    /// which do not support tickets.
     ///
     /// # Errors
-    /// It is missing, or has the wrong length.
+    /// Fails if `secrets.key` is missing or unreadable, or has the wrong length.
     pub fn open(dir: &Path, old_data_servers: &[String]) -> Result<TicketOffice, TlsError> {
         let path = dir.join(SECRET);
         let invalid = |what: &str| TlsError::Invalid {
@@ -187,7 +192,7 @@ impl TicketOffice {
         &self.old_data_servers
     }
 
-    /// The present period; `None` if no tickets are made.
+    /// Returns the number of the current period, or `None` if this cluster uses no tickets.
     pub fn period(&self) -> Option<u32> {
         self.secret.as_ref().map(|_| period_at(SystemTime::now()))
     }
@@ -201,14 +206,14 @@ impl TicketOffice {
         Some(context.sign())
     }
 
-    /// The key for tickets at one DataServer. `None` if no tickets are made.
+    /// Returns the key that signs tickets for one DataServer in `period`, or `None` if this cluster uses no tickets.
     pub fn key(&self, data_server: &str, period: u32) -> Option<TicketKey> {
         let bytes = self.key_bytes(data_server, period)?;
         Some(TicketKey(hmac::Key::new(HMAC_SHA256, bytes.as_ref())))
     }
 
-    /// The periods and keys that a DataServer needs now: of the last, the present and the next period. The next one, because
-    /// the clocks of the MetaServers differ a little.
+    /// Returns the keys that a DataServer needs at the moment: for the previous, the current and the next period. The
+    /// next period is included because the clocks of the MetaServers differ slightly.
     pub fn keys_for(&self, data_server: &str) -> Vec<(u32, Vec<u8>)> {
         let Some(now) = self.period() else {
             return Vec::new();
@@ -221,8 +226,9 @@ impl TicketOffice {
         keys.collect()
     }
 
-    /// Whether a ticket was made for one of these DataServers, for this block, and not long ago. It may have expired since.
-    /// Returns what it allows.
+    /// Checks a ticket that a client wants to renew, and returns the operations that it allows. Returns `None` unless
+    /// the ticket was issued recently, for this block, and for one of `data_servers`. The ticket may already have
+    /// expired.
     pub fn recognize<'s>(
         &self,
         ticket: &[u8],
@@ -232,7 +238,7 @@ impl TicketOffice {
         let Parts {
             operations, period, ..
         } = parts(ticket)?;
-        // A transfer asks soon after its ticket has expired.
+        // Refuse very old tickets. A running transfer asks for a renewal soon after its ticket has expired.
         if period.saturating_add(RENEWABLE) < self.period()? {
             return None;
         }
@@ -247,10 +253,11 @@ impl TicketOffice {
     }
 }
 
-/// How many periods after its own a ticket can still be exchanged for a new one.
+/// The number of periods after its issue during which a ticket can still be exchanged for a new one.
 const RENEWABLE: u32 = 8;
 
-/// A ticket for a block at the DataServers with these keys. It has no limit, so only servers may get one to write.
+/// Creates a ticket for a block on the DataServers that have these `keys`. The ticket has no size limit, so such a
+/// write ticket must be given only to servers.
 pub fn ticket<'k>(
     operations: &[Operation],
     block: u64,
@@ -263,7 +270,7 @@ pub fn ticket<'k>(
     ticket
 }
 
-/// A client's ticket to write a block at the DataServers with these keys, and to read it back.
+/// Creates a client's ticket for writing a block, and reading it back, on the DataServers that have these `keys`.
 pub fn ticket_to_write<'k>(
     limit: WriteLimit,
     block: u64,
@@ -274,7 +281,8 @@ pub fn ticket_to_write<'k>(
     ticket_to_write_each(limit, period, keys.into_iter())
 }
 
-/// Like [`ticket_to_write`], with a number of its own for each DataServer: that of its shard.
+/// Creates a write ticket like [`ticket_to_write`] for an erasure-coded block. Each DataServer's key comes with the
+/// number of the shard that this DataServer stores.
 pub fn ticket_to_write_each<'k>(
     limit: WriteLimit,
     period: u32,
@@ -292,7 +300,7 @@ pub fn ticket_to_write_each<'k>(
     ticket
 }
 
-/// The beginning of a ticket, with `room` for more bytes.
+/// Starts a ticket with its header, and reserves capacity for `room` more bytes.
 fn head(operations: Operations, period: u32, room: usize) -> Vec<u8> {
     let mut ticket = Vec::with_capacity(HEAD + room);
     ticket.push(operations);
@@ -306,7 +314,7 @@ fn sign<'k>(ticket: &mut Vec<u8>, message: &[u8], keys: impl IntoIterator<Item =
     }
 }
 
-/// What a ticket claims, and its HMACs.
+/// The parsed fields of a ticket, which have not been verified yet.
 struct Parts<'t> {
     operations: Operations,
     period: u32,
@@ -348,12 +356,12 @@ fn is_same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |all, (a, b)| all | (a ^ b)) == 0
 }
 
-/// The keys of a DataServer. Clones share them.
+/// The keys with which a DataServer verifies tickets. Clones share the keys.
 #[derive(Clone, Default)]
 pub struct TicketKeys {
-    /// By period. `None`: no tickets are needed.
+    /// The key for each period. `None` if requests need no tickets.
     keys: Option<Arc<RwLock<BTreeMap<u32, hmac::Key>>>>,
-    /// Old clients never delete blocks.
+    /// Whether all deletes are refused. This is set on the port for old clients, which never need to delete blocks.
     refuses_deletes: bool,
 }
 
@@ -364,12 +372,13 @@ impl std::fmt::Debug for TicketKeys {
 }
 
 impl TicketKeys {
-    /// Nobody needs a ticket.
+    /// Returns a verifier that allows every request without a ticket.
     pub fn not_needed() -> TicketKeys {
         TicketKeys::default()
     }
 
-    /// For the port of old clients: they read and write blocks without tickets.
+    /// Returns the verifier for the port for old clients, which may read and write blocks without tickets, but not
+    /// delete them.
     pub fn for_old_clients() -> TicketKeys {
         TicketKeys {
             keys: None,
@@ -377,7 +386,8 @@ impl TicketKeys {
         }
     }
 
-    /// Everybody needs a ticket. Until the first keys come, nobody has a valid one.
+    /// Returns a verifier that requires a ticket for every request. It refuses all requests until it gets its first
+    /// keys.
     pub fn needed() -> TicketKeys {
         TicketKeys {
             keys: Some(Arc::default()),
@@ -390,7 +400,7 @@ impl TicketKeys {
         self.keys.is_some()
     }
 
-    /// Takes the keys that a MetaServer has told. Tickets of other periods are not valid any more.
+    /// Replaces the keys with those that a MetaServer has sent. Tickets from any other period become invalid.
     pub fn replace(&self, told: impl IntoIterator<Item = (u32, Vec<u8>)>) {
         let Some(keys) = &self.keys else { return };
         let told = told
@@ -399,11 +409,11 @@ impl TicketKeys {
         *keys.write().unwrap_or_else(PoisonError::into_inner) = told.collect();
     }
 
-    /// Checks that a ticket allows to write a block here. Returns its limit. `None`: no tickets are needed, or it is for a server, or
-    /// of a MetaServer that knows no limits.
+    /// Checks that a ticket allows writing `block` on this DataServer, and returns the ticket's limit. There is no
+    /// limit if tickets are not needed, if the ticket was issued to a server, or if it comes from an older MetaServer.
     ///
     /// # Errors
-    /// Those of [`Self::check`].
+    /// Fails with the same errors as [`Self::check`].
     pub fn check_write(&self, ticket: &[u8], block: u64) -> Result<Option<WriteLimit>, Status> {
         self.check(ticket, Operation::Write, block)?;
         Ok(parts(ticket)
@@ -411,11 +421,12 @@ impl TicketKeys {
             .and_then(|parts| parts.limit))
     }
 
-    /// Checks that a ticket allows an operation on a block here.
+    /// Checks that a ticket allows `operation` on `block` on this DataServer.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED`: there is no ticket, or it has expired. `PERMISSION_DENIED`: it is for something else, or altered.
-    /// `UNAVAILABLE`: this DataServer has no keys yet.
+    /// - `UNAUTHENTICATED` if the ticket is missing or has expired.
+    /// - `PERMISSION_DENIED` if the ticket is for another block, operation or DataServer, or has been altered.
+    /// - `UNAVAILABLE` if this DataServer has not received any keys yet.
     pub fn check(&self, ticket: &[u8], operation: Operation, block: u64) -> Result<(), Status> {
         if self.refuses_deletes && operation == Operation::Delete {
             return Err(Status::permission_denied("old clients may not delete blocks"));
@@ -435,7 +446,7 @@ impl TicketKeys {
                 "block {block} needs a ticket of a MetaServer"
             )));
         };
-        // A DataServer that reaches no MetaServer still has its old keys.
+        // Also check the local clock, because a DataServer that cannot reach any MetaServer keeps its old keys.
         let is_recent = period.saturating_add(1) >= period_at(SystemTime::now());
         let Some(key) = keys.get(&period).filter(|_| is_recent) else {
             return Err(Status::unauthenticated(format!(

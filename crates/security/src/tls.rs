@@ -1,8 +1,8 @@
-//! TLS for all connections of a program: it opens them, and accepts them.
+//! Opens and accepts all connections of a program, with TLS if it is configured.
 //!
-//! Invariants: with [`Mode::Required`] nothing is sent before the other end has proven its role, except to the old
-//! DataServers that a MetaServer has named. Files that change are read again before the next connection. Connections that are
-//! open stay open, unless the other end would be refused now.
+//! Invariants: with [`Mode::Required`], nothing is sent before the other end has proven its role. The only exception is
+//! the legacy DataServers that a MetaServer has named. Changed certificate files are reloaded before the next
+//! connection. An open connection stays open, unless the new files would reject its other end.
 
 use std::future::Future;
 use std::io::{self, ErrorKind};
@@ -25,10 +25,10 @@ use crate::relay::{self, KnownRelay};
 use crate::stream::Encrypted;
 use crate::{Https, Identity, Mode, Role, Settings, Stream};
 
-/// How often the files are looked at, at most. Tests do not wait.
+/// The minimum time between two checks of the certificate files for changes. In tests it is zero.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 1 });
 
-/// A certificate that expires within this time is worth a warning, once a day.
+/// If the certificate expires within this time, a warning is logged once a day.
 const EXPIRES_SOON: Duration = Duration::from_secs(14 * DAY);
 const DAY: u64 = 24 * 3600;
 
@@ -41,11 +41,11 @@ pub(crate) const MUST_ENCRYPT: &str = "only encrypted connections are served her
 #[derive(Debug, Clone, Default)]
 pub struct Tls {
     dir: Option<Arc<Path>>,
-    /// `None`: no connection is encrypted.
+    /// The mode and the certificates. `None` if TLS is off.
     shared: Option<Arc<Shared>>,
-    /// Whom a port for old clients serves.
+    /// The settings for old clients, if this instance serves the port for them.
     old_clients: Option<Arc<OldClients>>,
-    /// `None`: all accounts of this machine are treated alike.
+    /// The Unix account that runs the server. If `None`, all accounts on this machine are treated alike.
     owner: Option<Owner>,
     on_refusal: Option<Arc<dyn OnRefusal>>,
     https: Https,
@@ -76,44 +76,44 @@ struct Current {
     certificates: Arc<Certificates>,
     versions: FileVersions,
     looked: Instant,
-    /// When somebody was warned last: that the certificate expires soon, or that the new files cannot be used.
+    /// The time of the last warning that the certificate expires soon, or that the new files cannot be used.
     warned: Option<Instant>,
 }
 
-/// The server that a connection shall reach.
+/// The identity that the server at the other end of a connection must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expected {
-    /// What it is.
+    /// The server's role.
     pub role: Role,
-    /// Its id. `None`: the caller knows only its address.
+    /// The server's id, or `None` if the caller knows only its address.
     pub name: Option<String>,
 }
 
 impl Expected {
-    /// Any server of this role.
+    /// Expects any server with this role.
     pub fn any(role: Role) -> Expected {
         Expected { role, name: None }
     }
 }
 
-/// Who opened a connection.
+/// The client that has opened a connection to this server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// Who it is. `None`: it showed no certificate.
+    /// The client's identity, or `None` if it has presented no certificate.
     pub identity: Option<Identity>,
-    /// Where it comes from.
+    /// The client's IP address.
     pub address: IpAddr,
-    /// Whether it is an old client, on the port for these.
+    /// Whether the connection has arrived on the port for old clients.
     pub is_old: bool,
-    /// Whether it must be refused, because only encrypted connections are taken. A client learns that from the status of
-    /// its calls, and not from a connection that breaks.
+    /// Whether the connection is unencrypted although TLS is required. The connection is kept open, so that the client
+    /// gets an explanatory status for each call instead of a broken connection.
     pub must_encrypt: bool,
-    /// Which account of this machine it is.
+    /// The Unix account on this machine that has opened the connection.
     pub account: Account,
 }
 
 impl Caller {
-    /// Whether all its requests are refused.
+    /// Returns whether all requests on this connection must be refused.
     pub fn is_refused(&self) -> bool {
         self.must_encrypt || self.is_old && self.account == Account::Other
     }
@@ -121,7 +121,8 @@ impl Caller {
     /// Puts the identity and the account into the extensions of a request.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED`: the connection is not encrypted, and must be. Or another account uses the port for old clients.
+    /// Fails with `UNAUTHENTICATED` if the connection must be encrypted but is not, or if another Unix account uses the
+    /// port for old clients.
     pub fn introduce(&self, extensions: &mut Extensions) -> Result<(), Status> {
         if self.must_encrypt {
             return Err(Status::unauthenticated(
@@ -146,12 +147,12 @@ impl Caller {
 }
 
 impl Tls {
-    /// No connection is encrypted.
+    /// Returns a `Tls` that encrypts no connection.
     pub fn off() -> Tls {
         Tls::default()
     }
 
-    /// For the port of the same server that serves only old clients.
+    /// Returns the `Tls` for this server's separate, unencrypted port for old clients.
     pub fn for_old_clients(&self, old_clients: OldClients) -> Tls {
         Tls {
             old_clients: Some(Arc::new(old_clients)),
@@ -161,7 +162,8 @@ impl Tls {
         }
     }
 
-    /// With an `owner`, this server finds out the [`Account`] of each connection that it accepts.
+    /// Sets the Unix account that owns this server. If `owner` is given, the server determines the [`Account`] of each
+    /// connection that it accepts.
     #[must_use]
     pub fn owned_by(self, owner: Option<Owner>) -> Tls {
         Tls { owner, ..self }
@@ -173,12 +175,12 @@ impl Tls {
         Tls { https, ..self }
     }
 
-    /// The certificates of [`Self::with_https`].
+    /// Returns the certificates that were set with [`Self::with_https`].
     pub fn https(&self) -> &Https {
         &self.https
     }
 
-    /// How the URLs of this program's S3 gateway and console begin.
+    /// Returns the URL scheme (`http` or `https`) of this program's S3 gateway and console.
     pub fn http_scheme(&self) -> &'static str {
         if self.https.is_on() {
             "https"
@@ -187,7 +189,8 @@ impl Tls {
         }
     }
 
-    /// The same certificates for a new client. It may be one of another site, so it finds out by itself whether it has a [`relay`].
+    /// Keeps the certificates, but forgets the detected [`relay`]. Use this for a new client, which may connect to
+    /// another site and must detect its own relay.
     #[must_use]
     pub fn without_relay(self) -> Tls {
         let relay = KnownRelay::default();
@@ -208,8 +211,8 @@ impl Tls {
         }
     }
 
-    /// For the next minute, new connections to the DataServers at these addresses are not encrypted if these cannot do it. Only a
-    /// MetaServer may name them.
+    /// Allows unencrypted connections to the legacy DataServers at `addresses` for the next minute, if they do not
+    /// support TLS. The addresses must come from a MetaServer.
     pub fn allow_old_data_servers(&self, addresses: &[String]) {
         if let Some(shared) = &self.shared {
             for address in addresses {
@@ -260,10 +263,10 @@ impl Tls {
         })
     }
 
-    /// The same for a server.
+    /// Reads the files like [`Self::open`], and checks that the certificate belongs to this server.
     ///
     /// # Errors
-    /// Also when the certificate is not that of a `role`, or not of the given name.
+    /// Fails if a file cannot be read or used, or if the certificate is missing or does not match `role` and `name`.
     pub fn open_server(settings: &Settings, role: Role, name: Option<&str>) -> Result<Tls, TlsError> {
         let tls = Tls::open(settings)?;
         let identity = tls.identity();
@@ -292,7 +295,7 @@ impl Tls {
         self.shared.is_none()
     }
 
-    /// `security.dir`, also while nothing is encrypted. It may have files for connections to other programs.
+    /// Returns `security.dir`, even if TLS is off. The directory may contain files for connections to other programs.
     pub fn dir(&self) -> Option<&Path> {
         self.dir.as_deref()
     }
@@ -312,10 +315,12 @@ impl Tls {
         self.shared.as_ref()?.current().expires
     }
 
-    /// Checks that this program's certificate has not expired. Connections that are open would hide that for a while.
+    /// Checks that this program's certificate has not expired. An expiry could otherwise go unnoticed for a while,
+    /// because open connections keep working.
     ///
     /// # Errors
-    /// What the operator has to do. The log has it, too, once for each certificate.
+    /// Fails if a certificate in `node.pem` has expired. The message tells the operator what to do, and is also logged
+    /// once for each certificate.
     pub fn check_expiry(&self) -> Result<(), String> {
         static LOGGED: Mutex<Option<SystemTime>> = Mutex::new(None);
         let end = self
@@ -338,16 +343,17 @@ impl Tls {
         Err(why)
     }
 
-    /// When the first certificate of a CA expires: of those in `ca.pem`, and those between them and this program's.
+    /// Returns the earliest expiry among the CA certificates in `ca.pem` and the intermediate certificates in
+    /// `node.pem`.
     pub fn authority_expires(&self) -> Option<SystemTime> {
         self.shared.as_ref()?.current().trust.expires()
     }
 
-    /// Opens a connection to the `expected` server at `host`. `dial` makes the TCP connection: a second time, if the server
-    /// turns out not to speak TLS and [`Mode::Optional`] allows that.
+    /// Opens a connection to the `expected` server at `host`. `dial` opens the TCP connection. It is called a second
+    /// time if the server does not speak TLS and the mode is [`Mode::Optional`].
     ///
     /// # Errors
-    /// The server cannot be reached, or is another one.
+    /// Fails if the server is unreachable, or if its certificate is not the expected one.
     pub async fn connect<F>(
         &self,
         expected: &Expected,
@@ -361,7 +367,7 @@ impl Tls {
             .await
     }
 
-    /// The server may choose one of the application `protocols`.
+    /// Connects like `connect`, but in the given `mode`, and offers the server these application `protocols` (ALPN).
     pub(crate) async fn connect_in<F>(
         &self,
         mode: Mode,
@@ -377,7 +383,7 @@ impl Tls {
             return dial().await.map(Stream::Plain);
         };
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        // It is only a hint for the server. `check_server` decides.
+        // The server name is only an SNI hint. `check_server` verifies the server's identity.
         let hint =
             ServerName::try_from(host.clone()).unwrap_or(ServerName::IpAddress(Ipv4Addr::UNSPECIFIED.into()));
         let certificates = shared.current();
@@ -394,7 +400,7 @@ impl Tls {
         }
     }
 
-    /// Takes a connection that was opened to this server, and finds out who opened it. The caller limits the time.
+    /// Accepts a connection to this server, and identifies the client. The caller must apply a timeout.
     ///
     /// # Errors
     /// The client disconnected, does not speak TLS correctly, or showed a certificate that is not valid here.
@@ -410,7 +416,7 @@ impl Tls {
         accepted
     }
 
-    /// Reports why a connection failed, unless the client only went away.
+    /// Reports why a connection has failed, unless the client has simply disconnected.
     fn report(&self, address: IpAddr, error: &io::Error) {
         if let Some(report) = &self.on_refusal
             && matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidData)
@@ -421,7 +427,8 @@ impl Tls {
 
     async fn identify(&self, mut socket: TcpStream, mut address: IpAddr) -> io::Result<(Stream, Caller)> {
         let mut account = self.owner.map_or(Account::Any, |owner| owner.account_of(&socket));
-        // Only the owner runs a relay. From anybody else its header is not understood, and the connection ends.
+        // Accept a relay header only from the server's owner, who runs the relay. From any other account the header is
+        // a protocol error, which ends the connection.
         if account == Account::Owner
             && let Some(client) = relay::read_header(&mut socket).await?
         {
@@ -479,8 +486,8 @@ impl Tls {
         Ok((Stream::Tls(Box::new(stream)), caller))
     }
 
-    /// Takes a connection from a client that speaks HTTP/1.1, such as one of S3. The client needs no certificate. The caller
-    /// limits the time.
+    /// Accepts a connection from an HTTP/1.1 client, such as an S3 client. The client needs no certificate. The caller
+    /// must apply a timeout.
     ///
     /// # Errors
     /// The client disconnected, does not speak TLS correctly, or does not encrypt although it must.
@@ -491,7 +498,7 @@ impl Tls {
     }
 }
 
-/// Waits for the first byte from the client. Returns whether the client begins to encrypt.
+/// Waits for the first byte from the client, and returns whether it begins a TLS handshake.
 pub(crate) async fn begins_with_handshake(socket: &TcpStream) -> io::Result<bool> {
     Ok(first_byte(socket).await? == HANDSHAKE)
 }
@@ -506,9 +513,9 @@ pub(crate) async fn first_byte(socket: &TcpStream) -> io::Result<u8> {
 }
 
 impl Shared {
-    /// The certificates that count now. Reads the files again if they have changed.
+    /// Returns the current certificates. Reloads the files first if they have changed.
     pub fn current(&self) -> Arc<Certificates> {
-        // Each change is one assignment: a panic leaves it whole.
+        // A poisoned lock is usable, because each update is a single assignment that a panic cannot leave half done.
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if current.looked.elapsed() < LOOK_INTERVAL {
             return current.certificates.clone();
@@ -578,8 +585,8 @@ pub(crate) fn refused(why: impl Into<String>) -> io::Error {
     io::Error::new(ErrorKind::PermissionDenied, why.into())
 }
 
-/// Whether the server that was reached is the expected one. Where only its address is known, a certificate that lists hosts
-/// must list that one.
+/// Checks that the server's certificate has the expected role and name. If no name is expected and the certificate
+/// lists hosts, `host` must be among them.
 fn check_server(expected: &Expected, host: &str, certificate: Option<&CertificateDer<'_>>) -> io::Result<()> {
     let identity = certificate.and_then(Identity::of);
     let (Some(certificate), Some(identity)) = (certificate, identity) else {
@@ -604,7 +611,8 @@ fn check_server(expected: &Expected, host: &str, certificate: Option<&Certificat
     Ok(())
 }
 
-/// Explains a certificate that is not valid at this time. rustls would show Unix times, and not suspect a clock.
+/// Returns a clearer message for a certificate that has expired or is not valid yet. The message of rustls shows Unix
+/// timestamps, and does not mention that a clock may be wrong.
 fn wrong_time(error: &io::Error, host: &str) -> Option<String> {
     use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
     let what = match error.get_ref()?.downcast_ref::<rustls::Error>()? {

@@ -1,9 +1,9 @@
-//! Tokens: a user proves itself to the servers without a certificate.
+//! Tokens, with which a user authenticates to the servers without a certificate.
 //!
 //! A token is a chain of HMACs, as in Birgisson et al., "Macaroons: Cookies with Contextual Caveats for Decentralized
-//! Authorization in the Cloud" (NDSS 2014). The first link needs the secret of the user's key. Each further link adds a limit
-//! and needs only the link before it. So whoever has a token can make a narrower one without asking anybody, and nobody can
-//! take a limit away.
+//! Authorization in the Cloud" (NDSS 2014). Computing the first HMAC requires the secret of the user's access key. Each
+//! further HMAC adds a limit, and uses the previous HMAC as its key. So the holder of a token can derive a more
+//! restricted token offline, but nobody can remove a limit.
 
 mod renewal;
 
@@ -20,24 +20,24 @@ use self::renewal::TokenFile;
 /// The beginning of every token.
 const VERSION: &str = "minfs1";
 
-/// The longest token, in bytes: it is sent in a header.
+/// The maximum length of a token in bytes. A token must fit into a request header.
 const MAX_BYTES: usize = 4096;
 
-/// The most limits.
+/// The maximum number of limits in a token.
 const MAX_LIMITS: usize = 32;
 
-/// What a token does not allow, although its user may do it.
+/// A restriction that gives a token fewer rights than its user has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenLimit {
-    /// What is not at this path or below it. The path is absolute.
+    /// The token is valid only at this absolute path and below it.
     Below(String),
-    /// Changes.
+    /// The token allows no changes.
     ReadOnly,
-    /// Everything from this time on, Unix milliseconds.
+    /// The token expires at this time, in Unix milliseconds.
     Until(i64),
 }
 
-/// A token. Whoever has it has the rights that it leaves of its user's, so it is a secret.
+/// A bearer token. Anyone who holds it has the user's rights within the token's limits, so it must be kept secret.
 #[derive(Clone)]
 pub struct Token {
     user: String,
@@ -57,7 +57,8 @@ impl PartialEq for Token {
 impl Eq for Token {}
 
 impl Token {
-    /// A token with all rights of `user`, whose key `key` has this secret. Neither name contains a colon.
+    /// Creates a token with all rights of `user`, from the id `key` and the `secret` of one of the user's access keys.
+    /// `user` and `key` must not contain a colon.
     pub fn new(user: &str, key: &str, secret: &str) -> Token {
         let tag = hmac::sign(&first_key(secret), first_message(user, key).as_bytes());
         Token {
@@ -69,7 +70,8 @@ impl Token {
         }
     }
 
-    /// The same token with one more limit. It is not renewed: the token in the file lacks that limit.
+    /// Returns this token with one more limit. The result is not renewed from the token's file, because the token in
+    /// that file lacks the new limit.
     pub fn narrow(mut self, limit: TokenLimit) -> Token {
         self.tag = bytes_of(hmac::sign(&link(&self.tag), limit.to_string().as_bytes()));
         self.limits.push(limit);
@@ -77,30 +79,33 @@ impl Token {
         self
     }
 
-    /// The text to send. For a token from a file, it is that of the last token of the same user and limits that the file has had. From the
-    /// first call on, the file is read twice a second.
+    /// Returns the token text to send in a request.
+    ///
+    /// If the token came from a file, the first call starts a thread that rereads the file twice a second. The result
+    /// is then the newest token in that file that has the same user and, apart from the expiry, the same limits.
     pub fn latest(&self) -> String {
         self.file
             .as_ref()
             .map_or_else(|| self.to_string(), TokenFile::latest)
     }
 
-    /// The name of its user.
+    /// Returns the name of the token's user.
     pub fn user(&self) -> &str {
         &self.user
     }
 
-    /// The id of the key that made it.
+    /// Returns the id of the access key from which the token was created.
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// What it does not allow.
+    /// Returns the token's restrictions.
     pub fn limits(&self) -> &[TokenLimit] {
         &self.limits
     }
 
-    /// Whether it was made with this secret, and no limit was taken away. Compares in constant time.
+    /// Returns whether the token was created with `secret`, and no limit has been removed or altered. The comparison
+    /// takes constant time.
     pub fn is_made_with(&self, secret: &str) -> bool {
         let mut key = first_key(secret);
         let mut message = first_message(&self.user, &self.key);
@@ -116,7 +121,8 @@ fn first_key(secret: &str) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())
 }
 
-/// S3 signs with the same secret. Its messages begin in another way.
+/// Returns the input of the first HMAC. S3 requests are signed with the same secret, but their signed text never begins
+/// with this prefix.
 fn first_message(user: &str, key: &str) -> String {
     format!("{VERSION}:{user}:{key}")
 }
@@ -132,7 +138,7 @@ fn bytes_of(tag: hmac::Tag) -> [u8; 32] {
 }
 
 impl fmt::Display for TokenLimit {
-    /// As the token has it: without colons and only with printable ASCII.
+    /// Formats the limit as it appears in a token: in printable ASCII, without colons.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TokenLimit::ReadOnly => f.write_str("read-only"),
@@ -163,7 +169,7 @@ impl FromStr for TokenLimit {
             Some(("below", path)) => TokenLimit::Below(decoded(path).ok_or(NotAToken)?),
             _ => return Err(NotAToken),
         };
-        // The chain signs the text. So each limit has one.
+        // Accept only the canonical spelling of a limit, because the HMAC chain signs its text.
         match limit.to_string() == text {
             true => Ok(limit),
             false => Err(NotAToken),
@@ -181,18 +187,18 @@ fn decoded(path: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// Why there is no token although one was given.
+/// The reason why a configured token cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
-    /// `MINFS_TOKEN` is no token.
+    /// `MINFS_TOKEN` does not contain a valid token.
     #[error("MINFS_TOKEN: {0}")]
     Variable(NotAToken),
-    /// The file has no token.
+    /// The file does not contain a valid token.
     #[error("{} (MINFS_TOKEN_FILE): {error}", path.display())]
     Content {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The parse error.
         error: NotAToken,
     },
     /// The file cannot be read.
@@ -206,15 +212,15 @@ pub enum TokenError {
 }
 
 impl Token {
-    /// The token in the environment variable `MINFS_TOKEN`, or in the file that `MINFS_TOKEN_FILE` names. Never from a
-    /// command line, which other users of the machine can read.
+    /// Reads the token from the environment variable `MINFS_TOKEN`, or from the file that `MINFS_TOKEN_FILE` names. A
+    /// token is never taken from the command line, which other users of the machine can read.
     ///
     /// # Errors
-    /// The variable or the file has something else, or the file cannot be read.
+    /// Fails if the variable or the file does not contain a valid token, or if the file cannot be read.
     pub fn from_environment() -> Result<Option<Token>, TokenError> {
         let read = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         match (read("MINFS_TOKEN"), read("MINFS_TOKEN_FILE")) {
-            // The shell may have read it from a file with a byte order mark.
+            // The shell may have filled the variable from a file that begins with a byte order mark.
             (Some(token), _) => token
                 .trim_start_matches('\u{feff}')
                 .parse()
@@ -225,7 +231,8 @@ impl Token {
         }
     }
 
-    /// The token in this file. A client with it takes a renewed one from there: see [`Self::latest`].
+    /// Reads a token from a file. A client that uses this token picks up renewed tokens from the same file (see
+    /// [`Self::latest`]).
     ///
     /// # Errors
     /// The file cannot be read, or has no token.
@@ -244,7 +251,7 @@ impl Token {
     }
 }
 
-/// The text is no token, or one of a newer release.
+/// The error for a text that is not a token, or is a token in the format of a newer release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is no token of MinFS")]
 pub struct NotAToken;
@@ -260,7 +267,7 @@ impl fmt::Display for Token {
 }
 
 impl fmt::Debug for Token {
-    /// Without the secret part.
+    /// Shows the user and the key id, but not the secret HMAC.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Token({} with key {})", self.user, self.key)
     }
@@ -291,12 +298,12 @@ impl FromStr for Token {
     }
 }
 
-/// Bytes in lower-case hex, as in `md5` fields.
+/// Encodes bytes as lower-case hex, as in `md5` fields.
 pub fn hex(bytes: &[u8]) -> String {
     hex_simd::encode_to_string(bytes, hex_simd::AsciiCase::Lower)
 }
 
-/// The reverse of [`hex`], in either case.
+/// Decodes upper-case or lower-case hex, reversing [`hex`]. Returns `None` if `text` is not valid hex.
 pub fn from_hex(text: &str) -> Option<Vec<u8>> {
     hex_simd::decode_to_vec(text).ok()
 }

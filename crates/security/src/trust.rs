@@ -1,4 +1,4 @@
-//! Whose certificates are accepted: those of the CAs in `ca.pem`, except for the revoked ones, which `crl.pem` lists.
+//! Decides which certificates are trusted: those issued by a CA in `ca.pem`, unless `crl.pem` lists them as revoked.
 
 use std::collections::HashMap;
 use std::io;
@@ -23,7 +23,7 @@ use crate::certificates::{CA, CRL, TlsError, invalid, read, read_certificates};
 /// The revocation list of each CA that has one, by the encoded name of the CA.
 pub(crate) type Lists = HashMap<Vec<u8>, CertificateRevocationListDer<'static>>;
 
-/// Verifies the certificates of both kinds of peers.
+/// Verifies the certificates of servers and of clients.
 #[derive(Debug)]
 pub(crate) struct Trust {
     pub servers: Arc<AnyServer>,
@@ -33,7 +33,7 @@ pub(crate) struct Trust {
 }
 
 impl Trust {
-    /// When the first certificate of a CA expires.
+    /// Returns the earliest expiry among the CA certificates.
     pub fn expires(&self) -> Option<std::time::SystemTime> {
         self.authorities
             .iter()
@@ -41,7 +41,8 @@ impl Trust {
             .min()
     }
 
-    /// Reads `dir`. In `node.pem`, the certificates after the first one belong to CAs, too: these may have lists.
+    /// Reads the CAs and the revocation lists in `dir`. `own` is the chain from `node.pem`, whose intermediate CAs may
+    /// have revocation lists too.
     pub fn load(
         dir: &Path,
         own: &[CertificateDer<'static>],
@@ -58,7 +59,8 @@ impl Trust {
         authorities.extend(own.iter().skip(1).cloned());
         let path = dir.join(CRL);
         let lists = match read(&path) {
-            // A link that leads nowhere is a list that is lost.
+            // A missing file means that nothing is revoked. But a dangling symbolic link means that the list was lost,
+            // which is an error.
             Err(TlsError::Read { source, .. })
                 if source.kind() == io::ErrorKind::NotFound && !path.is_symlink() =>
             {
@@ -83,7 +85,7 @@ impl Trust {
         })
     }
 
-    /// Whether the list of a CA is gone that is still trusted.
+    /// Returns whether a CA that is still trusted had a revocation list in `old`, and has none here.
     pub fn has_lost_a_list(&self, old: &Trust) -> bool {
         let is_lost = |(issuer, list): (&Vec<u8>, &CertificateRevocationListDer<'_>)| {
             !self.lists.contains_key(issuer) && issuer_of(list, &self.authorities).is_ok()
@@ -91,7 +93,8 @@ impl Trust {
         old.lists.iter().any(is_lost)
     }
 
-    /// Verifies the other end of a connection again, which was open at the time `then`. A certificate may expire meanwhile.
+    /// Verifies the peer of an open connection again. The validity dates are checked at `then`, when the connection was
+    /// opened, so an expiry since then does not close it.
     pub fn verify(&self, connection: &TlsStream<TcpStream>, then: UnixTime) -> Result<(), rustls::Error> {
         let Some([certificate, others @ ..]) = connection.get_ref().1.peer_certificates() else {
             return Ok(());
@@ -112,10 +115,10 @@ impl Trust {
     }
 }
 
-/// The lists in a file with this text.
+/// Parses the revocation lists in `text`, the content of the file at `path`.
 ///
 /// # Errors
-/// There is none, or one that would not count.
+/// Fails if the file contains no list, a list that no trusted CA has signed, or two lists from the same CA.
 pub(crate) fn parse_lists(
     path: &Path,
     text: &[u8],
@@ -125,7 +128,7 @@ pub(crate) fn parse_lists(
     for block in pem::parse(text, Content::Lists).map_err(|what| invalid(path, what))? {
         let list = CertificateRevocationListDer::from(block.der);
         let issuer = issuer_of(&list, authorities).map_err(|what| invalid(path, what))?;
-        // Only one would count.
+        // Refuse two lists from one CA, because only one of them would be used.
         if lists.insert(issuer, list).is_some() {
             return Err(invalid(path, "has two lists of one CA: keep the newer one"));
         }
@@ -136,7 +139,8 @@ pub(crate) fn parse_lists(
 /// The encoded name of the CA that has signed a list.
 ///
 /// # Errors
-/// None of these has, or not all of that name: whoever verifies a certificate finds its list by the name.
+/// Fails unless the list's issuer is among `authorities`, and its signature is valid for every CA with that name. All
+/// of them must match, because a verifier finds the list by the CA's name alone.
 pub(crate) fn issuer_of(list: &[u8], authorities: &[CertificateDer<'_>]) -> Result<Vec<u8>, String> {
     let (_, list) = CertificateRevocationList::from_der(list).map_err(|error| error.to_string())?;
     let issuer = &list.tbs_cert_list.issuer;
@@ -155,8 +159,8 @@ pub(crate) fn issuer_of(list: &[u8], authorities: &[CertificateDer<'_>]) -> Resu
     }
 }
 
-/// Accepts each certificate of a trusted CA that may be a server's. Whose it is, the caller checks after the handshake: a
-/// server is known by its role and name, and not by the address where it happens to run.
+/// Accepts any server certificate from a trusted CA, for any host. The caller checks the certificate's owner after the
+/// handshake, because a server is identified by its role and name, not by its address.
 #[derive(Debug)]
 pub(crate) struct AnyServer(Arc<WebPkiServerVerifier>);
 
@@ -173,7 +177,7 @@ impl ServerCertVerifier for AnyServer {
             .0
             .verify_server_cert(certificate, intermediates, name, ocsp, now);
         match verified {
-            // The address is what it looks at last.
+            // webpki checks the host name last, so this error means that all other checks have passed.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),

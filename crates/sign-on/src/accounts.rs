@@ -1,9 +1,11 @@
-//! Makes the user of a person, records what the provider has said about her, and finds the key from which temporary keys are derived.
+//! Creates the user of a person, stores which rules admit that person, and finds the key from which temporary keys are
+//! derived.
 //!
-//! A user has no field for its origin. So the groups of a person carry a hash of its identity: they are set in the same step as
-//! its name, and never change.
+//! A user record has no field for the identity at the provider. So a hash of that identity is stored as the user's
+//! group ids. They are set atomically when the user is created, and never change.
 //!
-//! Invariant: a sign-in never changes, and never becomes, a person with another identity or a user that an operator has added.
+//! Invariant: a person's sign-in never modifies or takes over the user of another identity, or a user that an operator
+//! has added.
 
 use minfs_client::keys::{Membership, PERSON_GROUPS, Rules, TemporaryKey, is_origin, is_person, now_seconds};
 use minfs_client::proto::admin::user_change::Change;
@@ -15,7 +17,7 @@ use crate::contact::Contact;
 use crate::names::Identity;
 use crate::{Refusal, Result};
 
-/// How often a sign-in tries to store its verdicts while others of the same person store theirs.
+/// The maximum number of attempts to store the result of a sign-in, while concurrent sign-ins update the same record.
 const TRIES: usize = 32;
 
 fn groups_of(identity: &str) -> Vec<u32> {
@@ -35,13 +37,14 @@ async fn find(client: &Client, name: &str) -> Result<Option<User>> {
     Ok(client.users().await?.into_iter().find(|user| user.name == name))
 }
 
-/// The user that a rule names.
+/// Returns the user that a rule names. Fails if that user does not exist.
 pub(crate) async fn existing(client: &Client, name: &str) -> Result<User> {
     let missing = || Refusal::Denied(format!("the user {name} of the matching rule does not exist"));
     find(client, name).await?.ok_or_else(missing)
 }
 
-/// What is to go may be gone already: another sign-in was faster.
+/// Applies a change to a user. `NotFound` counts as success, because a concurrent sign-in may already have removed the
+/// same grant or key.
 async fn change(client: &Client, user: &str, change: Change) -> Result<()> {
     match client.change_user(user, change).await {
         Ok(()) | Err(Error::NotFound(_)) => Ok(()),
@@ -49,7 +52,8 @@ async fn change(client: &Client, user: &str, change: Change) -> Result<()> {
     }
 }
 
-/// The names of the users that an identity has. There are several if the person was renamed. `name` is the one that her token gives.
+/// Returns the names of the users that belong to `identity`. There are several if the person was renamed. `name` is the
+/// user name that the current token yields.
 pub(crate) async fn users_of(
     client: &Client,
     identity: &Identity,
@@ -58,7 +62,8 @@ pub(crate) async fn users_of(
     let groups = [&identity.stable, &identity.by_subject].map(|it| groups_of(it));
     let mut found = Vec::new();
     for user in client.users().await? {
-        // The release 0.5.0 knew her by the subject of another client. Her membership has both since she has used that client.
+        // Release 0.5.0 identified a person by `sub`, which can differ for each OAuth client. After another sign-in
+        // through the original client, the membership record links that user to the stable identity.
         let is_linked = async || {
             let stored = Membership::read(client, &user.name).await?;
             Result::<_>::Ok(
@@ -72,7 +77,7 @@ pub(crate) async fn users_of(
     Ok(found)
 }
 
-/// Adds the user of a person.
+/// Creates the user for a person. Fails if the name already belongs to another identity.
 pub(crate) async fn add(client: &Client, name: &str, identity: &Identity) -> Result<()> {
     let groups = groups_of(&identity.stable);
     match client
@@ -100,8 +105,8 @@ pub(crate) async fn add(client: &Client, name: &str, identity: &Identity) -> Res
         .ok_or_else(taken)
 }
 
-/// Records a contact for the user `name`, and gives that user the grants of all rules that admit her. Returns the rules of the new
-/// session.
+/// Stores the result of a sign-in for the user `name`, and gives that user the grants of all rules that admit the
+/// person. Returns the rules of the new session.
 pub(crate) async fn record(client: &Client, name: &str, contact: &Contact) -> Result<Rules> {
     for _ in 0..TRIES {
         let Some((user, stored)) = Membership::read(client, name).await? else {
@@ -111,12 +116,14 @@ pub(crate) async fn record(client: &Client, name: &str, contact: &Contact) -> Re
         let tags = contact.apply(&mut new, now_seconds());
         let grants = new.all_grants();
         let changes = Vec::from_iter(grants.revokes(&user).chain(grants.grants(&user)));
-        // The keys of the release 0.5.0 have all grants of the user. Revoking comes first, because it works on a full disk.
+        // Keep the user's grants up to date, because keys from release 0.5.0 have all of them. Revoke first, because
+        // revoking works even on a full disk.
         for one in &changes {
             change(client, name, one.clone()).await?;
         }
         match new == stored {
-            // Nobody else has changed anything meanwhile.
+            // The stored record and the grants are already as they should be, so no concurrent sign-in has overwritten
+            // them.
             true if changes.is_empty() => {
                 return Ok(Rules {
                     version: stored.version,
@@ -130,8 +137,8 @@ pub(crate) async fn record(client: &Client, name: &str, contact: &Contact) -> Re
     Err(Error::Unavailable(format!("too many sign-ins of {name} run at once")).into())
 }
 
-/// Records a contact of the person with the tag `person` for the shared user `name`. Returns the rules of the new session. Nothing is
-/// stored about somebody who has never been admitted.
+/// Stores the result of a sign-in in the record of the shared user `name`. `person` is a short hash of the person's
+/// identity. Returns the rules of the new session. Nothing is stored about a person who has never been admitted.
 pub(crate) async fn record_shared(
     client: &Client,
     name: &str,
@@ -139,7 +146,7 @@ pub(crate) async fn record_shared(
     contact: &Contact,
     is_admitted: bool,
 ) -> Result<Rules> {
-    // Of many writers of one record, only one succeeds. So those of this process take turns.
+    // Only one of several concurrent writers of a record succeeds. So the writers in this process queue on a mutex.
     static WRITERS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let mut turn = None;
     for _ in 0..TRIES {
@@ -169,12 +176,12 @@ pub(crate) async fn record_shared(
     Err(Error::Unavailable(format!("too many sign-ins as {name} run at once")).into())
 }
 
-/// The origin of the temporary keys of a user.
+/// Returns the stored key from which a user's temporary keys are derived. Creates that key if it is missing.
 pub(crate) async fn origin_of(client: &Client, name: &str) -> Result<NewKey> {
     let user = existing(client, name).await?;
     if let Some(id) = user.keys.into_iter().map(|key| key.id).find(|id| is_origin(id)) {
         match client.key(&id).await {
-            // A site that was restored without its `secrets.key` has keys that nobody can read.
+            // Replace a key that cannot be read. This happens when a site was restored without its `secrets.key`.
             Err(Error::NotFound(_)) => change(client, &user.name, Change::DeleteKey(id)).await?,
             found => {
                 return Ok(NewKey {
@@ -186,7 +193,8 @@ pub(crate) async fn origin_of(client: &Client, name: &str) -> Result<NewKey> {
     }
     let new = TemporaryKey::new_origin();
     let imported = client.import_key(&user.name, &new).await;
-    // Many pods may sign in at once, and a user has only 16 keys. All take the first one, also those whose own found no room.
+    // Many pods may sign in at once, and a user can have only 16 keys. So all sign-ins use the first such key and
+    // delete their own. This also works for a sign-in whose own key exceeded the limit.
     let keys = find(client, &user.name)
         .await?
         .map(|user| user.keys)

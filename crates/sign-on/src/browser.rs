@@ -1,6 +1,7 @@
 //! The authorization code flow, with PKCE (RFC 7636), `state` and `nonce` (OpenID Connect Core 1.0, section 3.1).
 //!
-//! All three are derived from one secret, which the browser keeps in a cookie. So any console can finish what another has begun.
+//! The PKCE verifier, `state` and `nonce` all derive from one secret, which the browser keeps in a cookie. So any
+//! console can finish a sign-in that another console has begun.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +21,14 @@ use crate::{Claims, Door, Refusal, Result, SignOn, SignedIn, noted, text};
 /// The page of the console at which a sign-in begins and ends.
 pub const VIEW: &str = "sign-on";
 
-/// A sign-in under way.
+/// A sign-in that has begun, and waits for the browser to return from the provider.
 pub struct Attempt {
     provider: String,
     secret: String,
 }
 
 impl Attempt {
-    /// What [`Self::cookie`] has written.
+    /// Parses a cookie value that [`Self::cookie`] has produced.
     pub fn from_cookie(cookie: &str) -> Option<Self> {
         let (provider, secret) = cookie.split_once('.')?;
         Some(Attempt {
@@ -36,7 +37,7 @@ impl Attempt {
         })
     }
 
-    /// It is a secret of the browser.
+    /// Returns the cookie value that stores this attempt. The value is a secret that only the user's browser may get.
     pub fn cookie(&self) -> String {
         format!("{}.{}", self.provider, self.secret)
     }
@@ -58,7 +59,7 @@ struct Tokens {
 }
 
 impl SignOn {
-    /// The label of each provider for people, and the URL at which its sign-in begins.
+    /// Returns the label and the sign-in URL of each provider through which people can sign in to the console.
     pub fn links(&self) -> Vec<(&str, String)> {
         let link = |provider| {
             Some(format!(
@@ -72,10 +73,10 @@ impl SignOn {
             .collect()
     }
 
-    /// Fails if a provider has a client, and the file does not say where the console is.
+    /// Checks that `console_url` is set if any provider has a `client_id`.
     ///
     /// # Errors
-    /// The message names the setting.
+    /// Fails if `console_url` is needed but missing. The message names the provider and the setting.
     pub fn check_console(&self) -> Result<(), String> {
         match self
             .providers
@@ -90,7 +91,7 @@ impl SignOn {
         }
     }
 
-    /// A provider, its client, and the redirect URI.
+    /// Looks up a provider for a browser sign-in. Returns the provider, its client id, and the redirect URI.
     fn for_people(&self, name: &str) -> Result<(&Arc<Provider>, &String, String)> {
         let found = self.providers.iter().find(|it| it.name == name);
         let found = found.and_then(|it| {
@@ -103,7 +104,8 @@ impl SignOn {
         found.ok_or_else(|| Refusal::Denied("there is no such identity provider".to_owned()))
     }
 
-    /// Begins a sign-in. Returns where the browser goes.
+    /// Begins a sign-in. Returns the attempt to store in a cookie, and the provider's URL to which the browser must be
+    /// redirected.
     pub fn begin<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(Attempt, String)>> {
         Box::pin(async move {
             let (provider, client_id, redirect_uri) = self.for_people(name)?;
@@ -131,7 +133,8 @@ impl SignOn {
         })
     }
 
-    /// Ends a sign-in. `parameter` gives those with which the browser has come back, or an empty text.
+    /// Completes a sign-in when the browser returns. `parameter` looks up a query parameter of that request, and
+    /// returns an empty string for a missing one.
     pub fn finish<'a>(
         &'a self,
         door: Door<'a>,
@@ -146,7 +149,7 @@ impl SignOn {
                 .filter(|it| it.state() == parameter("state"))
                 .ok_or_else(foreign)?;
             let (provider, ..) = self.for_people(&attempt.provider)?;
-            // RFC 9207: the answer of one provider must not go to another.
+            // Check the issuer, so that a code from one provider is never sent to another provider (RFC 9207).
             if !["", provider.issuer.as_str()].contains(&parameter("iss").as_str()) {
                 return Err(Refusal::Invalid("it has another issuer".to_owned()));
             }
@@ -165,7 +168,7 @@ impl SignOn {
         Box::pin(async move { noted(door, VIEW, finished.await) })
     }
 
-    /// The claims for a code. The provider gives them only once.
+    /// Exchanges an authorization code for the user's verified claims. The provider accepts each code only once.
     async fn redeem(&self, attempt: &Attempt, code: &str) -> Result<Proof> {
         let (provider, client_id, redirect_uri) = self.for_people(&attempt.provider)?;
         let known = provider.known(None).await?;
@@ -217,7 +220,7 @@ impl SignOn {
             return Err(Refusal::Invalid("it belongs to another sign-in".to_owned()));
         }
         let token = claims.clone();
-        // Some providers have the groups only there.
+        // Also query `userinfo`, because some providers report the groups only there.
         if let (Some(token), url @ Some(_)) = (
             access_token.filter(|_| provider.asks_userinfo),
             known.userinfo_endpoint.as_ref(),
@@ -235,7 +238,8 @@ impl SignOn {
             if text(&more, "sub") != text(&claims, "sub") {
                 return Err(provider.failed("userinfo_endpoint names somebody else"));
             }
-            // `email_verified` is about the address beside it.
+            // The `email_verified` from `userinfo` refers to the address in `userinfo`. Drop it if the token has a
+            // different address.
             if claims
                 .get("email")
                 .is_some_and(|address| Some(address) != more.get("email"))

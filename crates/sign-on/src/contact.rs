@@ -1,15 +1,18 @@
-//! What one sign-in says about a person's rules, and how that changes her [`Membership`]. It asks nobody.
+//! Works out which rules admit a person at one sign-in, and updates the person's stored [`Membership`] accordingly.
+//! This module does no I/O.
 //!
-//! Tokens for different audiences can have different claims, and `userinfo` can have more than any token. So each of these *sources*
-//! has its own verdict about each rule, under its own tag. A temporary key lists the tags that have admitted it, and has the grants of
-//! those that still hold.
+//! Tokens for different audiences can have different claims, and `userinfo` can have more claims than any token. So a
+//! separate verdict is stored for each of these *sources* and each rule, under a *tag*: a short hash of the source and
+//! the rule. A temporary key lists the tags that admitted its sign-in, and has the grants of those tags whose verdict
+//! is still positive.
 //!
-//! For example, Anna signs in with a password, and gets a key for the rule `groups: staff`. Then she signs in with a second factor, and
-//! gets a key that also has the rule `amr: mfa`. Her first key stays as it is. When a later token lacks the group, both keys lose the
-//! first rule. When it only lacks the second factor, neither loses anything.
+//! For example, Anna signs in with a password, and gets a key for the rule `groups: staff`. Then she signs in with a
+//! second factor, and gets a key that also has the rule `amr: mfa`. Her first key does not gain that rule. If a later
+//! token lacks the group, both keys lose the first rule. If a later token only lacks the second factor, neither key
+//! loses anything.
 //!
-//! Invariants: a session gets the grants of a rule only if its own token satisfies that rule. A stored verdict changes only when a newer
-//! token arrives, or when the person signs in to the console.
+//! Invariants: a session gets the grants of a rule only if its own token satisfies that rule. A stored verdict changes
+//! only when a newer token arrives, or when the person signs in to the console.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
@@ -23,20 +26,20 @@ use crate::Claims;
 use crate::provider::Provider;
 use crate::rules::{Finding, Rule};
 
-/// The source of what only `userinfo` has. No audience is empty.
+/// The source name for claims that only `userinfo` provides. The other sources are audiences, which are never empty.
 const USERINFO: &str = "";
 
-/// The clock of a provider may be so many seconds ahead.
+/// The number of seconds by which a provider's clock may be ahead.
 pub(crate) const AHEAD: u64 = 60;
 
 /// A gateway remembers at most this many refused sign-ins for each provider. At this limit, it forgets the older half of them.
 const MAX_REFUSALS: usize = 100_000;
 
-/// What a provider has said about somebody.
+/// The verified claims from one sign-in.
 pub(crate) struct Proof {
     /// The claims of the token.
     pub(crate) token: Claims,
-    /// In the console: these claims together with those of `userinfo`.
+    /// The token's claims merged with the claims from `userinfo`. This is set only for a sign-in to the console.
     pub(crate) with_userinfo: Option<Claims>,
 }
 
@@ -46,28 +49,31 @@ impl Proof {
     }
 }
 
-/// One sign-in.
+/// The result of checking one sign-in against the rules.
 #[derive(Clone)]
 pub(crate) struct Contact {
     identity: String,
-    /// When its token was issued, in Unix seconds.
+    /// The time at which the token was issued, in Unix seconds.
     at: u64,
-    /// The time of the last sign-in is stored again after so many seconds, so that a burst of them writes once.
+    /// The stored time of the last sign-in is updated only after this many seconds, so that a burst of sign-ins causes
+    /// one write.
     precision: u64,
-    /// In the console, the provider has answered just now. A token for STS may have waited.
+    /// Whether the claims are known to be current. In the console, the provider has just answered, but a token sent to
+    /// STS may be old.
     is_fresh: bool,
-    /// The tags about which it says something, and whether their rules admit the person.
+    /// For each tag that this sign-in gives evidence about: whether the tag's rule admits the person.
     findings: BTreeMap<String, bool>,
     /// For each rule, its tags for all sources.
     siblings: Vec<Vec<String>>,
-    /// The grants of all tags that the operator's file has now.
+    /// The grants of each tag, according to the current rules in the operator's file.
     grants: BTreeMap<String, Grants>,
 }
 
-/// When a token has last shown that a rule does not admit somebody, by the person's identity and the rule's tag.
+/// Maps a person's identity and a rule's tag to the issue time of the latest token that did not satisfy that rule.
 ///
-/// The cluster stores nothing about people whom no rule has admitted, because anybody with an account at a public provider could
-/// fill it. So each gateway remembers their refusals itself, and refuses a token that is older than one of them.
+/// The cluster stores nothing about people whom no rule has admitted, because anybody with an account at a public
+/// provider could fill its storage. So each gateway remembers these refusals in memory, and does not accept an older
+/// token for the same rule.
 #[derive(Default)]
 pub(crate) struct Refusals(Mutex<HashMap<(String, String), u64>>);
 
@@ -93,7 +99,8 @@ impl Refusals {
     }
 }
 
-/// It follows from the claims of the rule, so a rule keeps it when the file is sorted or its grants change.
+/// Returns the tag for a source and a rule. The tag depends only on the source and the rule's claims, so it stays the
+/// same when the rules are reordered or their grants change.
 fn tag(source: &str, rule: &Rule) -> String {
     let claims = Vec::from_iter(rule.claims.iter().map(|(name, patterns)| (name, &patterns.0)));
     tag_of(&serde_json::json!([source, claims]).to_string())
@@ -108,7 +115,8 @@ pub(crate) fn tag_of(text: &str) -> String {
 }
 
 impl Provider {
-    /// What `proof` says about the rules that name the user `shared`, or else about those with grants.
+    /// Checks `proof` against the rules that name the user `shared`. If `shared` is `None`, checks it against the rules
+    /// that have their own grants.
     pub(crate) fn contact(&self, proof: &Proof, shared: Option<&str>, now: u64) -> Contact {
         let (token, is_fresh) = (&proof.token, proof.with_userinfo.is_some());
         let sources = || self.client_id.iter().chain(&self.audiences).map(String::as_str);
@@ -140,14 +148,14 @@ impl Provider {
                 Finding::NotThisSignIn => {}
             }
         }
-        // Without any of these, the order of two tokens is that of their ends.
+        // Tokens are ordered by `iat` or `nbf`. If both claims are missing, the expiry time orders them.
         let time = |name: &str| {
             token
                 .get(name)
                 .and_then(Value::as_f64)
                 .map(|seconds| seconds as u64)
         };
-        // A provider whose clock was ahead must not decide for a year.
+        // Cap the time. Otherwise one token from a provider whose clock was far ahead would override all later tokens.
         let issued = time("iat").or(time("nbf")).map(|at| at.min(now + AHEAD));
         let at = issued.or(time("exp")).unwrap_or(now);
         let person = self.identity(proof.claims()).stable;
@@ -171,7 +179,8 @@ impl Provider {
 }
 
 impl Contact {
-    /// The same for a user that has an earlier name of the person. It loses everything.
+    /// Returns a copy in which no rule admits the person. It is applied to the old user of a renamed person, which
+    /// loses all grants.
     pub(crate) fn for_former_name(&self) -> Contact {
         Contact {
             findings: self.grants.keys().map(|tag| (tag.clone(), false)).collect(),
@@ -188,7 +197,7 @@ impl Contact {
         }
         let mut admitted = Vec::new();
         for (tag, admits) in &self.findings {
-            // She has lost the rule since this token was issued, as one for another audience has shown.
+            // Skip the rule if a newer token, perhaps for another audience, has shown that the person has lost it.
             let of_rule = self.siblings.iter().filter(|tags| tags.contains(tag)).flatten();
             let mut verdicts = of_rule.filter_map(|tag| membership.rules.get(tag));
             if *admits && !self.is_fresh && verdicts.any(|it| it.grants.is_none() && it.lost > self.at) {
@@ -203,7 +212,7 @@ impl Contact {
                 grants: self.grants.get(tag).filter(|_| *admits).cloned(),
             };
             let stored = membership.rules.entry(tag.clone()).or_insert(new.clone());
-            // Of two tokens of the same second, the one that refuses counts.
+            // If two tokens were issued in the same second, the one that does not satisfy the rule wins.
             if self.is_fresh || new.at > stored.at || new.at == stored.at && !admits {
                 *stored = new;
             }

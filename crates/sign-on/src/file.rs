@@ -95,7 +95,8 @@ pub(crate) fn read(path: &Path) -> Result<SignOn, String> {
 }
 
 fn provider(path: &Path, name: &str, entry: Entry) -> Result<Provider, String> {
-    // With a dot, two providers could give the same name of a user.
+    // User names have the form `PROVIDER.NAME`. If a provider's name could contain a dot, two providers could produce
+    // the same user name.
     if name.contains('.') || check_user_name(name).is_err() {
         return Err("its name must have only letters, digits, - and _".to_owned());
     }

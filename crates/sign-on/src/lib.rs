@@ -1,12 +1,18 @@
-//! Single sign-on: turns a token of an OpenID Connect provider into a temporary key. The S3 gateway and the console share it.
+//! Single sign-on: exchanges a token from an OpenID Connect provider for a temporary access key.
 //!
-//! - `file`: the providers and their rules, as the operator writes them
-//! - `provider`: what is asked of a provider. `verify`: checks a token
-//! - `rules`: which rules admit a token. `names`: who its person is. `contact`: what it changes in her membership
-//! - `accounts`: makes the user, and its key
-//! - `browser`: the authorization code flow of the console
+//! The S3 gateway calls [`SignOn::assume`] for programs. The console calls [`SignOn::begin`] and [`SignOn::finish`] for
+//! people. Both ways lead to `SignOn::admit` in this file, so begin reading there.
 //!
-//! Invariants: nobody gets in without a rule. No message has the text of a token. A session needs no provider.
+//! - `file` reads the operator's file of providers and rules.
+//! - `provider` fetches a provider's endpoints and signing keys, and `verify` checks a token against those keys.
+//! - `rules` matches the claims of a token against the rules.
+//! - `names` derives a person's identity and user name from a token.
+//! - `contact` works out how a sign-in changes the stored record of the rules that admit a person.
+//! - `accounts` creates the user and the key in the cluster.
+//! - `browser` implements the authorization code flow for the console.
+//!
+//! Invariants: nobody can sign in unless a rule admits them. No message contains the text of a token. An existing
+//! session keeps working without contacting the provider.
 
 mod accounts;
 mod browser;
@@ -41,53 +47,53 @@ use self::rules::Rule;
 type Claims = Map<String, Value>;
 type Result<T, E = Refusal> = std::result::Result<T, E>;
 
-/// Why somebody does not get in.
+/// The reason why a sign-in has failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Refusal {
-    /// The token proves nothing.
+    /// The token is malformed, or cannot be verified.
     #[error("the token is not valid: {0}")]
     Invalid(String),
-    /// It did once.
+    /// The token has expired.
     #[error("the token has expired")]
     Expired,
-    /// It is valid, but gives no user.
+    /// The sign-in is not permitted, for example because no rule admits the token.
     #[error("{0}")]
     Denied(String),
-    /// The provider does not answer as it should.
+    /// The identity provider is unreachable, or its answer is invalid.
     #[error("the identity provider cannot be used: {0}")]
     Provider(String),
-    /// The cluster does not make the user or its key.
+    /// The cluster has failed to read or create the user or the key.
     #[error(transparent)]
     Cluster(#[from] minfs_client::Error),
 }
 
-/// Somebody who has got in.
+/// The result of a successful sign-in.
 #[derive(Debug)]
 pub struct SignedIn {
-    /// The user in the cluster.
+    /// The name of the user in the cluster.
     pub user: String,
-    /// The claims `iss` and `sub`.
+    /// The issuer of the token (the claim `iss`).
     pub issuer: String,
-    /// See `issuer`.
+    /// The subject of the token (the claim `sub`).
     pub subject: String,
-    /// It has the rights of the rules that have admitted it.
+    /// The temporary access key, which has the rights of the rules that have admitted the token.
     pub key: TemporaryKey,
 }
 
-/// The server at which somebody signs in.
+/// The context of a sign-in, which the S3 gateway or the console supplies.
 #[derive(Clone, Copy)]
 pub struct Door<'a> {
-    /// That of a gateway.
+    /// A cluster client with the rights of a gateway.
     pub client: &'a Client,
     /// The audit log.
     pub record: &'a Recorder,
-    /// Where the request comes from.
+    /// The IP address from which the request comes.
     pub address: IpAddr,
 }
 
-/// The providers of a gateway or a console.
+/// The identity providers and rules that an S3 gateway or a console uses for single sign-on.
 pub struct SignOn {
-    /// With a slash at its end.
+    /// The public URL of the console, with a trailing slash.
     console_url: Option<String>,
     providers: Vec<Arc<Provider>>,
 }
@@ -105,15 +111,16 @@ fn text<'c>(claims: &'c Claims, name: &str) -> &'c str {
 }
 
 impl SignOn {
-    /// Reads and checks the operator's file. It asks no provider.
+    /// Reads and validates the operator's single sign-on file. No provider is contacted.
     ///
     /// # Errors
-    /// The message names the file and the setting.
+    /// Fails if the file is unreadable or invalid. The message names the file and the setting.
     pub fn read(file: &Path) -> Result<Self, String> {
         file::read(file)
     }
 
-    /// The secrets and the files of CAs that cannot be read now. Nobody can sign on with these providers meanwhile.
+    /// Returns a message for each provider whose secret or CA file cannot be read at the moment. Until that is fixed,
+    /// nobody can sign in through that provider.
     pub fn problems(&self) -> Vec<String> {
         let problem = |provider: &Arc<Provider>| {
             let mut secrets = [&provider.client_secret, &provider.token].into_iter().flatten();
@@ -125,7 +132,8 @@ impl SignOn {
         self.providers.iter().filter_map(problem).collect()
     }
 
-    /// `AssumeRoleWithWebIdentity`. `role` chooses among the users that the rules give the token.
+    /// Exchanges `token` for a temporary key, as `AssumeRoleWithWebIdentity` does. If the rules admit the token as
+    /// several users, `role` selects one of them.
     pub fn assume<'a>(
         &'a self,
         door: Door<'a>,
@@ -167,7 +175,8 @@ impl SignOn {
         let is_role = |name: &&str| self.providers.iter().any(|it| it.has_role(name));
         let claims = proof.claims();
         let rule = provider.admitting(claims, role.filter(is_role));
-        // Whoever has left a group loses its rights, also if this sign-in is refused.
+        // Record the token's claims even if this sign-in is refused, so that a person who has left a group loses that
+        // group's rights.
         let person = meet(
             &client,
             provider,
@@ -183,7 +192,7 @@ impl SignOn {
             (None, None) => return Err(outdated()),
         };
         if rules.as_ref().is_some_and(|rules| rules.tags.is_empty()) {
-            // A user that does not exist has no rules either.
+            // The list of rules is also empty if the user does not exist. Report that case with its own error.
             accounts::existing(&client, &user).await?;
             return Err(outdated());
         }
@@ -196,13 +205,14 @@ impl SignOn {
         })
     }
 
-    /// For [`ClusterKeys::with_lifetimes`](minfs_client::keys::ClusterKeys::with_lifetimes).
+    /// Returns the user name prefix and the `keys_last` setting of each provider that has one, for
+    /// [`ClusterKeys::with_lifetimes`](minfs_client::keys::ClusterKeys::with_lifetimes).
     pub fn lifetimes(&self) -> Vec<(String, Duration)> {
         let set = |it: &Arc<Provider>| Some((it.prefix(), it.keys_last?));
         self.providers.iter().filter_map(set).collect()
     }
 
-    /// Whether people reach the console at this `host[:port]` with HTTPS, as the file says.
+    /// Returns whether the configured `console_url` uses HTTPS at this `host[:port]`.
     pub fn is_https_at(&self, host: &str) -> bool {
         self.console_url
             .as_ref()
@@ -210,8 +220,8 @@ impl SignOn {
     }
 }
 
-/// Records what a token says about its person. With `is_admitted`, she gets a user if she has none. Returns her user and the rules of
-/// the new session.
+/// Updates a person's own user from the claims of a token. If `is_admitted` is set and the person has no user yet,
+/// creates one. Returns the user's name and the rules of the new session.
 async fn meet(
     client: &Client,
     provider: &Provider,
@@ -228,7 +238,7 @@ async fn meet(
     let known = accounts::users_of(client, &identity, asked.as_deref().ok()).await?;
     let contact = provider.contact(proof, None, now_seconds());
     let name = match (asked, &known[..]) {
-        // Only a `name_claim` renames a person. A token without it does not.
+        // Keep the existing user name, unless `name_claim` is configured and this token contains that claim.
         (asked, [only]) if asked.is_err() || provider.name_claim.is_none() => Some(only.clone()),
         (Ok(asked), _) => Some(asked),
         (Err(why), _) if is_admitted => return Err(why),
@@ -257,15 +267,18 @@ fn outdated() -> Refusal {
     Refusal::Denied(why.to_owned())
 }
 
-/// Records what a token says about the rules that let its person act as an existing user. Returns the rules of her new session as the
-/// user `chosen`. `None`: that session is a workload's, and has all rights of the user until it expires.
+/// Updates the record of which shared users a person may act as. A shared user is an existing user that a rule names.
+///
+/// Returns the rules of the new session as the user `chosen`. Returns `None` if the session belongs to a workload
+/// instead of a person. Such a session has all rights of the user until it expires.
 async fn meet_shared(
     client: &Client,
     provider: &Provider,
     proof: &Proof,
     chosen: Option<&str>,
 ) -> Result<Option<Rules>> {
-    // People need a client. And nobody loses a subject, so a rule about that alone matters only for keys that the console makes.
+    // Only a provider with a `client_id` signs in people. A person's `sub` and `iss` never change, so a rule on only
+    // those claims needs a record only for the keys that the console creates.
     let is_for_people = |rule: &&Rule| {
         let can_be_lost = rule.claims.keys().any(|name| name != "sub" && name != "iss");
         let is_chosen_in_console = proof.with_userinfo.is_some() && rule.user.as_deref() == chosen;

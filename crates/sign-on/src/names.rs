@@ -1,4 +1,4 @@
-//! Who the person of a token is, and the name of her user. It asks nobody.
+//! Derives a person's identity and user name from the claims of a token. This module does no I/O.
 
 use minfs_client::proto::limits::{MAX_USER_NAME_BYTES, check_user_name};
 use ring::digest::{SHA256, digest};
@@ -8,16 +8,17 @@ use crate::provider::Provider;
 use crate::rules::{claim, is_trusted};
 use crate::{Claims, Refusal, Result, text};
 
-/// A name may pass to somebody else, and an identity does not.
+/// The permanent identity of a person at a provider. Unlike a name, it is never reassigned to somebody else.
 pub(crate) struct Identity {
-    /// The same for each client of the provider.
+    /// An identifier that is the same for all OAuth clients of the provider.
     pub(crate) stable: String,
-    /// The issuer and the claim `sub`. The release 0.5.0 knew only this one.
+    /// The issuer and the claim `sub`. Release 0.5.0 identifies people only by this value.
     pub(crate) by_subject: String,
 }
 
 impl Provider {
-    /// Entra ID gives each client another `sub`, and has the person in `oid`. Its issuer has the tenant that `tid` names.
+    /// Returns the claim that identifies the person, which is normally `sub`. Microsoft Entra ID gives each client a
+    /// different `sub`, so there `oid` is used. Entra ID is recognized by an issuer that contains the tenant id `tid`.
     fn subject<'c>(&self, claims: &'c Claims) -> &'c str {
         let (object, tenant) = (text(claims, "oid"), text(claims, "tid"));
         let is_entra =
@@ -31,12 +32,12 @@ impl Provider {
         Identity { stable, by_subject }
     }
 
-    /// How the names of its people begin.
+    /// Returns the prefix of the user names of this provider's people.
     pub(crate) fn prefix(&self) -> String {
         format!("{}.", self.name)
     }
 
-    /// The name of the user that this token asks for.
+    /// Returns the user name that follows from the claims of a token.
     pub(crate) fn user_name(&self, claims: &Claims) -> Result<String> {
         let Some(name) = &self.name_claim else {
             return Ok(usable(&self.name, self.subject(claims)));
@@ -55,8 +56,8 @@ impl Provider {
     }
 }
 
-/// `PROVIDER.OWN` if a user can have that name. Otherwise its other characters become dashes, it is cut, and a hash keeps it apart
-/// from the names of others.
+/// Returns `PROVIDER.OWN` if that is a valid user name. Otherwise replaces invalid characters with dashes, truncates
+/// the name, and appends a hash to keep it unique.
 fn usable(provider: &str, own: &str) -> String {
     let name = format!("{provider}.{own}");
     if check_user_name(&name).is_ok() {

@@ -1,7 +1,8 @@
-//! What is asked of a provider: its endpoints and its keys (OpenID Connect Discovery 1.0).
+//! Fetches and caches the endpoints and the signing keys of a provider (OpenID Connect Discovery 1.0).
 //!
-//! Invariants: only the configured issuer is asked, and what it names. No token makes a request more than once a minute. While
-//! the provider is away, its last keys count.
+//! Invariants: requests go only to the configured issuer, and to the URLs in its discovery document. Tokens with
+//! unknown keys cause at most one successful fetch a minute. While the provider is unreachable, its last known keys
+//! stay valid.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -23,47 +24,50 @@ use crate::{Refusal, Result};
 /// After this time the keys are fetched again, so that one that was withdrawn stops working.
 const FRESH: Duration = Duration::from_secs(300);
 
-/// The least time between two fetches for an unknown key, and after one that has failed.
+/// The minimum time between two fetches caused by an unknown key id. `AFTER_FAILURE` is the minimum time after a failed
+/// fetch.
 const FOR_UNKNOWN_KEY: Duration = Duration::from_secs(60);
 const AFTER_FAILURE: Duration = Duration::from_secs(3);
 
-/// How long a request waits for fresh keys if the old ones can verify it. The fetch goes on without it.
+/// How long a sign-in waits for fresh keys if the cached keys can verify its token. The fetch then continues in the
+/// background.
 const WAIT_FOR_FRESH: Duration = Duration::from_millis(500);
 
 const GOOGLE: &str = "https://accounts.google.com";
 
-/// Zitadel has the roles of a project in claims that begin so, and sends them for this scope.
+/// The prefix of the claims in which Zitadel reports project roles, and the scope that requests those claims.
 const ZITADEL_ROLES: (&str, &str) = (
     "urn:zitadel:iam:org:project:",
     "urn:zitadel:iam:org:projects:roles",
 );
 
-/// The most bytes of an answer.
+/// The maximum size of a provider's response in bytes.
 const MAX_ANSWER: usize = 1 << 20;
 
 pub(crate) struct Provider {
     pub(crate) name: String,
     pub(crate) label: String,
-    /// Exactly as its tokens have it.
+    /// The issuer, exactly as it appears in the claim `iss` of the provider's tokens.
     pub(crate) issuer: String,
     pub(crate) url: Url,
     pub(crate) audiences: Vec<String>,
     pub(crate) client_id: Option<String>,
     pub(crate) client_secret: Option<Secret>,
-    /// `None`: those that the rules need.
+    /// The scopes to request. If `None`, they are derived from the claims that the rules need.
     pub(crate) scopes: Option<Vec<String>>,
-    /// `None`: the subject.
+    /// The claim from which user names are derived. If `None`, the subject is used.
     pub(crate) name_claim: Option<String>,
-    /// How long the keys that a person has made work after her last sign-in. `None`: it is not set.
+    /// How long the keys that a person has created keep working after that person's last sign-in. `None` if the file
+    /// does not set it.
     pub(crate) keys_last: Option<Duration>,
     pub(crate) asks_userinfo: bool,
-    /// Kubernetes shows its keys only to who has one.
+    /// A bearer token for fetching the discovery document and the signing keys. Kubernetes requires one.
     pub(crate) token: Option<Secret>,
     pub(crate) rules: Vec<Rule>,
     pub(crate) refusals: Refusals,
     pub(crate) http: outbound::Http,
     pub(crate) known: Mutex<Option<(Instant, Arc<Known>)>>,
-    /// It is held during a fetch.
+    /// The outcome of recent fetches. This mutex is held during a fetch, so only one fetch runs at a time.
     pub(crate) fetches: Arc<tokio::sync::Mutex<Fetches>>,
 }
 
@@ -73,7 +77,7 @@ pub(crate) struct Fetches {
     failed: Option<(Instant, Refusal)>,
 }
 
-/// What a provider says about itself.
+/// A provider's discovery document, together with its signing keys.
 #[derive(Deserialize)]
 pub(crate) struct Known {
     issuer: String,
@@ -96,7 +100,8 @@ impl Known {
     }
 }
 
-/// Whether nobody on the network can change what `url` answers.
+/// Returns whether responses from `url` are safe from tampering on the network: either it uses HTTPS, or both it and
+/// the issuer are on this machine.
 pub(crate) fn is_safe(url: &Url, issuer: &Url) -> bool {
     let is_local = |url: &Url| {
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
@@ -108,7 +113,7 @@ pub(crate) fn is_safe(url: &Url, issuer: &Url) -> bool {
     url.scheme() == "https" || is_local(url) && is_local(issuer)
 }
 
-/// The provider's own words, in one line, for the end of a message.
+/// Formats a provider's error description as one line in parentheses, to append to a message.
 pub(crate) fn reason(said: &str) -> String {
     match Vec::from_iter(said.split_whitespace()).join(" ") {
         words if words.is_empty() => words,
@@ -121,7 +126,7 @@ impl Provider {
         Refusal::Provider(format!("{}: {why}", self.name))
     }
 
-    /// The values that the claim `iss` can have. Google writes its own with and without the scheme.
+    /// Returns the accepted values of the claim `iss`. Google writes its issuer both with and without `https://`.
     pub(crate) fn issuers(&self) -> Vec<&str> {
         let short = self
             .issuer
@@ -138,7 +143,8 @@ impl Provider {
                 .flat_map(|rule| rule.claims.keys())
                 .any(|it| it.starts_with(prefix))
         };
-        // Keycloak lists the scopes of all clients, and refuses those that this one does not have.
+        // Do not request `groups` from Keycloak (`/realms/`). It advertises the scopes of all its clients, but refuses
+        // a scope that this client does not have.
         let has_groups = known.scopes_supported.iter().flatten().any(|it| it == "groups")
             && !self.issuer.contains("/realms/");
         let mut scopes = vec!["openid"];
@@ -153,7 +159,7 @@ impl Provider {
         scopes.join(" ")
     }
 
-    /// One of the URLs that it has named.
+    /// Parses an endpoint URL from the discovery document. Fails if the URL is missing or not secure.
     pub(crate) fn endpoint(&self, what: &str, url: Option<&String>) -> Result<Url> {
         let url = url
             .and_then(|url| outbound::url(url).ok())
@@ -161,7 +167,8 @@ impl Provider {
         url.ok_or_else(|| self.failed(format!("it names no {what} with HTTPS")))
     }
 
-    /// The JSON that it answers. `what` names the request in messages. These do not show the `secrets` that it has sent.
+    /// Sends a request to the provider, and parses the JSON response. `what` names the request in error messages, from
+    /// which the `secrets` are removed.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         what: &str,
@@ -178,7 +185,8 @@ impl Provider {
             let piece = match answer.chunk().await {
                 Ok(Some(piece)) => piece,
                 Ok(None) => break,
-                // Some providers end an answer by closing TLS without close_notify. An object that is cut off does not parse.
+                // Some providers end a response by closing TLS without `close_notify`. Accept the body if it is a
+                // complete JSON object, since a truncated one would not parse.
                 Err(_) if serde_json::from_slice::<Value>(&body).is_ok_and(|it| it.is_object()) => break,
                 Err(error) => return Err(failed(outbound::cause(error))),
             };
@@ -188,7 +196,8 @@ impl Provider {
             }
         }
         let document: Value = serde_json::from_slice(&body).unwrap_or_default();
-        // `userinfo` has its reason in a header (RFC 6750), and Microsoft Graph in an object.
+        // `userinfo` reports the reason for an error in a header (RFC 6750), and Microsoft Graph reports it in a nested
+        // object.
         let challenge = answer
             .headers()
             .get("www-authenticate")
@@ -210,7 +219,7 @@ impl Provider {
             ))),
             Some(code) => Err(failed(format!("it answers {status}, {code:.64}{reason}"))),
             None if !status.is_success() => Err(failed(format!("it answers {status}{reason}"))),
-            // The error of serde could quote a token.
+            // Discard serde's error message, because it could quote a token.
             None => serde_json::from_value(document)
                 .map_err(|_| failed("the answer is not the JSON of OpenID Connect".to_owned())),
         }
@@ -243,7 +252,7 @@ impl Provider {
         }
         let url = self.endpoint("jwks_uri", Some(&known.jwks_uri))?;
         let Keys { keys } = self.ask("its keys", get(url.as_str()), &secrets).await?;
-        // A key of an unknown kind must not hide the others.
+        // Parse each key separately, so that a key of an unknown type does not make the other keys unusable.
         let keys = keys
             .into_iter()
             .filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
@@ -257,12 +266,14 @@ impl Provider {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Its endpoints and keys. They are fetched if they are old, or lack the key `id`.
+    /// Returns the provider's endpoints and signing keys. They are fetched again if the cached copy is old, or lacks
+    /// the key `id`.
     pub(crate) async fn known(self: &Arc<Self>, id: Option<&str>) -> Result<Arc<Known>> {
         self.known_besides(id, None).await
     }
 
-    /// The same, but those in `tried` count as lacking the key.
+    /// Returns the provider's endpoints and keys like `known`, but treats the cached copy `tried` as lacking the key,
+    /// because its keys have already failed.
     pub(crate) async fn known_besides(
         self: &Arc<Self>,
         id: Option<&str>,
@@ -307,7 +318,7 @@ impl Provider {
         last.filter(|_| has_key).map(|(_, known)| known).ok_or(failure)
     }
 
-    /// Fetches its endpoints and keys, and remembers the outcome.
+    /// Fetches the provider's endpoints and keys, and caches the result or the failure.
     async fn refresh(
         self: Arc<Self>,
         mut fetches: OwnedMutexGuard<Fetches>,

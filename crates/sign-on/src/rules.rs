@@ -1,4 +1,4 @@
-//! Which rules admit a token, and why the others do not. It asks nobody.
+//! Finds the rules that admit a token, and explains a refusal if none does. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,8 +12,9 @@ use serde_json::Value;
 use crate::provider::Provider;
 use crate::{Claims, Refusal, text};
 
-/// These claims describe one sign-in or one job, and not the person. A token that lacks their values says nothing about her other
-/// sessions. The last lines are those of GitHub Actions, GitLab and Kubernetes.
+/// The claims that describe a single sign-in or job rather than the person. A token that fails a rule only on these
+/// claims does not affect the person's other sessions. The entries from `actor` on belong to GitHub Actions, GitLab and
+/// Kubernetes.
 const OF_ONE_SIGN_IN: [&str; 22] = [
     "acr",
     "acrs",
@@ -47,7 +48,7 @@ pub(crate) struct Rule {
     pub(crate) grants: Option<Grants>,
 }
 
-/// The values that a rule accepts for a claim. `*` in one stands for any text, and `\*` for a star.
+/// The values that a rule accepts for a claim. In a value, `*` matches any text, and `\*` matches a literal star.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Patterns(pub(crate) Vec<String>);
 
@@ -89,17 +90,19 @@ impl<'de> Visitor<'de> for OneOrList {
     }
 }
 
-/// What a rule says about a token.
+/// The result of matching a token against one rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Finding {
     Admits,
-    /// The person is not, or no longer, somebody whom it admits.
+    /// The person does not satisfy the rule, for example after leaving a group.
     NotThisPerson,
-    /// It may admit her with another token, such as one with a second factor.
+    /// Only this sign-in fails the rule. Another token of the same person may satisfy it, such as one with a second
+    /// factor.
     NotThisSignIn,
 }
 
-/// The claim with this name, or else that at this path of names with dots. Names can have dots, too.
+/// Looks up a claim by `name`. If there is no such claim, `name` is treated as a dotted path into nested objects, whose
+/// member names may also contain dots.
 pub(crate) fn claim<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
     let inner = |(dot, _)| claim(claims.get(&name[..dot])?.as_object()?, &name[dot + 1..]);
     let found = claims
@@ -124,7 +127,7 @@ fn fits(pattern: &str, text: &str) -> bool {
     let [first, middle @ .., last] = &parts[..] else {
         return parts[0] == text;
     };
-    // The earliest place of each part leaves most room for the others.
+    // Match each literal part at its earliest position, which leaves the most text for the later parts.
     let rest = text.strip_prefix(first).and_then(|rest| {
         middle
             .iter()
@@ -137,7 +140,7 @@ fn has(value: &Value, pattern: &str) -> bool {
     match value {
         Value::String(text) => fits(pattern, text),
         Value::Array(all) => all.iter().any(|value| has(value, pattern)),
-        // Zitadel has a key for each role.
+        // For an object, match its member names: Zitadel reports each role as a member.
         Value::Object(all) => all
             .iter()
             .any(|(key, it)| fits(pattern, key) && !matches!(it, Value::Null | Value::Bool(false))),
@@ -148,7 +151,8 @@ fn has(value: &Value, pattern: &str) -> bool {
     }
 }
 
-/// At many providers people can type any address. Entra ID has `xms_edov` in place of `email_verified`.
+/// Returns whether the claim `name` can be trusted. `email` is trusted only if it is verified, because many providers
+/// let people enter any address. Entra ID uses `xms_edov` instead of `email_verified`.
 pub(crate) fn is_trusted(claims: &Claims, name: &str) -> bool {
     let is_true = |name| {
         claims
@@ -173,7 +177,7 @@ impl Rule {
         }
     }
 
-    /// The names of its claims that the token does not satisfy.
+    /// Returns the names of the rule's claims that the token does not satisfy.
     fn unmet<'r>(&'r self, claims: &'r Claims) -> impl Iterator<Item = &'r str> {
         let is_met = |name: &str, Patterns(patterns): &Patterns| {
             let fits = |value| patterns.iter().any(|pattern| has(value, pattern));
@@ -196,7 +200,8 @@ impl Rule {
 }
 
 impl Provider {
-    /// A role is the user of a rule. The role of people is the name of their provider.
+    /// Returns the role name that selects `rule`: the user that the rule names, or the provider's name for a rule with
+    /// grants.
     fn role_of<'r>(&'r self, rule: &'r Rule) -> &'r str {
         rule.user.as_ref().unwrap_or(&self.name)
     }
@@ -211,7 +216,8 @@ impl Provider {
             .filter(move |rule| role.is_none_or(|role| self.role_of(rule) == role))
     }
 
-    /// The rule that decides whose user a token gets. Without a `role`, one with grants comes before those with a user.
+    /// Returns the matching rule that determines the user for a token. If no `role` is given, a rule with grants takes
+    /// precedence over rules that name a user.
     pub(crate) fn admitting<'r>(
         &'r self,
         claims: &Claims,
@@ -238,7 +244,8 @@ impl Provider {
     }
 }
 
-/// Why a claim satisfies no rule. It shows what the token has, and nothing of what the rules want.
+/// Explains why a claim satisfies no rule. The message shows the token's value, but does not reveal which values the
+/// rules accept.
 fn cause(claims: &Claims, name: &str) -> String {
     let is_elsewhere = claims
         .get("_claim_names")

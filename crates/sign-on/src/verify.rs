@@ -11,7 +11,8 @@ use crate::contact::AHEAD;
 use crate::provider::{Known, Provider};
 use crate::{Claims, Refusal, Result, text};
 
-/// Only those with a public key. With HS256, whoever knows the client's secret could make tokens.
+/// The accepted signature algorithms, which all use public keys. With HS256, anyone who knows the client secret could
+/// forge tokens.
 const ALGORITHMS: [Algorithm; 9] = {
     use Algorithm::*;
     [RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA]
@@ -65,7 +66,8 @@ impl signature::Verifier<Vec<u8>> for Verifier {
     }
 }
 
-/// The library's own messages can quote the token.
+/// Converts an error of `jsonwebtoken` into a refusal with a fixed text. The library's own messages could quote the
+/// token.
 fn refusal(error: Error) -> Refusal {
     Refusal::Invalid(match error.into_kind() {
         ErrorKind::ExpiredSignature => return Refusal::Expired,
@@ -80,7 +82,7 @@ fn refusal(error: Error) -> Refusal {
     })
 }
 
-/// Whether there are keys with this `id`, and none of them has made the signature.
+/// Returns whether the provider has keys with this `id`, but none of them has signed the token.
 fn has_another_signer(token: &str, known: &Known, id: Option<&str>, validation: &Validation) -> bool {
     let mut keys = known.keys(id).peekable();
     keys.peek().is_some()
@@ -91,14 +93,15 @@ fn has_another_signer(token: &str, known: &Known, id: Option<&str>, validation: 
         })
 }
 
-/// Only chooses the provider that verifies it.
+/// Returns the issuer that a token claims, without verifying the token. Use it only to choose the provider that
+/// verifies the token.
 pub(crate) fn claimed_issuer(token: &str) -> Result<String> {
     let claims: Claims = jsonwebtoken::dangerous::insecure_decode_claims(token).map_err(refusal)?;
     Ok(text(&claims, "iss").to_owned())
 }
 
 impl Provider {
-    /// The claims of a token of this provider for one of `audiences`.
+    /// Verifies that this provider has issued `token` for one of `audiences`, and returns its claims.
     pub(crate) async fn verify(self: &Arc<Self>, token: &str, audiences: &[String]) -> Result<Claims> {
         let _ = RING.install_default();
         let header = jsonwebtoken::decode_header(token).map_err(refusal)?;
@@ -118,14 +121,14 @@ impl Provider {
         validation.set_required_spec_claims(&["aud", "exp", "iss", "sub"]);
         validation.set_issuer(&self.issuers());
         validation.set_audience(audiences);
-        // Together, these leave no leeway for `exp`.
+        // Allow clock skew for `nbf` only. For `exp`, the last setting cancels out the leeway.
         (
             validation.validate_nbf,
             validation.leeway,
             validation.reject_tokens_expiring_in_less_than,
         ) = (true, AHEAD, AHEAD);
         let mut known = self.known(header.kid.as_deref()).await?;
-        // A provider may give a new key the id of an old one.
+        // Fetch the keys again, because a provider may reuse an old key id for a new key.
         if has_another_signer(token, &known, header.kid.as_deref(), &validation) {
             let fresh = self
                 .known_besides(header.kid.as_deref(), Some(known.clone()))
@@ -152,7 +155,7 @@ impl Provider {
                 {
                     outcome = Err(refusal(error));
                 }
-                // The signature is right, so the claim can be shown.
+                // The signature is valid, so it is safe to show the token's audience in the message.
                 Err(error) if *error.kind() == ErrorKind::InvalidAudience => {
                     let claims: Claims =
                         jsonwebtoken::dangerous::insecure_decode_claims(token).map_err(refusal)?;
@@ -166,7 +169,7 @@ impl Provider {
                 Ok(decoded) if text(&decoded.claims, "sub").is_empty() => {
                     return Err(Refusal::Invalid("its subject is empty".to_owned()));
                 }
-                // RFC 8417: such as the token that tells of a logout.
+                // Refuse security event tokens (RFC 8417), such as logout tokens.
                 Ok(decoded) if decoded.claims.contains_key("events") => {
                     return Err(Refusal::Invalid(
                         "it tells of an event, and proves no sign-in".to_owned(),

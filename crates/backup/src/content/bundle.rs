@@ -1,6 +1,8 @@
-//! A bundle: a header, and the blocks that it lists. `docs/reference/backup-format.md` has the bytes.
+//! A bundle is an object in a backup that contains many blocks: a header that lists them, followed by their content.
+//! `docs/reference/backup-format.md` specifies the layout.
 //!
-//! Invariant: a bundle keeps its name, and never gains a block. A sweep may replace it by a smaller one.
+//! Invariant: a bundle keeps its name, and never gains a block. A sweep may replace it with a smaller bundle of the
+//! same name.
 
 use std::ops::Range;
 
@@ -11,31 +13,32 @@ use crate::{Place, Result};
 
 const MAGIC: &[u8; 8] = b"MINFSB01";
 
-/// The bytes before the header: [`MAGIC`], and the header's length.
+/// The number of bytes before the header: [`MAGIC`] and the header's length.
 const START: usize = MAGIC.len() + 4;
 
-/// A bundle has at most so many bytes of content, or one block.
+/// The maximum size of a bundle's content in bytes. A single larger block gets a bundle of its own.
 pub(super) const MAX_BYTES: u64 = 8 << 20;
 
-/// And at most so many blocks.
+/// The maximum number of blocks in a bundle.
 pub(super) const MAX_BLOCKS: usize = 4096;
 
-/// The end of the name of an empty object that says that the bundle with the rest of the name is damaged.
+/// The suffix of a damage marker. An empty object named `BUNDLE.damaged` records that `BUNDLE` is damaged.
 pub(super) const DAMAGED: &str = ".damaged";
 
-/// A block, as headers and indexes describe it.
+/// The description of a block in a bundle's header or in an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stored {
     pub id: u64,
-    /// See [`StoredBlocks::written_ms`](minfs_proto::admin::StoredBlocks::written_ms).
+    /// The time at which the block was written. See
+    /// [`StoredBlocks::written_ms`](minfs_proto::admin::StoredBlocks::written_ms).
     pub written_ms: i64,
-    /// In bytes.
+    /// The length of the block in bytes.
     pub length: u32,
     pub crc32c: u32,
 }
 
 impl Stored {
-    /// The bytes of one.
+    /// The size of one encoded description in bytes.
     pub const BYTES: usize = 24;
 
     pub fn encode(&self, to: &mut Vec<u8>) {
@@ -71,7 +74,7 @@ fn message_name(bundle: &str, block: u64) -> String {
     format!("{bundle} {block}")
 }
 
-/// The bytes before the first block, in a bundle of so many.
+/// Returns the offset of the first block in a bundle that contains this number of `blocks`.
 fn head_bytes(cipher: &Cipher, blocks: usize) -> usize {
     START + cipher.sealed_length(blocks * Stored::BYTES + 4)
 }
@@ -84,7 +87,7 @@ pub(super) fn size(cipher: &Cipher, lengths: impl ExactSizeIterator<Item = u32>)
         .sum::<u64>()
 }
 
-/// Makes the bundle `name` of these blocks, which are in the order of their numbers.
+/// Encodes the bundle `name`. `blocks` must be sorted by block number.
 pub(super) fn encode(cipher: &Cipher, name: &str, blocks: Vec<(Stored, Vec<Bytes>)>) -> Vec<Bytes> {
     let mut bundle = head(cipher, name, blocks.iter().map(|(block, _)| block));
     for (block, chunks) in blocks {
@@ -102,12 +105,13 @@ fn head<'b>(cipher: &Cipher, name: &str, blocks: impl Iterator<Item = &'b Stored
     [vec![start.into()], cipher.seal(name, vec![header.into()])].concat()
 }
 
-/// A bundle that was read, or its beginning. Errors are texts that go on after its name.
+/// A bundle that has been read, either completely or only up to the end of its header. The error texts of its methods
+/// are written to follow the bundle's name, as in "is cut off".
 pub(super) struct Bundle {
     name: String,
     cipher: Cipher,
     bytes: Bytes,
-    /// The blocks in the order of their numbers, and where each is.
+    /// The blocks sorted by number, each with its byte range in the bundle.
     blocks: Vec<(Stored, Range<usize>)>,
 }
 
@@ -145,7 +149,8 @@ impl Bundle {
         whole.map(|(block, _)| block)
     }
 
-    /// Where a block is, if the bundle has `size` bytes.
+    /// Returns the byte range of a block. Fails if the bundle lacks the block, or if the block ends beyond the bundle's
+    /// actual `size`.
     pub fn find(&self, wanted: &Stored, size: u64) -> std::result::Result<Range<usize>, String> {
         let at = self
             .blocks
@@ -159,7 +164,7 @@ impl Bundle {
         }
     }
 
-    /// The content of a block, verified.
+    /// Decrypts a block, verifies its checksum, and returns its content.
     pub fn read(&self, wanted: &Stored) -> std::result::Result<Bytes, String> {
         let sealed = self.bytes.slice(self.find(wanted, self.bytes.len() as u64)?);
         let content = self.cipher.open(&message_name(&self.name, wanted.id), sealed);
@@ -173,7 +178,7 @@ impl Bundle {
         }
     }
 
-    /// The same bundle with only these blocks.
+    /// Encodes a copy of this bundle that contains only the blocks that `keeps` selects.
     pub fn retain(&self, keeps: impl Fn(u64) -> bool) -> Vec<Bytes> {
         let kept = self
             .blocks
@@ -186,7 +191,7 @@ impl Bundle {
 }
 
 impl Place {
-    /// Reads the header of a bundle. Also returns its size.
+    /// Reads the header of a bundle. Also returns the size of the whole bundle.
     pub(super) async fn header(
         &self,
         cipher: &Cipher,
@@ -194,7 +199,7 @@ impl Place {
     ) -> Result<std::result::Result<(Bundle, u64), String>> {
         let limit = head_bytes(cipher, MAX_BLOCKS) as u64;
         let found = match self.get_start(name, Some(limit)).await {
-            // No range of an empty object can be read.
+            // A range request fails for an empty object, so retry without a range.
             Err(_) => self.get_start(name, None).await?,
             Ok(found) => found,
         };

@@ -1,4 +1,4 @@
-//! Copies the blocks that the place lacks from the DataServers into new bundles.
+//! Copies the blocks that the backup location lacks from the DataServers into new bundles.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -15,36 +15,37 @@ use super::{BUNDLES, Progress};
 use crate::cipher::Cipher;
 use crate::{Place, Result, blocking};
 
-/// After the first block that cannot be read, DataServers have so long to come back. That covers a restart.
+/// How long the copy keeps retrying unreadable blocks, counted from the first failure. This is enough for a DataServer
+/// to restart.
 const PATIENCE: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// One copy.
+/// Copies the missing blocks for one backup.
 pub(super) struct Copier<'a> {
     pub place: &'a Place,
     pub files: Arc<Files>,
     pub cipher: Cipher,
-    /// Gets the bundles.
+    /// The folder in which the new bundles are created.
     pub folder: String,
     pub progress: &'a dyn Progress,
     pub first_failure: OnceLock<Instant>,
 }
 
-/// What a copy has done.
+/// The result of copying blocks.
 #[derive(Default)]
 pub(super) struct Copied {
-    /// Of content.
+    /// The number of content bytes that were copied.
     pub bytes: u64,
     /// The blocks that the cluster has deleted meanwhile.
     pub gone: Vec<u64>,
-    /// The blocks that it has, and cannot deliver.
+    /// The blocks that still exist in the cluster, but could not be read.
     pub unreadable: Vec<u64>,
-    /// Why it cannot deliver one of them.
+    /// The error message for one of the unreadable blocks.
     pub why: String,
 }
 
 impl Copier<'_> {
-    /// Gives the blocks of `index` that have no bundle one.
+    /// Copies each block of `index` that is not in a bundle yet, and records its new bundle in `index`.
     pub async fn copy(&self, index: &mut Index) -> Result<Copied> {
         let lacking = index.entries.iter().filter(|entry| entry.bundle == NO_BUNDLE);
         let groups = groups(lacking.map(|entry| entry.block));
@@ -70,7 +71,8 @@ impl Copier<'_> {
         Ok(all)
     }
 
-    /// Makes a bundle. Returns its name and the blocks that it has got.
+    /// Reads the `wanted` blocks, and writes them as one bundle. Returns the bundle's name, the blocks that it
+    /// contains, and the failures.
     async fn fill(&self, number: usize, wanted: Vec<Stored>) -> Result<(String, Vec<Stored>, Copied)> {
         let name = format!("{}/{number:06}", self.folder);
         let (mut read, copied) = self.read(wanted).await?;
@@ -88,7 +90,8 @@ impl Copier<'_> {
         Ok((name, blocks, copied))
     }
 
-    /// Reads blocks. One that fails is located again: it may have moved, or be gone, or be at the MetaServers.
+    /// Reads blocks from the cluster. After a failed read, the block is located again: it may have moved, may have been
+    /// deleted, or may be inline content that only the MetaServers have.
     async fn read(&self, mut wanted: Vec<Stored>) -> Result<(Vec<(Stored, Vec<Bytes>)>, Copied)> {
         let (mut read, mut copied) = (Vec::with_capacity(wanted.len()), Copied::default());
         for round in 0.. {

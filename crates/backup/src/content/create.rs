@@ -1,6 +1,6 @@
-//! Makes a backup with content: the state, the bundles, the index, and last the manifest.
+//! Makes a backup with content. It writes the metadata (the *state*), the bundles, the index, and last the manifest.
 //!
-//! An interrupted backup leaves its bundles. The next one is of a later moment, and uses them.
+//! An interrupted backup leaves its bundles behind. The next backup captures a later moment, and reuses those bundles.
 
 use std::sync::Arc;
 
@@ -19,18 +19,20 @@ use super::{Damage, FORMAT, Job};
 use crate::manifest::folder_of;
 use crate::{Content, Error, Manifest, Place, Result};
 
-/// No snapshot keeps what is deleted forever. If a file is, before it is copied, the backup begins again at a later moment. There
-/// are so many attempts; each has less to copy.
+/// The maximum number of attempts for one backup. A snapshot does not protect a file from being deleted permanently. If
+/// that happens before the file is copied, the backup starts again at a later moment. Each attempt has less left to
+/// copy.
 const ATTEMPTS: u32 = 4;
 
-/// A backup that lacks only its manifest, and the files that it lacks.
+/// A backup that is ready to be committed: its manifest, its index, and the files that could not be copied.
 type Made = (Manifest, Index, Vec<Damage>);
 
 impl Place {
-    /// Makes a backup with content. Also returns what the cluster could not deliver; the backup has everything else.
+    /// Makes a backup with content. Also returns the files that could not be read from the cluster. The backup contains
+    /// everything else.
     ///
     /// # Errors
-    /// All of [`Error`]. Earlier backups stay whole.
+    /// Can fail with any variant of [`Error`]. Earlier backups stay intact.
     pub fn create_with_content<'a>(
         &'a self,
         files: &'a Files,
@@ -54,7 +56,8 @@ impl Place {
         })
     }
 
-    /// `None`: a file was deleted forever meanwhile.
+    /// Makes one attempt at a backup. Returns `None` if the caller must start again, because a file was permanently
+    /// deleted before it was copied.
     async fn attempt(
         &self,
         files: &Files,
@@ -93,11 +96,11 @@ impl Place {
         };
         let finished = finished.await;
         if !matches!(finished, Ok(Some(_))) && matches!(self.manifest(&name).await, Err(Error::NotFound(_))) {
-            // On a full disk this makes room for a sweep.
+            // Remove the state of the failed attempt. On a full disk, this makes room for a sweep.
             let _ = self.remove(&format!("{own}/state")).await;
             self.remove_folder(&own);
         }
-        // Otherwise it lapses.
+        // A failure is harmless, because the snapshot expires when it is not renewed.
         let _ = client.delete_snapshot(&hold.to_string()).await;
         finished
     }
@@ -113,7 +116,7 @@ impl Place {
         let sequence = self.check_new(&summary.cluster_id).await?;
         let (own, replication) = (folder_of(&summary.cluster_id, name), summary.replication);
         lease.announce(vec![own.clone()], Vec::new()).await?;
-        // Two MetaServers, or two copies of a cluster, can give out one name.
+        // Two MetaServers, or two copies of a cluster, can choose the same name for a backup.
         if lease.others().await?.used.contains(&own) || self.names().await?.iter().any(|other| other == name)
         {
             return Err(self.problem(format!("another backup is also called {name}: try again")));
@@ -162,7 +165,7 @@ impl Place {
             unreadable_files: damage[0].files.len() as u64,
             erased_files: damage[1].files.len() as u64,
         });
-        // The past expires all the time. Nobody misses those blocks.
+        // Do not report missing blocks that only the history uses. History expires all the time, so this is normal.
         damage.retain(|damage| !damage.files.is_empty());
         Ok((manifest, index, damage))
     }

@@ -1,6 +1,7 @@
-//! Gets a file or a tree out of a backup, without a cluster.
+//! Extracts a file or a tree from a backup into the local file system. No cluster is needed.
 //!
-//! It makes all names first, and then reads each bundle once, whichever files have its blocks.
+//! The extraction first creates all directories and empty files. Then it reads each needed bundle once, and writes each
+//! block into all files that use it.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,25 +14,30 @@ use super::local_tree::LocalTree;
 use super::{Damage, Job, Report};
 use crate::{Error, Manifest, Place, Result, blocking};
 
-/// What to extract.
+/// The parameters of an extraction.
 #[derive(Clone, Debug)]
 pub struct Extraction {
-    /// A file or directory of the backup.
+    /// The path of the file or directory in the backup.
     pub path: String,
-    /// As this snapshot of the backup has it.
+    /// If set, `path` is extracted as it is in this snapshot within the backup.
     pub snapshot: Option<String>,
-    /// What it becomes. A file goes into a directory that exists; a directory needs an empty one.
+    /// The local destination. If this is an existing directory, a file is extracted into it. A directory needs a new
+    /// path or an empty directory.
     pub to: PathBuf,
-    /// Files with blocks that cannot be read are not left out. They have zeros there.
+    /// Whether to keep files that have unreadable blocks, with zeros in place of those blocks. Otherwise such files are
+    /// left out.
     pub keeps_damaged: bool,
 }
 
 impl Place {
-    /// Extracts a file or a tree of a backup with content. Also returns the number of names, and what this machine has refused: names
-    /// and attributes. Everything else is there.
+    /// Extracts a file or a tree from a backup with content.
+    ///
+    /// Returns the report, the number of extracted entries, and a message for each entry or attribute that the local
+    /// file system has refused. Everything else is extracted.
     ///
     /// # Errors
-    /// All of [`Error`] but those of a cluster. Nothing is left at the destination then. Damaged bundles are in the report.
+    /// Fails if the backup cannot be read, or the destination cannot be written. Nothing is left at the destination
+    /// then. Damaged bundles are listed in the report instead of causing an error.
     pub fn extract<'a>(
         &'a self,
         manifest: &'a Manifest,

@@ -1,7 +1,8 @@
-//! The snapshot that keeps the blocks of a backup in the cluster while they are copied.
+//! The snapshot that keeps the blocks of a backup in the cluster while they are being copied.
 //!
-//! Its name says who copies, and until when it is needed. The copier renews it by making one with a later name. So the snapshot of a
-//! copier that was killed goes by itself, and the MetaServers keep nothing else about backups.
+//! The snapshot's name encodes the copying process and the time of the last renewal. The process renews the snapshot by
+//! replacing it with one whose name has a later time. So the snapshot of a killed process expires automatically, and
+//! the MetaServers need no other state about backups.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -14,17 +15,18 @@ use crate::{Error, Result, time_of};
 /// How often a snapshot is renewed.
 const RENEWAL: Duration = Duration::from_secs(10 * 60);
 
-/// For how long it lasts, in milliseconds.
+/// How long a snapshot stays valid after its last renewal, in milliseconds.
 const LASTS_MS: u64 = 3_600_000;
 
 const COPY: &str = "-copy-";
 
-/// The name of such a snapshot.
+/// The parsed name of a snapshot that protects the blocks of a running backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
     pub(super) backup: String,
     copier: String,
-    /// Of the last renewal, since the backup began. So only the clocks of MetaServers are compared.
+    /// The time of the last renewal, in minutes since the backup began. Because this is relative, the expiry depends
+    /// only on the MetaServers' clocks.
     minutes: u32,
 }
 
@@ -35,7 +37,7 @@ impl fmt::Display for Hold {
 }
 
 impl Hold {
-    /// The first one of a backup.
+    /// Returns the name for the first snapshot of a backup, before any renewal.
     pub fn new(backup: String, copier: String) -> Hold {
         Hold {
             backup,
@@ -44,7 +46,7 @@ impl Hold {
         }
     }
 
-    /// `None`: it is another snapshot.
+    /// Parses a snapshot's name. Returns `None` if the snapshot does not belong to a running backup.
     pub fn parse(snapshot: &str) -> Option<Hold> {
         let (backup, rest) = snapshot
             .split_once(COPY)
@@ -57,13 +59,14 @@ impl Hold {
         })
     }
 
-    /// Whether nobody has renewed it in time. One from a clock that was far ahead does not last, either.
+    /// Returns whether the snapshot has not been renewed in time. A time far in the future, from a wrong clock, also
+    /// counts as expired.
     pub fn has_lapsed(&self, now_ms: i64) -> bool {
         let begun_ms = time_of(&self.backup).unwrap_or_default().timestamp_millis();
         (begun_ms + i64::from(self.minutes) * 60_000).abs_diff(now_ms) > LASTS_MS
     }
 
-    /// The moment of the snapshot. An error if it is gone.
+    /// Returns the moment of the snapshot. Fails if the snapshot has been deleted.
     pub(super) async fn moment(&self, client: &Client) -> Result<Moment> {
         let (name, snapshots) = (self.to_string(), client.snapshots().await?.snapshots);
         let found = snapshots.iter().find(|snapshot| snapshot.name == name);
@@ -76,7 +79,7 @@ impl Hold {
             })
     }
 
-    /// Renews the snapshot until that fails.
+    /// Renews the snapshot periodically. Returns only when a renewal fails.
     pub(super) async fn keep_alive(&mut self, client: &Client) -> Error {
         let begun = Instant::now();
         loop {
@@ -87,7 +90,8 @@ impl Hold {
         }
     }
 
-    /// Replaces the snapshot by one that lasts longer. The backup has run for this `time`.
+    /// Replaces the snapshot with one of the same moment that expires later. `time` is how long the backup has been
+    /// running.
     async fn renew(&mut self, client: &Client, time: Duration) -> Result<()> {
         let minutes = (time.as_secs() / 60) as u32;
         let later = Hold {
@@ -103,12 +107,12 @@ impl Hold {
             .await?)
     }
 
-    /// Deletes the snapshots of copiers that have ended on this machine.
+    /// Deletes the snapshots of backup processes that ran on this machine and have ended.
     pub(super) async fn release_abandoned(client: &Client) -> Result<()> {
         for snapshot in client.snapshots().await?.snapshots {
             let copier = Hold::parse(&snapshot.name).map(|hold| Process(hold.copier));
             if copier.is_some_and(|copier| copier.has_ended()) {
-                // Another backup may be faster.
+                // Ignore a failure, because another backup may have deleted the snapshot first.
                 let _ = client.delete_snapshot(&snapshot.name).await;
             }
         }

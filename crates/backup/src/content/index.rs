@@ -1,4 +1,4 @@
-//! The index of a backup: all its blocks, and the bundle of each.
+//! The index of a backup, which lists all of its blocks and the bundle that contains each block.
 
 use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -10,22 +10,22 @@ use crate::{Error, Manifest, Place, Result};
 
 const MAGIC: &[u8; 8] = b"MINFSI01";
 
-/// [`Entry::bundle`] of a block that the backup lacks.
+/// The value of [`Entry::bundle`] for a block that is not in any bundle.
 pub(super) const NO_BUNDLE: u32 = u32::MAX;
 
 /// A block of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub block: Stored,
-    /// Its position in [`Index::bundles`].
+    /// The position of the block's bundle in [`Index::bundles`].
     pub bundle: u32,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
-    /// The path of each in the place, and its size when the backup was made.
+    /// The path of each bundle in the backup location, and the bundle's size when the backup was made.
     pub bundles: Vec<(String, u64)>,
-    /// In the order of their numbers.
+    /// The blocks, sorted by block number.
     pub entries: Vec<Entry>,
 }
 
@@ -47,7 +47,8 @@ impl Index {
         self.bundles.len() as u32 - 1
     }
 
-    /// The blocks that are `wanted`, with the name of their bundle. Also the numbers of those without one.
+    /// Groups the `wanted` blocks by the name of their bundle. Also returns the numbers of the wanted blocks that are
+    /// in no bundle.
     pub fn by_bundle(&self, wanted: impl Fn(u64) -> bool) -> (Vec<(String, Vec<Stored>)>, Vec<u64>) {
         let mut bundles: Vec<_> = self
             .bundles
@@ -65,7 +66,7 @@ impl Index {
         (bundles, lacking)
     }
 
-    /// Forgets the bundles that have none of the blocks.
+    /// Removes the bundles that no entry refers to, and renumbers the others.
     pub fn drop_unused_bundles(&mut self) {
         let before = std::mem::take(&mut self.bundles);
         let mut numbers = vec![None; before.len()];

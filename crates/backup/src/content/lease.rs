@@ -1,10 +1,13 @@
-//! Leases let backups and sweeps use one place at the same time. Nobody waits for anybody.
+//! Leases let backups and sweeps use the same backup location concurrently, without waiting for each other. A lease is
+//! a small object in the folder `leases`. It is unrelated to the leases of mounts.
 //!
-//! A backup announces the bundles that it will use, and a sweep those that it will delete or rewrite. Each then reads the leases of
-//! the others. So at least one of the two sees the other, and keeps away from the bundle.
+//! In its lease, a backup announces the bundles that it will use, and a sweep announces the bundles that it will delete
+//! or rewrite. Each process first writes its own lease, and then reads all others. So if two processes want the same
+//! bundle, at least one of them sees the conflict, and leaves that bundle alone.
 //!
-//! Invariant: whoever could not renew its lease for [`VALID`] stops. Others ignore a lease only after [`STALE`], by the clock of the
-//! place, or when they know that its process has ended.
+//! Invariant: a process stops if it could not renew its lease for [`VALID`]. Other processes ignore a lease only after
+//! the longer time [`STALE`], measured by the clock of the backup location, or when they know that its process has
+//! ended.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -29,7 +32,7 @@ const STALE: Duration = Duration::from_secs(20 * 60);
 
 const LEASES: &str = "leases";
 
-/// Tells this boot and this container from all others.
+/// An id for the current boot and PID namespace. Process ids can be compared only if this id is equal.
 static MACHINE: LazyLock<String> = LazyLock::new(|| {
     let known = || {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
@@ -39,7 +42,7 @@ static MACHINE: LazyLock<String> = LazyLock::new(|| {
     format!("{:012x}", known().unwrap_or_else(rand::random) >> 16)
 });
 
-/// A process: its machine, a point, and its id.
+/// Identifies a process, in the form `MACHINE.PID`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Process(pub String);
 
@@ -48,7 +51,7 @@ impl Process {
         Process(format!("{}.{}", *MACHINE, std::process::id()))
     }
 
-    /// Whether it is known to have ended. Only a process on its machine can know.
+    /// Returns whether the process is known to have ended. This is always `false` for a process on another machine.
     pub fn has_ended(&self) -> bool {
         let here = self.0.split_once('.').filter(|(machine, _)| *machine == *MACHINE);
         let pid = here.and_then(|(_, pid)| Pid::from_raw(pid.parse::<u32>().ok()?.try_into().ok()?));
@@ -56,10 +59,10 @@ impl Process {
     }
 }
 
-/// What leases announce, as paths in the place.
+/// The objects that one or more leases claim, as paths in the backup location.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Announced {
-    /// Bundles that a backup will use, and folders that it fills.
+    /// The bundles that a backup will reuse, and the folders into which it writes.
     pub used: BTreeSet<String>,
     /// Objects that a sweep will delete or rewrite.
     pub doomed: BTreeSet<String>,
@@ -85,12 +88,13 @@ struct Record {
 pub(crate) struct Lease<'p> {
     place: &'p Place,
     object: String,
-    /// What it says, and when its last write began. Only the second clock counts the time in which a machine is suspended.
+    /// The content of the lease, and the start of its last write on two clocks. The wall clock is needed because
+    /// `Instant` does not advance while the machine is suspended.
     state: Mutex<(Record, Instant, SystemTime)>,
 }
 
 impl<'p> Lease<'p> {
-    /// Writes nothing yet.
+    /// Creates a lease in memory. The first call of `announce` writes it.
     pub fn new(place: &'p Place) -> Lease<'p> {
         let record = Record {
             process: Process::own(),
@@ -104,7 +108,7 @@ impl<'p> Lease<'p> {
         }
     }
 
-    /// Adds to what the lease says, and renews it.
+    /// Adds paths to the lease, and writes it, which also renews it.
     pub async fn announce(&self, used: Vec<String>, doomed: Vec<String>) -> Result<()> {
         let (record, since, wall_since) = &mut *self.state.lock().await;
         let (now, wall_now) = (Instant::now(), SystemTime::now());
@@ -121,7 +125,7 @@ impl<'p> Lease<'p> {
         Ok(())
     }
 
-    /// Renews the lease if that is due. After that, it is valid for some minutes.
+    /// Renews the lease if a renewal is due. After a successful call, the lease is valid for several more minutes.
     pub async fn keep(&self) -> Result<()> {
         let (_, since, wall_since) = *self.state.lock().await;
         match age(since, wall_since) < RENEWAL {
@@ -130,7 +134,7 @@ impl<'p> Lease<'p> {
         }
     }
 
-    /// Renews the lease until that fails.
+    /// Renews the lease periodically. Returns only when a renewal fails.
     pub async fn keep_alive(&self) -> Error {
         loop {
             tokio::time::sleep(RENEWAL).await;
@@ -140,13 +144,14 @@ impl<'p> Lease<'p> {
         }
     }
 
-    /// Names the multipart upload that ends with the lease.
+    /// Records a multipart upload that must be aborted if the lease ends before the upload is complete.
     pub async fn set_upload(&self, upload: Option<(String, String)>) -> Result<()> {
         self.state.lock().await.0.upload = upload;
         self.announce(Vec::new(), Vec::new()).await
     }
 
-    /// What all other leases say. Deletes those that do not count any more.
+    /// Returns the combined claims of all other valid leases. Deletes the leases that are stale, or whose process has
+    /// ended.
     pub async fn others(&self) -> Result<Announced> {
         let mut leases = self.place.objects(LEASES).await?;
         let now = leases.remove(&self.object).map(|own| own.modified);
@@ -156,7 +161,7 @@ impl<'p> Lease<'p> {
         })?;
         let mut all = Announced::default();
         for (object, listed) in leases {
-            // One from a clock that was ahead does not last, either.
+            // A lease dated far in the future, by a wrong clock, also counts as stale.
             let is_stale = (now - listed.modified)
                 .abs()
                 .to_std()
@@ -165,7 +170,8 @@ impl<'p> Lease<'p> {
                 Err(_) if is_stale => None,
                 text => text?,
             };
-            // A lease appears in one step. So what cannot be parsed is none, or none yet.
+            // Leases are written atomically. So an object that cannot be parsed is not a lease, or is a temporary file
+            // that is still being written.
             let record = text.and_then(|text| serde_json::from_slice::<Record>(&text).ok());
             match record {
                 Some(record) if !is_stale && !record.process.has_ended() => {
@@ -180,7 +186,8 @@ impl<'p> Lease<'p> {
         Ok(all)
     }
 
-    /// Ends the lease. If that fails, it ends with the process, or becomes stale.
+    /// Deletes the lease. If that fails, other processes ignore the lease once this process has ended, or once the
+    /// lease is stale.
     pub async fn release(self) {
         self.end(&self.object, &self.state.lock().await.0).await;
         self.place.remove_folder(LEASES);

@@ -1,4 +1,5 @@
-//! Removes what killed commands have left: temporary files, and states without a manifest. Bundles stay: the next backup uses them.
+//! Removes what killed commands have left behind: temporary files, and metadata without a manifest. Bundles are kept,
+//! because the next backup reuses them.
 
 use minfs_client::Client;
 
@@ -19,7 +20,7 @@ fn backup_of(object: &str) -> Option<&str> {
 }
 
 impl Place {
-    /// A failure does no harm: the next command tries again.
+    /// Removes the leftovers of killed commands. Errors are ignored, because the next command tries again.
     pub(crate) async fn remove_leftovers(&self, client: &Client) {
         let lease = Lease::new(self);
         if !matches!(self.remove_unleased(client, &lease).await, Ok(false)) {
@@ -27,11 +28,14 @@ impl Place {
         }
     }
 
-    /// Returns whether there were any.
+    /// Removes the leftovers that no lease protects. Returns whether it found any candidates, and so has written
+    /// `lease`.
     async fn remove_unleased(&self, client: &Client, lease: &Lease<'_>) -> Result<bool> {
-        // Before the leases are read: a backup has its lease before its first object.
+        // List the objects before reading the leases. A backup writes its lease before its first object, so the lease
+        // for each listed object is then visible.
         let mut objects = self.objects("").await?;
-        // A bucket has no temporary files, and its listing is not free. There the sweep finds the rest.
+        // Skip `content` in an S3 bucket, which has no temporary files and where listing is costly. The sweep removes
+        // those leftovers.
         if let Store::Directory(_) = self.store {
             objects.extend(self.objects("content").await?);
         }
@@ -58,13 +62,14 @@ impl Place {
                 .iter()
                 .chain(&others.doomed)
                 .any(|used| used.contains(backup));
-            // In this order: a backup ends its lease after it has its manifest.
+            // Check for the manifest after reading the leases. A backup writes its manifest before it releases its
+            // lease, so one of the two is seen.
             let exists = !is_leased && self.get(&format!("{backup}.json")).await?.is_some();
             if is_leased || exists && !object.ends_with(TEMPORARY) {
                 continue;
             }
             if !exists && object.starts_with(&format!("{backup}.state")) {
-                // Otherwise it expires.
+                // A failure is harmless, because the snapshot expires anyway.
                 let _ = client.delete_snapshot(backup).await;
             }
             self.remove(object).await?;

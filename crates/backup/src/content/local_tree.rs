@@ -1,7 +1,8 @@
-//! A tree that is being extracted. All functions block.
+//! Builds the local directory tree of an extraction. All functions do blocking I/O.
 //!
-//! Invariants: it is made in a hidden directory that only its owner can enter, and moves to its place when it is complete. So no file
-//! appears with a part of its content, and no link leads a write elsewhere. Nothing that exists is replaced.
+//! Invariants: the tree is built in a hidden directory that only its owner can enter, and is moved to the destination
+//! when it is complete. So no partly written file ever appears there, and nobody can redirect a write with a symbolic
+//! link. No existing file is replaced.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;
@@ -25,12 +26,12 @@ use crate::{Error, Result};
 /// The name of the tree in the hidden directory.
 const ROOT: &str = "root";
 
-/// The beginning of the name of that directory.
+/// The prefix of the hidden directory's name.
 const HIDDEN: &str = ".minfs-extract-";
 
-/// A name that was made.
+/// A file, directory or link that has been created locally.
 struct Made {
-    /// Below the root, as the cluster writes it.
+    /// The path relative to the root of the tree, spelled as in the cluster.
     path: Box<str>,
     attributes: Attributes,
     is_symlink: bool,
@@ -38,26 +39,27 @@ struct Made {
 
 pub(super) struct LocalTree {
     hidden: TempDir,
-    /// Tells other extractions that this one runs.
+    /// A lock on the hidden directory, which tells other extractions that this one is still running.
     _lock: File,
-    /// The local names for those that a mount has shortened.
+    /// Maps each name that a mount has shortened for the cluster to its full local name.
     whole_names: HashMap<String, OsString>,
     /// The path in the cluster, without a slash at its end.
     from: String,
     to: PathBuf,
-    /// `to` is an empty directory, which gets the children of the root.
+    /// Whether `to` is an existing empty directory. The root's children are then moved into it, instead of the root
+    /// itself being renamed.
     fills: bool,
-    /// Each directory before its children.
+    /// The created entries, with each directory before its children.
     made: Vec<Made>,
-    /// The further names of hard links, by the position of the first one in `made`.
+    /// The additional paths of hard-linked files, by the file's position in `made`.
     links: HashMap<u32, Vec<Box<str>>>,
-    /// With the position of their file, in the order of their blocks.
+    /// The extents of all files, sorted by block. Each comes with the position of its file in `made`.
     extents: Vec<(Extent, u32)>,
     refused: Vec<String>,
 }
 
 impl LocalTree {
-    /// Makes all names. The files have no content yet.
+    /// Creates all directories, files and links. The files have no content yet.
     pub fn create(catalog: &dyn Catalog, extraction: &Extraction) -> Result<LocalTree> {
         let (mut tree, mut inodes) = (None, HashMap::new());
         catalog.walk(&extraction.path, extraction.snapshot.as_deref(), &mut |item| {
@@ -102,7 +104,7 @@ impl LocalTree {
             .tempdir_in(below);
         let hidden = hidden.map_err(|error| Error::local(below, io::Error::from(error.kind())))?;
         let lock = File::open(hidden.path()).map_err(|error| Error::local(below, error))?;
-        // Where there are no locks, nothing is taken for abandoned.
+        // A failure is harmless: on a file system without locks, no directory is ever treated as abandoned.
         let _ = lock.try_lock();
         Ok(LocalTree {
             hidden,
@@ -141,7 +143,8 @@ impl LocalTree {
         }
     }
 
-    /// Notes what this machine does not allow for one name. Any other error ends the extraction.
+    /// Records an error that affects only one entry, such as an invalid name. Any other error is returned, and ends the
+    /// extraction.
     fn refuse(&mut self, path: &str, error: &io::Error) -> Result<()> {
         use ErrorKind::{InvalidFilename, InvalidInput, PermissionDenied, TooManyLinks, Unsupported};
         let why = format!("{}: {error}", self.in_cluster(path));
@@ -155,7 +158,7 @@ impl LocalTree {
         Ok(())
     }
 
-    /// `inodes`: the positions of the files in `made`.
+    /// Creates one entry. `inodes` maps the inodes seen so far to their positions in `made`, to detect hard links.
     fn add(
         &mut self,
         Item {
@@ -219,7 +222,7 @@ impl LocalTree {
             .take_while(move |(extent, _)| extent.block == block)
     }
 
-    /// The blocks that its files have. One may come several times.
+    /// Returns the blocks that the tree's files use. A block may appear several times.
     pub fn blocks(&self) -> impl Iterator<Item = u64> {
         self.extents.iter().map(|(extent, _)| extent.block)
     }
@@ -228,7 +231,7 @@ impl LocalTree {
         self.extents_in(block).next().is_some()
     }
 
-    /// The numbers of the files that have this block.
+    /// Returns the positions in `made` of the files that use this block.
     pub fn files_with(&self, block: u64) -> impl Iterator<Item = u32> {
         self.extents_in(block).map(|(_, file)| *file)
     }
@@ -241,12 +244,12 @@ impl LocalTree {
             .map(|path| &**path)
     }
 
-    /// The paths of such a file in the cluster.
+    /// Returns all paths in the cluster of the file at position `file` in `made`.
     pub fn paths_of(&self, file: u32) -> impl Iterator<Item = String> {
         self.names_of(file).map(|path| self.in_cluster(path))
     }
 
-    /// Writes blocks into all files that have them.
+    /// Writes each block into all files that use it.
     pub fn write(&self, blocks: &Blocks) -> Result<()> {
         let mut open: Option<(u32, File)> = None;
         for (block, content) in blocks {
@@ -271,8 +274,8 @@ impl LocalTree {
         Ok(())
     }
 
-    /// Removes the `damaged` files, sets all attributes, and moves the tree to its place. Returns the number of names, and what this
-    /// machine has refused.
+    /// Removes the `damaged` files, sets all attributes, and moves the tree to its destination. Returns the number of
+    /// entries, and the messages about what the local file system has refused.
     pub fn finish(mut self, damaged: &BTreeSet<u32>) -> Result<(u64, Vec<String>)> {
         let to = self.to.clone();
         let failed = |error: io::Error| Error::local(&to, error);
@@ -281,7 +284,8 @@ impl LocalTree {
         }
         let sound = (0..self.made.len() as u32).filter(|file| !damaged.contains(file));
         let names = sound.map(|file| self.names_of(file).count() as u64).sum();
-        // A directory can move only while its owner may write to it. So those that move get their attributes afterwards.
+        // Moving a directory requires write permission on it. So the directories that are moved get their attributes
+        // after the move.
         let mut moved = Vec::new();
         for (number, made) in std::mem::take(&mut self.made).into_iter().enumerate().rev() {
             let (local, moves) = (
@@ -303,10 +307,10 @@ impl LocalTree {
         } else if !damaged.contains(&0) && root.symlink_metadata().is_ok() {
             rename_new(&root, &to).map_err(failed)?;
         }
-        // Its removal changes the time of the directory that it is in.
+        // Remove the hidden directory before setting the times, because its removal changes the mtime of its parent.
         fs::remove_dir_all(self.hidden.path()).map_err(failed)?;
         for made in moved {
-            // The point follows a link that the user has named.
+            // Append `.` so that the destination is followed if the user has named a symbolic link.
             let local = self.below(&to.join("."), &made.path);
             set_attributes(&local, &made).or_else(|error| self.refuse(&made.path, &error))?;
         }
@@ -314,7 +318,7 @@ impl LocalTree {
     }
 }
 
-/// The last name of a path in the cluster, and what a mount shows for it.
+/// Returns the last component of `path`, both as the cluster stores it and as a mount shows it.
 fn name_of<'p>(path: &'p str, attributes: &Attributes) -> (&'p str, OsString) {
     let name = path.rsplit('/').next().unwrap_or_default();
     let attribute = |key: &str| {
@@ -327,7 +331,7 @@ fn name_of<'p>(path: &'p str, attributes: &Attributes) -> (&'p str, OsString) {
     (name, local_name(name, attribute))
 }
 
-/// Removes the hidden directories in `dir` of this user's extractions that were killed.
+/// Removes the hidden directories that this user's killed extractions have left in `dir`.
 fn remove_abandoned(dir: &Path) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let is_own =
@@ -346,14 +350,18 @@ fn remove_abandoned(dir: &Path) {
 
 fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        // NFS does not know the flag.
+        // NFS does not support `RENAME_NOREPLACE`.
         Err(Errno::INVAL) if to.symlink_metadata().is_err() => fs::rename(from, to),
         renamed => Ok(renamed?),
     }
 }
 
-/// Only root sets owners. Without the owner, setuid and setgid would give the rights of the wrong user. Of the extended attributes it
-/// sets those that programs have set: the others are settings of MinFS. After an error it sets the rest.
+/// Sets the owner, extended attributes, mode and times of an entry. After an error, the remaining attributes are still
+/// set.
+///
+/// Only root can set the owner. If the owner is not the original one, the setuid and setgid bits are dropped, because
+/// they would give the rights of the wrong user. Only `user.*` extended attributes are set, because the others are
+/// MinFS settings.
 fn set_attributes(
     local: &Path,
     Made {

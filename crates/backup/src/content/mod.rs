@@ -1,12 +1,40 @@
-//! The content of backups. Blocks never change, so a backup copies only those that the place lacks.
+//! The file content in backups. This module adds the methods of `Place` that copy, verify, extract and restore blocks.
+//! Begin with `create`.
 //!
-//! - `bundle`: an object with many blocks. `index`: says which bundle has each block of a backup
-//! - `create`, `reuse`, `copy`: make a backup. `hold`: the snapshot that keeps its blocks meanwhile
-//! - `sweep`: frees what no backup needs. `leftovers`: removes what killed commands have left. `lease`: lets backups and sweeps run at the same time
-//! - `read`: reads bundles, and names the damage. `verify`, `repair` and `extract` use it
+//! # How an incremental backup works
 //!
-//! Invariant: a block is known by its cluster, its number, its length and the time of its write. So what two epochs or two copies
-//! of a cluster stored under one number is never mixed up.
+//! Copying all content for every backup would take too long, and a chain of differences would make each backup depend
+//! on the ones before it. But a block never changes once it is written. So a backup copies only the blocks that the
+//! backup location does not have yet, packed into *bundles* of about 8 MiB. Each backup also stores the complete
+//! metadata, and an *index* that maps all of its blocks to bundles, whichever backup wrote them.
+//!
+//! ```text
+//! backup   blocks in use  writes the bundle       index
+//! Monday   1 2 3          mon/000000 (1, 2, 3)    1, 2, 3 in mon/000000
+//! Tuesday  1 3 4          tue/000000 (4)          1, 3 in mon/000000; 4 in tue/000000
+//! ```
+//!
+//! Tuesday's backup first gets the metadata from a MetaServer, together with a snapshot that keeps the blocks from
+//! being deleted. It finds blocks 1 and 3 in Monday's index, and copies only block 4. Then it writes its index, and
+//! last its manifest. If it is killed earlier, the next backup finds block 4 in the header of the leftover bundle. A
+//! restore of Tuesday needs Monday's bundle, but not Monday's index or manifest.
+//!
+//! Invariant: a block is identified by its cluster, its number, its length and its write time (or its checksum, for the
+//! inline content of a small file). A restored or cloned cluster can use the same number for different content, and
+//! such blocks are never confused.
+//!
+//! The trade-off is that backups share bundles. One damaged bundle can affect several backups, and deleting a backup
+//! needs a sweep to find the unused blocks. Equal content in two different blocks is stored twice.
+//!
+//! # Modules
+//!
+//! - `bundle` and `index` define the two stored formats.
+//! - `create` makes a backup: `reuse` finds the blocks that are already stored, `copy` copies the rest, and `hold`
+//!   renews the snapshot.
+//! - `sweep` frees the content that no backup needs, and `leftovers` removes what killed commands have left.
+//! - `lease` lets backups and sweeps run at the same time.
+//! - `read` reads bundles and reports damage, for `verify`, `repair` (into a cluster) and `extract` (into a local
+//!   directory).
 
 mod bundle;
 mod copy;
@@ -34,48 +62,48 @@ pub use self::hold::Hold;
 pub(crate) use self::lease::Lease;
 use crate::catalog::NewCatalog;
 
-/// [`Content::format`](crate::Content::format).
+/// The version of the index and bundle formats, stored in [`Content::format`](crate::Content::format).
 const FORMAT: u32 = 1;
 
 /// How many bundles are in memory at a time.
 const BUNDLES: usize = 3;
 
-/// Follows a transfer, in bytes.
+/// Receives progress reports during a transfer.
 pub trait Progress: Sync {
-    /// So many more are to be moved.
+    /// Adds this many bytes to the expected total.
     fn expect(&self, _bytes: u64) {}
-    /// So many more were moved.
+    /// Reports that this many more bytes have been transferred.
     fn moved(&self, _bytes: u64) {}
 }
 
 impl Progress for () {}
 
-/// What the work with content needs.
+/// The resources that an operation on the content of a backup needs from its caller.
 pub struct Job<'a> {
-    /// Reads states.
+    /// Creates the catalog that interprets the backup's metadata.
     pub catalog: NewCatalog,
-    /// A directory with room for a state.
+    /// A directory for temporary files, with enough space for the backup's metadata.
     pub scratch: PathBuf,
-    /// Follows the transfer.
+    /// Receives the progress reports.
     pub progress: &'a dyn Progress,
 }
 
-/// What was done with the content of a backup.
+/// The result of verifying, extracting or restoring the content of a backup.
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
-    /// The blocks that were moved.
+    /// The number of blocks that were transferred.
     pub blocks: u64,
-    /// Their size in bytes.
+    /// The total size of the transferred blocks in bytes.
     pub bytes: u64,
-    /// What could not be read. Everything else is done.
+    /// The blocks that could not be read. All other blocks were processed.
     pub damage: Vec<Damage>,
-    /// The blocks that a repair has stored without all their replicas or shards.
+    /// The number of blocks that a repair has stored without all of their replicas or shards.
     #[serde(skip)]
     pub degraded: usize,
 }
 
 impl Report {
-    /// What the operator must know about [`Self::degraded`] blocks, if there are any.
+    /// Returns a warning for the operator if there are any [`Self::degraded`] blocks.
     pub fn warning(&self) -> Option<String> {
         (self.degraded > 0).then(|| {
             format!(
@@ -87,14 +115,14 @@ impl Report {
     }
 }
 
-/// Blocks that cannot be read.
+/// A group of blocks that cannot be read, and the files that this affects.
 #[derive(Debug, Serialize)]
 pub struct Damage {
-    /// The path of their bundle in the place. `None`: the backup has never had them.
+    /// The path of the damaged bundle in the backup location. `None` if the blocks were never copied into the backup.
     pub bundle: Option<String>,
-    /// What is wrong.
+    /// A description of the damage.
     pub what: String,
-    /// The files that have them. None if only the past does.
+    /// The files that use these blocks. The list is empty if only the history uses them.
     pub files: Vec<String>,
     #[serde(skip)]
     blocks: Vec<u64>,

@@ -1,4 +1,5 @@
-//! Reads the bundles of a backup. Damage does not end that: it is collected, and named with its files.
+//! Reads the bundles of a backup. A damaged bundle does not stop the reading. All damage is collected, and reported
+//! with the affected files.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +12,14 @@ use super::{BUNDLES, Damage, Job, Progress, Report};
 use crate::catalog::Catalog;
 use crate::{Error, Manifest, Place, Result, blocking};
 
-/// The blocks of a bundle that are sound, in the order of their numbers.
+/// The undamaged blocks of a bundle with their content, sorted by block number.
 pub(super) type Blocks = Vec<(Stored, Bytes)>;
 
 /// The bundles to read, each with the blocks that are wanted, and the wanted blocks without a bundle.
 pub(super) type Wanted = (Vec<(String, Vec<Stored>)>, Vec<u64>);
 
-/// Splits the results for the blocks of a bundle into the good ones and the damage.
+/// Calls `read` for each wanted block of a bundle. Returns the successful results, and one `Damage` for all failed
+/// blocks.
 pub(super) fn sort_out<T>(
     bundle: &str,
     wanted: &[Stored],
@@ -37,7 +39,8 @@ pub(super) fn sort_out<T>(
 }
 
 impl Place {
-    /// Reads the wanted blocks, and gives them to `take`, a few bundles at a time. The damage has no files yet.
+    /// Reads the wanted blocks, a few bundles at a time, and passes them to `take`. In the returned report, the names
+    /// of the affected files are not filled in yet.
     pub(super) async fn read_blocks<'a>(
         &'a self,
         manifest: &'a Manifest,
@@ -86,7 +89,9 @@ impl Place {
         Ok(all)
     }
 
-    /// Tells the failure of one object from that of the place, and from the deletion of the backup.
+    /// Classifies a failed read by reading the manifest again. If that works, only one object is damaged, and the inner
+    /// result has the error. Otherwise the backup location is unavailable or the backup was deleted, and the outer
+    /// result fails.
     pub(super) async fn of_one_object<T>(
         &self,
         manifest: &Manifest,
@@ -142,15 +147,15 @@ impl Place {
         Ok(())
     }
 
-    /// Leaves out the blocks that only the past has and the backup never had. Marks the damaged bundles, so that the next backup copies
-    /// their blocks again.
+    /// Finalizes a report. Drops the damage about blocks that were never copied and that only the history uses. Also
+    /// marks each damaged bundle, so that the next backup copies its blocks again.
     pub(super) async fn conclude(&self, mut report: Report) -> Report {
         report
             .damage
             .retain(|damage| damage.bundle.is_some() || !damage.files.is_empty());
         report.damage.sort_by(|a, b| a.bundle.cmp(&b.bundle));
         for bundle in report.damage.iter().filter_map(|damage| damage.bundle.as_ref()) {
-            // The place may be read-only.
+            // Ignore a failure, because the backup location may be read-only.
             let _ = self.put(&format!("{bundle}{DAMAGED}"), Vec::new()).await;
         }
         report

@@ -1,6 +1,33 @@
-//! Gives a running cluster the blocks back that it has lost. After the loss of all DataServers, that is all of them.
+//! Restores lost blocks from a backup into a running cluster.
 //!
-//! It only adds replicas, so it can be interrupted and repeated, and clients can work meanwhile.
+//! # How a restore from a backup works
+//!
+//! After the loss of a whole site, both the metadata and the content must come back. The restore has two steps. First,
+//! `metaserver restore` builds a new cluster from the backup's metadata. All files exist again, but their blocks are
+//! assigned to DataServers that are gone. The second step is this module. It writes those blocks again under their
+//! original numbers, so files, snapshots and the history need no change. The same code also helps a cluster that has
+//! lost only a few blocks.
+//!
+//! The repair sends the blocks in the backup's index to the leader, which selects those without a good replica, and
+//! assigns DataServers to them. Suppose that the backup has blocks 1 and 2 in bundle A, and 3 and 4 in bundle B:
+//!
+//! ```text
+//! block  in the cluster            the repair
+//! 1      has a good replica        skips it
+//! 2      deleted since the backup  skips it, and so never reads bundle A
+//! 3      lost                      reads it from bundle B, verifies it, and stores it
+//! 4      lost                      finds it damaged in bundle B, and reports its files
+//! ```
+//!
+//! Before it stores anything, the repair checks that the DataServers have enough space. If a DataServer fails during
+//! the repair, the leader assigns another one. At the end, the repair waits until the DataServers have reported the new
+//! blocks to the leader.
+//!
+//! Invariant: a repair only adds replicas of blocks that the cluster has lost. So it can be interrupted and repeated
+//! without any saved progress, and clients can work in the meantime.
+//!
+//! The trade-off is that a file stays unreadable until its blocks are back, and that a whole bundle is read even for
+//! one block. A lost block that was written after the backup cannot be restored.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -23,20 +50,22 @@ use super::read::Blocks;
 use super::{Job, Report};
 use crate::{Error, Manifest, Place, Result};
 
-/// How long DataServers may take to report the blocks, and the time between two looks.
+/// The wait for the DataServers to report the restored blocks: (timeout, polling interval).
 const REPORTS: (Duration, Duration) = (Duration::from_secs(120), Duration::from_millis(100));
 
-/// How long DataServers may take to find a cluster that was just restored.
+/// How long to wait for DataServers to register with a cluster that was just restored.
 const FIRST_REPORT: Duration = Duration::from_secs(20);
 
-/// How long the leader may take to learn that a DataServer takes no more blocks.
+/// How long a failed write of a block is retried. The leader needs this time to learn that a DataServer accepts no more
+/// blocks.
 const PLACED_ANEW: Duration = Duration::from_secs(30);
 
 impl Place {
-    /// Stores all blocks of a backup with content of which the cluster has no good replica. Returns when the leader knows them.
+    /// Restores each block of this backup for which the cluster has no good replica. Returns after the DataServers have
+    /// reported the restored blocks to the leader.
     ///
     /// # Errors
-    /// All of [`Error`]. Damaged bundles are in the report.
+    /// Can fail with any variant of [`Error`]. Damaged bundles are listed in the report instead of causing an error.
     pub fn repair<'a>(
         &'a self,
         manifest: &'a Manifest,
@@ -50,7 +79,8 @@ impl Place {
             check_room(client, &lost).await?;
             let (bundles, _) =
                 index.by_bundle(|block| lost.binary_search_by_key(&block, |lost| lost.id).is_ok());
-            // What the backup has never had, the cluster still has only if it has lost nothing else.
+            // Report the blocks that the backup never contained only if the cluster has lost other blocks. Otherwise
+            // assume that the cluster still has them.
             let (_, lacking) = index.by_bundle(|_| !lost.is_empty());
             drop((index, lost));
             let (written, degraded) = (Mutex::new(Vec::new()), AtomicUsize::new(0));
@@ -68,8 +98,8 @@ impl Place {
     }
 }
 
-/// Returns those of the sorted `blocks` that have no good replica. They have DataServers that take them. With `takes_shards`, coded
-/// blocks stay coded.
+/// Returns those of the sorted `blocks` that have no good replica, and makes the leader assign DataServers to them. If
+/// `takes_shards` is set, erasure-coded blocks stay erasure-coded.
 async fn place_lost(
     client: &Client,
     manifest: &Manifest,
@@ -123,7 +153,8 @@ async fn check_room(client: &Client, lost: &[Stored]) -> Result<()> {
     }
 }
 
-/// The blocks as ranges, divided into requests. A run stays in one range, so that it stays one record.
+/// Merges consecutive blocks into ranges, and divides the ranges into requests. Blocks that were written together (a
+/// run) stay in one range, so that the MetaServers can keep them in one record.
 fn requests(blocks: &[Stored]) -> Vec<Vec<StoredBlocks>> {
     let (mut requests, mut count) = (Vec::<Vec<StoredBlocks>>::new(), 0);
     let together = blocks.chunk_by(|a, b| (a.id + 1, a.written_ms) == (b.id, b.written_ms));
@@ -136,7 +167,8 @@ fn requests(blocks: &[Stored]) -> Vec<Vec<StoredBlocks>> {
         };
         count += range.count;
         match requests.last_mut() {
-            // Each range may be a change of a record, so fewer than the most keep a request short.
+            // Each range may change one metadata record. So use a lower limit than `MAX_PLACED`, to keep each request
+            // quick.
             Some(last) if count <= MAX_LOCATED as u64 => last.push(range),
             Some(_) | None => {
                 count = range.count;
@@ -147,8 +179,8 @@ fn requests(blocks: &[Stored]) -> Vec<Vec<StoredBlocks>> {
     requests
 }
 
-/// Stores the blocks, and adds them to `written`. If a DataServer has become full or has failed, the leader places its blocks anew.
-/// `degraded` counts the blocks that can be read, but lack replicas or shards.
+/// Stores the blocks, and adds them to `written`. If a DataServer is full or has failed, the leader assigns other
+/// DataServers to its blocks. `degraded` counts the blocks that are readable, but lack some replicas or shards.
 async fn store(
     files: &Files,
     manifest: &Manifest,
@@ -197,7 +229,8 @@ async fn store(
     Ok(())
 }
 
-/// Until the DataServers have reported, `fsck` would call the files missing.
+/// Waits until the DataServers have reported the restored blocks to the leader. Before that, `fsck` would still report
+/// the files as missing.
 async fn await_reports(client: &Client, manifest: &Manifest, mut unreported: Vec<Stored>) -> Result<()> {
     let begun = Instant::now();
     loop {

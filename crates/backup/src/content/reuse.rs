@@ -1,4 +1,5 @@
-//! Finds the blocks of a new backup that the place has already: in earlier backups, and in the bundles of interrupted ones.
+//! Finds the blocks of a new backup that the backup location already contains, either in earlier backups or in the
+//! bundles of interrupted backups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,19 +11,19 @@ use super::index::{Entry, Index, NO_BUNDLE};
 use super::lease::Lease;
 use crate::{Manifest, Place, Result};
 
-/// How many headers are read at once.
+/// The number of bundle headers that are read concurrently.
 const HEADERS: usize = 16;
 
 /// The index of a backup that is being made.
 #[derive(Default)]
 pub(super) struct Draft {
     pub index: Index,
-    /// The CRC-32C of the blocks for which the MetaServer has told it.
+    /// The CRC-32C of each block for which the MetaServer has sent one.
     checksums: BTreeMap<u64, u32>,
 }
 
 impl Draft {
-    /// Adds the next blocks of the state.
+    /// Adds a range of blocks that the backup's metadata uses.
     pub fn add(&mut self, run: &StoredBlocks) {
         self.checksums
             .extend(run.crc32c.map(|crc32c| (run.first, crc32c)));
@@ -40,13 +41,15 @@ impl Draft {
             .extend(entries.filter(|entry| entry.block.length > 0));
     }
 
-    /// Uses a block of this bundle, if it is one that the backup still lacks.
+    /// Records that `bundle` contains the block `found`, if the new backup needs exactly this block and has no bundle
+    /// for it yet.
     fn offer(&mut self, found: &Stored, bundle: u32) {
         let Some(at) = self.index.position(found.id) else {
             return;
         };
         let entry = &mut self.index.entries[at];
-        // The time of an inline block changes when DataServers get it.
+        // Compare inline blocks by checksum, because their write time changes when they move from the MetaServers to
+        // DataServers.
         let is_same = match self.checksums.get(&found.id) {
             Some(crc32c) => *crc32c == found.crc32c,
             None => found.written_ms == entry.block.written_ms && !StoredBlocks::is_inline(found.written_ms),
@@ -71,12 +74,13 @@ impl Draft {
 }
 
 impl Place {
-    /// Gives the blocks of `draft` the bundles that have them. The lease keeps those from then on.
+    /// Assigns existing bundles to the blocks of `draft` where possible. From then on, `lease` protects those bundles
+    /// from sweeps.
     pub(super) async fn reuse(&self, lease: &Lease<'_>, new: &Manifest, draft: &mut Draft) -> Result<()> {
         let (own, cipher) = (new.folder(), self.cipher_of(new)?);
         let newest = self.offer_earlier(new, draft).await?;
-        // Bundles that are newer than the newest backup are of one that was interrupted, or is being made. After a clock was
-        // ahead, the names do not tell.
+        // Bundles that are newer than the newest backup belong to an interrupted or running backup, so no index lists
+        // them. If the newest backup is dated in the future, the names do not show the order, so consider all bundles.
         let is_newer = |folder: &str| {
             newest
                 .as_deref()
@@ -89,7 +93,8 @@ impl Place {
             .announce(listed.chain(&unlisted).cloned().collect(), Vec::new())
             .await?;
 
-        // In this order: a sweep ends its lease after its last change.
+        // Read the leases before listing the objects. A sweep releases its lease after its last change, so each change
+        // shows up in one of the two.
         let doomed = lease.others().await?.doomed;
         let objects = self.objects(folder(&own)).await?;
         let size = |name: &String| {
@@ -112,7 +117,7 @@ impl Place {
             stream::iter(unlisted).map(|name| async move { (self.header(cipher, &name).await, name) });
         let mut headers = headers.buffered(HEADERS).boxed();
         while let Some((header, name)) = headers.next().await {
-            // It may be damaged, or have another key.
+            // Skip a bundle that is damaged, or encrypted with another key.
             let Ok(Ok((header, size))) = header else { continue };
             let bundle = draft.index.add_bundle(name, size);
             header.blocks(size).for_each(|block| draft.offer(block, bundle));
@@ -120,7 +125,8 @@ impl Place {
         Ok(())
     }
 
-    /// Offers the blocks of the newest backup. Returns its folder.
+    /// Reuses blocks from the indexes of earlier backups, starting with the newest. Returns the folder of the newest
+    /// readable backup.
     async fn offer_earlier(&self, new: &Manifest, draft: &mut Draft) -> Result<Option<String>> {
         let mut earlier = self.manifests().await?;
         earlier.retain(|old| {
@@ -130,13 +136,14 @@ impl Place {
         });
         let mut newest = None;
         for old in earlier.iter().rev() {
-            // It may be damaged, or have been deleted a moment ago.
+            // Skip a backup that is damaged, or has just been deleted.
             let Ok(index) = self.index(old).await else {
                 continue;
             };
             draft.offer_all(index);
             newest.get_or_insert_with(|| old.folder());
-            // A cluster that was restored from an older backup has blocks that only older ones have.
+            // Stop at a complete backup from the same epoch. Otherwise keep looking: a cluster that was restored from
+            // an older backup uses blocks that only older backups contain.
             if old.cluster == new.cluster && old.unreadable_files() == 0 {
                 break;
             }

@@ -1,6 +1,8 @@
-//! Frees the content that no backup needs: deletes bundles, and rewrites those of which only a part is needed.
+//! The sweep frees the content that no backup needs. It deletes unused bundles, and rewrites partly used ones. The
+//! header of `prune` has an example.
 //!
-//! Invariant: each step leaves all backups whole, so a sweep may be killed at any time. The next one does the rest.
+//! Invariant: all backups stay intact after each step, so a sweep may be killed at any time. The next sweep does the
+//! rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,18 +14,18 @@ use crate::cipher::Cipher;
 use crate::directory::TEMPORARY;
 use crate::{Error, Place, Result};
 
-/// A bundle is rewritten if no backup needs this share of it, in percent.
+/// A bundle is rewritten if more than this percentage of it is unused.
 const MAX_UNUSED: u64 = 10;
 
 /// How many objects are deleted at once.
 const DELETES: usize = 16;
 
-/// What the backups need.
+/// The objects and blocks that the existing backups need.
 #[derive(Default)]
 struct Needs {
-    /// The backups that were read.
+    /// The names of the backups whose needs have been added.
     names: BTreeSet<String>,
-    /// Their states and indexes.
+    /// The state and index objects of those backups.
     objects: BTreeSet<String>,
     /// The numbers and lengths of the needed blocks of each bundle, sorted.
     bundles: BTreeMap<String, (Cipher, Vec<(u64, u32)>)>,
@@ -33,7 +35,8 @@ impl Needs {
     /// Adds the backups that are new since the last call.
     async fn update(&mut self, place: &Place, lease: &Lease<'_>, objects: &[(String, u64)]) -> Result<()> {
         let mut names = BTreeSet::from_iter(place.names().await?);
-        // The listing of a directory leaves out a file that cannot be read. Only a read tells that a manifest is gone.
+        // Also take backup names from the index objects. A directory listing omits a file that cannot be accessed, so
+        // only a read proves that a manifest is really gone.
         let folders = objects
             .iter()
             .filter_map(|(object, _)| object.strip_suffix("/index"));
@@ -43,7 +46,7 @@ impl Needs {
             match self.add(place, &name).await {
                 Ok(()) => drop(self.names.insert(name)),
                 Err(Error::NotFound(_)) => {}
-                // Somebody has deleted it meanwhile.
+                // The backup only looks damaged because another process is deleting it.
                 Err(Error::Damaged { .. })
                     if matches!(place.manifest(&name).await, Err(Error::NotFound(_))) => {}
                 Err(Error::Damaged { name, what }) => {
@@ -90,7 +93,8 @@ impl Needs {
     }
 }
 
-/// Whether a backup has made this object. Operators may have put other things there.
+/// Returns whether `object` has a name that a backup creates. Operators may store other files in the same location, and
+/// the sweep must not touch those.
 fn is_of_a_backup(object: &str) -> bool {
     let [_, _, backup, file] = object.split('/').collect::<Vec<_>>()[..] else {
         return false;
@@ -102,9 +106,10 @@ fn is_of_a_backup(object: &str) -> bool {
 }
 
 impl Place {
-    /// Returns the bytes that were freed.
+    /// Deletes or shrinks the objects that no backup needs. Returns the number of bytes freed.
     pub(crate) async fn sweep(&self) -> Result<u64> {
-        // Before the leases are read: a backup has its lease before its first object.
+        // List the objects before reading the leases. A backup writes its lease before its first object, so the lease
+        // for each listed object is then visible.
         let objects = self.objects("content").await?.into_iter();
         let objects = objects.filter(|(object, _)| is_of_a_backup(object));
         let objects: Vec<_> = objects.map(|(object, listed)| (object, listed.size)).collect();
@@ -119,14 +124,16 @@ impl Place {
 
     async fn sweep_among(&self, mut objects: Vec<(String, u64)>, lease: &Lease<'_>) -> Result<u64> {
         let mut needs = Needs::default();
-        // The first look finds the candidates. The second one counts: it comes after they are announced.
+        // The first pass finds the candidates. The second pass announces them in the lease and checks them again. Only
+        // that second check is safe against a concurrent backup.
         for announces in [false, true] {
             let doomed = objects
                 .iter()
                 .filter(|_| announces)
                 .map(|(object, _)| object.clone());
             lease.announce(Vec::new(), doomed.collect()).await?;
-            // In this order: a backup ends its lease after it has its manifest.
+            // Read the leases before the manifests. A backup writes its manifest before it releases its lease, so one
+            // of the two is seen.
             let others = lease.others().await?;
             needs.update(self, lease, &objects).await?;
             objects.retain(|(object, size)| needs.is_wasteful(object, *size, &others));
@@ -134,7 +141,7 @@ impl Place {
         let (mut sparse, unused): (Vec<_>, Vec<_>) = objects
             .into_iter()
             .partition(|(object, _)| needs.bundles.contains_key(object));
-        // The mark of a damaged bundle must outlast it.
+        // Delete the damage markers last, so that a damaged bundle never exists without its marker.
         let (marks, unused): (Vec<_>, Vec<_>) = unused
             .into_iter()
             .partition(|(object, _)| object.ends_with(DAMAGED));
@@ -150,7 +157,8 @@ impl Place {
         let folders: BTreeSet<_> = unused.iter().map(|(object, _)| folder(object)).collect();
         folders.into_iter().for_each(|folder| self.remove_folder(folder));
         let mut freed = unused.iter().map(|(_, size)| size).sum();
-        // On a full disk, each smaller bundle makes room for a larger one.
+        // Rewrite the bundles with the least remaining content first. On a full disk, each rewrite then frees room for
+        // the next, larger one.
         sparse.sort_by_cached_key(|(name, _)| {
             needs.bundles[name]
                 .1
@@ -162,7 +170,7 @@ impl Place {
             let ((cipher, needed), found) =
                 (&needs.bundles[&name], self.get(&name).await?.unwrap_or_default());
             let before = found.len();
-            // What is damaged stays as it is.
+            // Leave a bundle with a damaged header untouched.
             let Ok(bundle) = Bundle::parse(cipher, &name, found) else {
                 continue;
             };

@@ -1,4 +1,4 @@
-//! Checks that the bundles of a backup have its blocks.
+//! Verifies that the bundles of a backup contain all of its blocks, undamaged.
 
 use futures::future::{self, BoxFuture};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -9,7 +9,7 @@ use super::read::sort_out;
 use super::{Job, Report};
 use crate::{Error, Manifest, Place, Result};
 
-/// How many headers are read at once.
+/// The number of bundle headers that are read concurrently.
 const HEADERS: usize = 16;
 
 impl Place {
@@ -22,8 +22,8 @@ impl Place {
         }
     }
 
-    /// Checks that a backup is as sound as any of these `others`. It reads only the blocks that one of them does not share: damage to
-    /// the rest hits all of them.
+    /// Checks that a backup is intact enough to replace the backups in `others`. Blocks that it shares with all of them
+    /// are not read, because damage to such a block affects all of these backups equally.
     pub(crate) async fn verify_against(&self, manifest: &Manifest, others: &[&Manifest]) -> Result<()> {
         self.verify(manifest).await?;
         if others.iter().all(|other| other.content.is_none()) {
@@ -64,11 +64,12 @@ impl Place {
         }
     }
 
-    /// Checks the state and the index of a backup with content, and the header and size of each bundle. Reads a random `share` of
-    /// the bundles, from 0 to 1, and compares their blocks with the checksums.
+    /// Verifies the metadata and the index of a backup with content, and the header and size of each bundle. Also reads
+    /// a random fraction `share` (from 0 to 1) of the bundles completely, and verifies the checksums of their blocks.
     ///
     /// # Errors
-    /// Those of [`Place::verify`]. Damaged bundles are in the report.
+    /// Fails with the same errors as [`Place::verify`]. Damaged bundles are listed in the report instead of causing an
+    /// error.
     pub fn verify_content<'a>(
         &'a self,
         manifest: &'a Manifest,

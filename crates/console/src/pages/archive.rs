@@ -1,4 +1,5 @@
-//! A folder as a tar archive. Unlike ZIP, it has no index at its end: so its memory does not grow with the folder.
+//! Streams a folder as a tar archive. Unlike ZIP, tar has no index at its end, so the memory use does not grow with the
+//! size of the folder.
 
 use std::io;
 
@@ -15,7 +16,7 @@ use tar::{Builder, EntryType, Header};
 
 use crate::place::Place;
 
-/// The names that are listed at once.
+/// The number of directory entries that are fetched in one request.
 const BATCH: u32 = 500;
 
 const BLOCK: u64 = 512;
@@ -23,7 +24,7 @@ static ZEROS: [u8; 2 * BLOCK as usize] = [0; 2 * BLOCK as usize];
 
 type Sender = mpsc::Sender<io::Result<Bytes>>;
 
-/// The archive has one folder, `top`.
+/// Streams the folder at `place` as a tar archive. Inside the archive, the folder is named `top`.
 pub(crate) async fn tar(
     files: &Files,
     place: &Place,
@@ -76,7 +77,7 @@ async fn write(
             continue;
         }
         let opened = match files.open_paged(place.path.as_str()).await {
-            // It was deleted after the listing.
+            // The file was deleted after it was listed.
             Err(TransferError::Meta(Error::NotFound(_))) => continue,
             opened => opened?,
         };
@@ -94,11 +95,11 @@ async fn write(
     send(Bytes::from_static(&ZEROS)).await
 }
 
-/// The next name in the innermost of these open folders.
+/// Returns the next entry of a depth-first walk. `folders` is the stack of folders that are being listed.
 async fn next(folders: &mut Vec<(Place, Listing)>) -> Result<Option<(Place, Node)>, Error> {
     while let Some((folder, listing)) = folders.last_mut() {
         match listing.next(None).await? {
-            // The parts of multipart uploads belong to the S3 gateway.
+            // Skip the parts of multipart uploads, which are internal to the S3 gateway.
             Next::Pair(pair) if pair.node().name == UPLOADS => (),
             Next::Pair(pair) => return Ok(Some((folder.child(&pair.node().name), pair.node().clone()))),
             Next::Late(_) | Next::End => drop(folders.pop()),
@@ -107,7 +108,7 @@ async fn next(folders: &mut Vec<(Place, Listing)>) -> Result<Option<(Place, Node
     Ok(None)
 }
 
-/// The blocks before the content of an entry. A long name takes several.
+/// Returns the tar header of an entry. With a long name, the header takes several 512-byte blocks.
 fn header(name: &str, node: &Node) -> io::Result<Bytes> {
     let (mut header, mut builder, name) = (Header::new_gnu(), Builder::new(Vec::new()), unescape(name));
     let (kind, size) = match node.kind() {
@@ -117,7 +118,7 @@ fn header(name: &str, node: &Node) -> io::Result<Bytes> {
     };
     header.set_entry_type(kind);
     header.set_size(size);
-    // Root would unpack a user's program with the set-user-ID bit.
+    // Drop the set-user-ID and other special bits. They would be restored if root unpacked a user's program.
     header.set_mode(node.mode & 0o777);
     header.set_uid(node.uid.into());
     header.set_gid(node.gid.into());

@@ -1,4 +1,4 @@
-//! The styles and scripts. They are inside the program.
+//! Serves the style sheet, the icon and the scripts, which are compiled into the program.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -1,8 +1,8 @@
-//! The time axis of a folder: the stops of its slider.
+//! Computes the time slider of a folder. A *stop* is a moment that the user can select on the slider.
 //!
-//! A stop is a snapshot, the moment after a burst of changes, or that before a burst that harms files.
-//! The distance between two stops grows with the
-//! logarithm of the time between them. So each stop can be reached, and a long pause still looks long.
+//! There is a stop for each snapshot, after each burst of changes, and before each burst that changes or deletes files.
+//! The distance between two stops grows with the logarithm of the time between them. So every stop can be selected, and
+//! a long pause still looks long.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,22 +19,24 @@ use crate::response::{self, Response};
 use crate::text::{Time, number};
 use crate::visit::Visit;
 
-/// How long the history of a folder is read.
+/// The time limit for reading the history of a folder.
 const READING: Duration = Duration::from_millis(700);
 
-/// The history of a folder with more files and kept versions is not read: it would take longer than [`READING`].
+/// If a folder has more files and kept versions than this, its history is not read, because that would take longer than
+/// [`READING`].
 const MAX_FILES: u64 = 20_000;
 
-/// A longer pause ends a burst, in milliseconds.
+/// A pause of more than this many milliseconds ends a burst of changes.
 const PAUSE_MS: i64 = 2000;
 
 const MAX_BURSTS: usize = 100;
 const MAX_SNAPSHOTS: usize = 40;
 
-/// Stops for a folder whose changes are not all known: minutes before the present.
+/// The fallback stops for a folder whose history was not read completely, in minutes before the present.
 const GRID: [i64; 14] = [1, 2, 5, 10, 30, 60, 120, 360, 720, 1440, 2880, 4320, 7200, 10_080];
 
-/// The length of the slider, the least distance of two labels on it, and the height of the highest bar in pixels.
+/// The length of the slider. `LABELS` is the minimum distance between two labels on it, and `HEIGHT` is the height of
+/// the highest bar in pixels.
 const LENGTH: f64 = 1000.0;
 const LABELS: u32 = 150;
 const HEIGHT: f64 = 34.0;
@@ -69,7 +71,7 @@ struct Bar {
 
 #[derive(Default)]
 struct Stop {
-    /// 0: the present.
+    /// The stamp of this stop, or 0 for the present.
     at: u64,
     ms: i64,
     position: u32,
@@ -105,7 +107,8 @@ pub(crate) async fn axis(visit: &Visit) -> Result<Response> {
     let now = Time::now().0;
     let mut stops = BTreeMap::<u64, Stop>::new();
     let bursts = bursts(changes.range(past.horizon + 1..));
-    // Symbolic links have no marks. So only a stop directly before the harm is sure to have all of them.
+    // Changes of symbolic links do not appear on the slider. So add a stop directly before each destructive burst: only
+    // that moment is sure to contain all links.
     let begins = bursts
         .iter()
         .enumerate()
@@ -144,7 +147,8 @@ pub(crate) async fn axis(visit: &Visit) -> Result<Response> {
     ))
 }
 
-/// The changes below a folder by their moments, and whether these are all. Earlier folders of this name count, too.
+/// Returns the number of changes below a folder at each stamp, and whether the result is complete. Changes in earlier
+/// folders with the same path are included.
 async fn changes(client: &Client, place: &Place) -> Result<(BTreeMap<u64, Counts>, bool), Error> {
     let folder = client.stat_link(place.path.as_str()).await;
     if folder.is_ok_and(|folder| folder.files + folder.version_files > MAX_FILES) {
@@ -161,7 +165,8 @@ async fn changes(client: &Client, place: &Place) -> Result<(BTreeMap<u64, Counts
     let (mut changes, mut newer, began) = (BTreeMap::new(), None, Instant::now());
     loop {
         let page = match client.list_objects(request.clone()).await {
-            // The user may only see the way to something, or the path is longer than a key.
+            // The listing fails if the user has rights only further below this folder, or if the path is too long for
+            // an object key.
             Err(error) if error.is_user_mistake() => return Ok((changes, false)),
             page => page?,
         };
@@ -179,10 +184,11 @@ async fn changes(client: &Client, place: &Place) -> Result<(BTreeMap<u64, Counts
     }
 }
 
-/// The versions of a key come the newest first. Each counts as added, until an older one shows that it replaced that.
+/// Adds one version to the counts. The versions of a key arrive newest first. So each version first counts as added,
+/// and is corrected to changed when the next older version shows that it was a replacement.
 fn count(changes: &mut BTreeMap<u64, Counts>, version: &FoundObject, newer: Option<&FoundObject>) {
     changes.entry(version.since).or_default()[0] += 1;
-    // It stands in for versions that are not kept.
+    // This version stands in for earlier versions that were thinned out of the history, so it also counts as a change.
     if let Some(node) = version
         .node
         .as_ref()
@@ -193,7 +199,7 @@ fn count(changes: &mut BTreeMap<u64, Counts>, version: &FoundObject, newer: Opti
     if version.until != 0 {
         let counts = changes.entry(version.until).or_default();
         match newer.is_some_and(|newer| newer.key == version.key && newer.since == version.until) {
-            // Each `sync` sets the times of folders.
+            // Do not count a new version of a folder, because every `minfs sync` sets the times of folders.
             true if version.node.as_ref().is_some_and(is_folder) => counts[0] -= 1,
             true => *counts = [counts[0] - 1, counts[1] + 1, counts[2]],
             false => counts[2] += 1,
@@ -212,14 +218,16 @@ fn bursts<'a>(changes: impl Iterator<Item = (&'a u64, &'a Counts)>) -> Vec<Burst
             counts,
         };
         match bursts.last_mut() {
-            // The moment before files are harmed is the one that people look for.
+            // A change or delete never joins a burst that only adds files, because users look for the moment just
+            // before it.
             Some(last) if pause(last, &change) <= PAUSE_MS && (change.only_adds() || !last.only_adds()) => {
                 last.take(change)
             }
             _ => bursts.push(change),
         }
     }
-    // Old bursts are joined first: a pause counts by its share of the age.
+    // Merge bursts until at most `MAX_BURSTS` remain. Each pause is weighted relative to its age, so old bursts are
+    // merged first.
     let newest = bursts.last().map_or(0, |last| Time::of_change(last.last).0);
     let weight = |index: &usize| {
         let age = newest - Time::of_change(bursts[*index].first).0;

@@ -1,4 +1,4 @@
-//! The backups at `backup.to`.
+//! The page that lists the backups at the location `backup.to`.
 
 use askama::Template;
 use minfs_client::proto::admin::{Backup, ListBackupsResponse};
@@ -11,10 +11,11 @@ use crate::visit::Visit;
 #[derive(Template)]
 #[template(path = "backups.html")]
 struct Backups {
-    /// Empty: there is no schedule.
+    /// The backup location. It is empty if no backups are scheduled.
     place: String,
     problem: String,
-    /// The newest first, each with its files, their size, and what it has added.
+    /// The backups, newest first. The three strings are the number of files, their total size, and the bytes that the
+    /// backup has added.
     backups: Vec<(Backup, Time, [String; 3])>,
 }
 

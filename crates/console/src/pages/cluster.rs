@@ -1,4 +1,4 @@
-//! The cluster: whether all is well, and then the details.
+//! The cluster page: the overall health first, followed by the details.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, SystemTime};
@@ -21,16 +21,16 @@ use crate::response::Response;
 use crate::text::{Icon, Time, count, number, shown, size};
 use crate::visit::Visit;
 
-/// A broken cluster is shown as such after this time.
+/// The timeout after which an unresponsive cluster is shown as unavailable.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// How often the files and the certificates of DataServers are checked at most.
+/// The minimum intervals between two checks: (of the files, of the DataServers' certificates).
 const CHECKS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// The unhealthy files that are named.
+/// The maximum number of unhealthy files that the page names.
 const PROBLEMS: u32 = 5;
 
-/// A certificate is renewed so early, as its alert says.
+/// The page warns this many milliseconds before a certificate expires. The monitoring alert uses the same period.
 const RENEWAL_MS: i64 = 14 * 24 * 3_600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,7 +54,7 @@ struct Space {
     live: String,
     past: String,
     free: String,
-    /// The widths of the first two in a bar, in percent.
+    /// The widths of `live` and `past` in the usage bar, in percent.
     shares: [f64; 2],
 }
 
@@ -67,25 +67,26 @@ struct Backup {
 #[template(path = "cluster.html")]
 struct Cluster {
     level: Level,
-    /// In the words of `fsck`.
+    /// The overall health, worded as `minfs fsck` reports it.
     verdict: String,
     checked: Option<Time>,
     findings: Vec<(Level, String)>,
     files: Vec<String>,
     space: Option<Space>,
     repairs: Option<[String; 3]>,
-    /// `None`: there is no schedule.
+    /// The state of the scheduled backups, or `None` if there is no schedule.
     backup: Option<Backup>,
     certificates: Vec<(String, Time)>,
     hosts: Vec<Host>,
-    /// For the plots: each MetaServer's address, requests and their seconds.
+    /// The data for the plots: each MetaServer's address, its number of requests, and their total duration in seconds.
     counters: Vec<(String, [f64; 2])>,
 }
 
 pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
     let (client, console) = (visit.client().with_timeout(PATIENCE), &visit.request.console);
     let (upkeep, cluster) = tokio::join!(client.upkeep(), view::cluster(&client));
-    // The checks below are shared by all who pass this one.
+    // This call also serves as the permission check. The checks below are cached, and shared among all users who pass
+    // it.
     let upkeep = match upkeep {
         Err(denied @ Error::Denied(_)) => return Err(denied.into()),
         upkeep => upkeep.ok(),
@@ -205,7 +206,8 @@ fn is_healthy(fsck: &Result<(FileCheck, Time), Error>) -> bool {
     fsck.as_ref().is_ok_and(|(check, _)| check.verdict().is_healthy())
 }
 
-/// A hash of what changes when healthy files lose replicas.
+/// Hashes the values that change when healthy files lose replicas. A new hash makes the cached file check run again
+/// sooner.
 fn health_hash(upkeep: &GetUpkeepResponse) -> u64 {
     let mut hasher = DefaultHasher::new();
     [
@@ -234,7 +236,7 @@ fn health_hash(upkeep: &GetUpkeepResponse) -> u64 {
     hasher.finish()
 }
 
-/// What is wrong, and what to do.
+/// Lists the problems of the cluster with advice on each, the most severe first.
 fn findings(
     cluster: &ClusterView,
     upkeep: Option<&GetUpkeepResponse>,
@@ -277,7 +279,7 @@ fn findings(
                 Level::Warning,
                 "is being drained. Keep it running until that is done.",
             ),
-            // `Advice` has the first two.
+            // `EmptyDirectory` and `DiskFailed` are reported below, through `Advice`.
             DataServerState::EmptyDirectory
             | DataServerState::DiskFailed
             | DataServerState::Drained
@@ -338,7 +340,7 @@ fn unhealthy_files(check: &FileCheck) -> Vec<String> {
 
 fn space([live, past, free]: [Option<f64>; 3], upkeep: Option<&GetUpkeepResponse>) -> Option<Space> {
     let (live, free) = (live?, free?);
-    // The bar shows the disks, on which each block is several times.
+    // The bar shows raw disk usage, which includes all replicas of each block. So scale the logical sizes to it.
     let used = upkeep?
         .data_servers
         .iter()
@@ -375,7 +377,7 @@ fn own_certificates(client: &Client) -> Vec<(String, Time)> {
         .collect()
 }
 
-/// A DataServer shows its certificate to whoever connects.
+/// Returns when the certificate of each running DataServer expires, by making a TLS connection to it.
 async fn data_server_certificates(client: Client, upkeep: GetUpkeepResponse) -> Vec<(String, Time)> {
     let tls = &client.options().tls;
     let alive = upkeep

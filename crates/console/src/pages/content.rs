@@ -1,7 +1,8 @@
-//! The content of files, for previews and downloads.
+//! Serves the content of files, for previews and downloads.
 //!
-//! Invariant: nothing that a user has stored runs in the console's origin. Only the types of [`Media`] are named, by the file's
-//! name and never by its attributes. All else is bytes to save.
+//! Invariant: nothing that a user has stored can run as a script in the console's origin. Only the [`Media`] types get
+//! a specific `Content-Type`, which is chosen by the file's name and never by its attributes. Every other file is
+//! served as an opaque download.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
@@ -21,10 +22,11 @@ use crate::place::Place;
 use crate::response::{self, Response, set};
 use crate::visit::{Request, Visit};
 
-/// Gives the content an origin of its own, without scripts.
+/// The content security policy for stored files. It isolates the content in its own origin, and forbids scripts.
 const SANDBOX: &str = "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:";
 
-/// The viewers of PDF do not work in a sandbox. They keep a document's scripts to themselves.
+/// The content security policy for PDFs. The PDF viewers of browsers do not work in a sandbox, but they isolate a
+/// document's scripts themselves.
 const OF_PDF: &str = "script-src 'none'; frame-ancestors 'self'";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +38,8 @@ pub(crate) enum Media {
 }
 
 impl Media {
-    /// What browsers can show, and its content type.
+    /// Returns the kind of media and the content type for a file name, or `None` if browsers cannot display that
+    /// format.
     pub(crate) fn of(name: &str) -> Option<(Media, &'static str)> {
         let extension = name.rsplit_once('.')?.1.to_ascii_lowercase();
         let usual = mime_guess::from_ext(&extension).first_raw();
@@ -69,7 +72,8 @@ pub(crate) async fn preview(visit: &Visit) -> Result<Response> {
     let mut response = file(&visit.request, &visit.files, &place).await?;
     if let Some((media, content_type)) = Media::of(place.name()) {
         set(&mut response, header::CONTENT_TYPE, content_type);
-        // The others stay attachments: an element shows them, and a tab of their own saves them.
+        // All other media stay attachments. An element such as `<img>` still displays them, but opening them in a tab
+        // downloads them.
         if media == Media::Pdf {
             name(&mut response, "inline", place.name());
             set(&mut response, header::CONTENT_SECURITY_POLICY, OF_PDF);
@@ -83,7 +87,7 @@ pub(crate) async fn download(visit: &Visit) -> Result<Response> {
     attachment(&visit.request, &visit.files, &place).await
 }
 
-/// A file, or a folder as an archive.
+/// Returns a download of a file, or of a folder as a tar archive.
 pub(crate) async fn attachment(request: &Request, files: &Files, place: &Place) -> Result<Response> {
     if !is_folder(&place.stat(files.client()).await?) {
         return file(request, files, place).await;
@@ -102,7 +106,8 @@ pub(crate) async fn attachment(request: &Request, files: &Files, place: &Place) 
     Ok(response)
 }
 
-/// Whether the request asks for another version than this one (RFC 9110, section 13.2.2). An archive has no ETag and no date.
+/// Returns whether `If-Match` or `If-Unmodified-Since` fails for this version (RFC 9110, section 13.2.2). An archive
+/// has no ETag and no date.
 fn is_another(request: &Request, tag: &str, modified: Option<SystemTime>) -> bool {
     let lines = request.headers.get_all(header::IF_MATCH).into_iter();
     let mut wanted = lines.flat_map(|line| line.to_str().unwrap_or_default().split(','));
@@ -117,14 +122,16 @@ async fn file(request: &Request, files: &Files, place: &Place) -> Result<Respons
     let opened = files.open_paged(place.path.as_str()).await?;
     let node = opened.node();
     let (size, tag) = (node.size, format!("\"{:x}-{:x}\"", node.inode, node.version));
-    // Not the mtime, which a writer can set back. Dates of HTTP have whole seconds.
+    // Use the time of the write instead of the mtime, which a writer can set back. Round down, because HTTP dates have
+    // whole seconds.
     let stored = if node.stored == 0 {
         node.version
     } else {
         node.stored
     };
     let modified = time_of(Moment::of_change(stored.max(node.arrived)).unix_ms() / 1000 * 1000);
-    // While the stamps are ahead of the clock, all versions have the same date.
+    // While the cluster's timestamps are ahead of the clock, all new versions get the same date. An equal date then
+    // does not prove that the file is unchanged, so add a second.
     let is_ahead = modified > SystemTime::now() + Duration::from_millis(MAX_CLOCK_SKEW_MS.unsigned_abs());
     if is_another(
         request,
@@ -133,7 +140,7 @@ async fn file(request: &Request, files: &Files, place: &Place) -> Result<Respons
     ) {
         return Ok(response::empty(StatusCode::PRECONDITION_FAILED));
     }
-    // A download that goes on must not join two versions.
+    // Ignore the range if the file has changed, so that a resumed download does not mix two versions.
     let is_same = ["", tag.as_str()].contains(&request.header("if-range"));
     let part = range_of(request.header("range"), size).filter(|_| is_same);
     if part.as_ref().is_some_and(Range::is_empty) {
@@ -143,7 +150,7 @@ async fn file(request: &Request, files: &Files, place: &Place) -> Result<Respons
     }
     let range = part.clone().unwrap_or(0..size);
     let mut pieces = files.stream(&opened, range.clone());
-    // So that a file that cannot be read gets a page with the cause.
+    // Read the first chunk before responding, so that an unreadable file produces an error page with the cause.
     let first = futures::stream::iter(pieces.try_next().await?.map(Ok));
     let mut response = response::streamed(futures::StreamExt::chain(first, pieces).map_err(Into::into));
     if let Some(part) = part {
@@ -169,7 +176,7 @@ async fn file(request: &Request, files: &Files, place: &Place) -> Result<Respons
     Ok(response)
 }
 
-/// RFC 6266.
+/// Sets the `Content-Disposition` header with the file's name (RFC 6266).
 fn name(response: &mut Response, disposition: &str, name: &str) {
     let local = unescape(name).to_string_lossy().into_owned();
     let is_plain = |c: char| c.is_ascii_alphanumeric() || " .-_()+,".contains(c);
@@ -179,7 +186,8 @@ fn name(response: &mut Response, disposition: &str, name: &str) {
     set(response, header::CONTENT_DISPOSITION, &value);
 }
 
-/// The one range of a header `Range`. It is empty if the file has none of its bytes. `None`: the header is ignored.
+/// Parses a `Range` header with a single range. The result is empty if the range lies outside the file, and `None` if
+/// the header must be ignored.
 fn range_of(header: &str, size: u64) -> Option<Range<u64>> {
     match header.strip_prefix("bytes=")?.split_once('-')? {
         ("", length) => Some(size.saturating_sub(length.parse().ok()?)..size),

@@ -1,4 +1,5 @@
-//! New folder, rename, move, copy, delete and its undo. `path` is a folder, and the items are names in it.
+//! Creates folders, and renames, moves, copies, deletes and undeletes files. In each request, the parameter `path` is a
+//! folder, and the items are names in that folder.
 
 use askama::Template;
 use minfs_client::proto::v1::{Change, Delete, Rename};
@@ -23,7 +24,7 @@ struct Edit<'a> {
     action: String,
     title: &'a str,
     button: &'a str,
-    /// The first values of the fields that the form has.
+    /// The initial values of the form fields `name` and `folder`. `None` omits the field.
     name: Option<&'a str>,
     folder: Option<&'a str>,
 }
@@ -99,7 +100,7 @@ pub(crate) async fn rename(visit: &Visit) -> Result<Response> {
     Ok(notice::after(&place, "renamed", &[name], None))
 }
 
-/// The folder that was typed. It must exist.
+/// Returns the destination folder that the user has typed. Fails if it does not exist.
 async fn destination(visit: &Visit) -> Result<Place> {
     let (path, at) = (visit.params().typed_path("folder")?, Moment::PRESENT);
     match visit.client().stat(path.as_str()).await {
@@ -171,7 +172,8 @@ pub(crate) async fn delete(visit: &Visit) -> Result<Response> {
     client.change_all(deletes.collect()).await?;
     let mut before = None;
     if has_history(client).await? {
-        // Only the delete's own moment is sure to have what it has removed.
+        // Find the exact stamp of the delete for the undo. Only the moment just before it is sure to contain everything
+        // that was removed.
         let versions = client.recent_history(first.as_str().into(), 4, move |versions| {
             versions
                 .iter()
@@ -182,7 +184,8 @@ pub(crate) async fn delete(visit: &Visit) -> Result<Response> {
             versions.find(|version| version.until > earlier && version.ended_by() == Change::Deleted);
         before = deleted.map(|version| Moment::of_change(version.until).before());
     }
-    // A writer may delete an empty bucket, but not bring its policy back.
+    // Offer the undo for a bucket only if it would work. A user with write access may delete an empty bucket, but may
+    // not restore its policy.
     if let Some(at) = before.filter(|_| place.path.as_str() == visit.request.console.settings.s3_root) {
         for item in &items {
             let mut plan = place.child(item).at(at).restore(client, Mode::Undelete);
@@ -197,12 +200,13 @@ pub(crate) async fn delete(visit: &Visit) -> Result<Response> {
     Ok(notice::after(&place, "deleted", &items, before))
 }
 
-/// Whether a change can be undone.
+/// Returns whether the cluster keeps a history, without which no change can be undone.
 pub(super) async fn has_history(client: &Client) -> Result<bool> {
     Ok(client.snapshots().await?.keep_ms != Some(0))
 }
 
-/// `at` is the moment before the delete. Each item was one change of that.
+/// Undoes a delete. The parameter `at` is the moment just before the delete. The items were deleted at consecutive
+/// stamps, so each is restored from the moment before its own stamp.
 pub(crate) async fn undelete(visit: &Visit) -> Result<Response> {
     let (client, items) = (visit.client(), visit.params().items()?);
     let place = visit.params().past_place(client).await?;
@@ -230,7 +234,7 @@ pub(crate) async fn undelete(visit: &Visit) -> Result<Response> {
     }
     for (item, at) in items.iter().zip(place.at.number()..) {
         let own = place.child(item).at(Moment::of_change(at));
-        // The URL may have only some of the items.
+        // If the URL lists only some of the deleted items, the stamps may not line up. Then fall back to `at`.
         let from = if own.find(client).await?.is_some() {
             own
         } else {

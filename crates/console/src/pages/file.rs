@@ -1,4 +1,4 @@
-//! A file: its preview, its versions, and the difference between two of them.
+//! The pages for a file: its preview, its versions, and the diff between two versions.
 
 use std::time::Duration;
 
@@ -20,14 +20,14 @@ use crate::response::Response;
 use crate::text::{Icon, Time, decode, shown, size};
 use crate::visit::Visit;
 
-/// The bytes of a text that are shown, and that are compared.
+/// The maximum number of bytes in a text preview. `COMPARED` is the maximum file size for a diff.
 const PREVIEW: usize = 256 << 10;
 const COMPARED: usize = 1 << 20;
 
-/// The newest versions that are listed.
+/// The maximum number of versions that the page lists, starting with the newest.
 const VERSIONS: usize = 200;
 
-/// The lines of a difference that are shown, and the unchanged ones around a change.
+/// The maximum number of lines shown in a diff. `CONTEXT` is the number of unchanged lines around each change.
 const LINES: usize = 5000;
 const CONTEXT: usize = 3;
 
@@ -36,9 +36,9 @@ struct Event {
     what: &'static str,
     who: String,
     size: String,
-    /// Where the version is read. `None`: this event made none.
+    /// The path and moment at which this version can be read. `None` if the event did not create a version of a file.
     place: Option<Place>,
-    /// The URL of its difference to the version before.
+    /// The URL of the diff between this version and the previous one.
     diff: Option<String>,
     is_shown: bool,
 }
@@ -55,9 +55,9 @@ struct File<'a> {
     is_stand_in: bool,
     size: String,
     modified: Time,
-    /// What everybody may do with it.
+    /// The label that describes the file's public access. It is empty for a private file.
     public: String,
-    /// `text`, the word of a [`Media`], or empty.
+    /// The kind of preview: `text`, the name of a [`Media`] kind, or empty for no preview.
     preview: &'static str,
     text: String,
     is_cut: bool,
@@ -83,7 +83,7 @@ pub(crate) async fn file(visit: &Visit, asked: &Place, pair: &Pair) -> Result<Re
     let mut events = events(&present, node, &versions, &users(visit).await);
     let has_older = events.len() > VERSIONS;
     events.truncate(VERSIONS);
-    // The versions are needed most when the content cannot be read.
+    // A read error does not fail the page, because the list of versions is needed most when the content is unreadable.
     let (text, problem) = (text.clone().ok().flatten(), text.err());
     let page = File {
         place,
@@ -112,31 +112,32 @@ pub(crate) async fn file(visit: &Visit, asked: &Place, pair: &Pair) -> Result<Re
     visit.page("files", &place.title(), &page)
 }
 
-/// The first bytes of a file, and its node.
+/// Reads up to `most` bytes from the start of a file. Also returns the file's entry.
 async fn read(visit: &Visit, place: &Place, most: usize) -> Result<(bytes::Bytes, Node)> {
     let files = visit.files.with_client(visit.client().at(place.at));
     let opened = files.open_paged(place.path.as_str()).await?;
     Ok((opened.read_at(0, most).await?, opened.node().clone()))
 }
 
-/// The place that the name has in the present, and its newest versions.
+/// Returns the file's path in the present, which differs if a parent folder was renamed, and the file's newest
+/// versions.
 async fn history(visit: &Visit, place: &Place) -> Result<(Place, Vec<Version>)> {
     let (client, folder) = (visit.client(), place.parent());
     let mut directory = client.at(folder.at).stat(folder.path.as_str()).await?.inode;
     let path = place.name().to_owned();
-    // An event depends on the version before it, so one more is needed than is listed.
+    // Fetch one more version than the page lists, because describing a version requires the one before it.
     let versions = client.recent_history(Target { directory, path }, 2 * VERSIONS as u32, |versions| {
         versions.iter().filter(|version| !version.is_interim).count() > VERSIONS
     });
     let versions = match versions.await {
-        // A deleted folder has no history.
+        // The history of a file in a deleted folder cannot be queried.
         Err(Error::NotFound(_) | Error::Denied(_)) => return Ok((place.present(), Vec::new())),
         versions => versions?,
     };
     if !folder.is_past() {
         return Ok((place.present(), versions));
     }
-    // The folder may have another name by now.
+    // The folder may have been renamed since. Find its current path by following its inode up to the root.
     let mut names = vec![place.name().to_owned()];
     while directory != 0 {
         let above = client
@@ -156,16 +157,17 @@ async fn history(visit: &Visit, place: &Place) -> Result<(Place, Vec<Version>)> 
     Ok((Place { path, at }, versions))
 }
 
-/// The users by their uids, as far as this user may know them.
+/// Returns the uids and names of the users that the signed-in user may see.
 async fn users(visit: &Visit) -> Vec<(u32, String)> {
     let users = visit.client().users().await.unwrap_or_default();
     users.into_iter().map(|user| (user.uid, user.name)).collect()
 }
 
-/// What happened to a name, the newest first. The servers note who ended a version: that is who made the next one.
+/// Builds the rows of a file's history, newest first. The servers record who ended each version, and that user is the
+/// author of the next version.
 fn events(place: &Place, shown_node: &Node, versions: &[Version], users: &[(u32, String)]) -> Vec<Event> {
     let (mut events, mut before) = (Vec::new(), None::<(&Version, Place)>);
-    // Since when a mount was writing the next version.
+    // The stamp at which a mount began to write the next version.
     let mut interim = None;
     for (number, version) in versions.iter().enumerate() {
         let Some(node) = &version.node else { continue };
@@ -190,7 +192,8 @@ fn events(place: &Place, shown_node: &Node, versions: &[Version], users: &[(u32,
                 Some(Change::Modified) => "Attributes changed",
                 Some(_) => "Changed",
             },
-            // Between two versions there may have been others, which are not kept.
+            // Name the author only if the two versions are adjacent. Other versions between them may have been thinned
+            // out of the history.
             who: match (ended, owner) {
                 (Some((before, _)), _) if before.until == began => shown(&before.caller).into_owned(),
                 (None, Some((_, name))) => format!("owner {name}"),
@@ -251,7 +254,7 @@ fn attributes(node: &Node) -> Vec<(String, String)> {
 struct Line {
     kind: &'static str,
     sign: &'static str,
-    /// Its numbers in both versions; empty where it is missing.
+    /// The line numbers in the old and in the new version. A number is empty if that version lacks the line.
     old: String,
     new: String,
     text: String,
@@ -266,7 +269,8 @@ struct Difference<'a> {
     is_cut: bool,
 }
 
-/// From the version at the moment `from` to that at `at`.
+/// Shows the diff from the file's version at the moment `from` to its version at the moment `at`. Both are query
+/// parameters.
 pub(crate) async fn diff(visit: &Visit) -> Result<Response> {
     let place = visit.params().place(visit.client()).await?;
     let from = place.at(visit.params().moment("from", visit.client()).await?);
@@ -295,7 +299,7 @@ pub(crate) async fn diff(visit: &Visit) -> Result<Response> {
     visit.page("files", &format!("Changes of {}", place.title()), &page)
 }
 
-/// Also returns whether lines are left out.
+/// Computes the hunks of a line diff. Also returns whether the diff was cut off at `LINES`.
 fn hunks(old: &str, new: &str) -> (Vec<Vec<Line>>, bool) {
     let diff = TextDiff::configure()
         .timeout(Duration::from_secs(1))

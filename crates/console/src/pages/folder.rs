@@ -1,4 +1,4 @@
-//! A folder, at present or as it was.
+//! The page that lists a folder, in the present or at an earlier moment.
 
 use std::time::{Duration, Instant};
 
@@ -18,21 +18,22 @@ use crate::response::{self, Response, redirect};
 use crate::text::{Icon, Time, count, folded, shown, size};
 use crate::visit::Visit;
 
-/// The rows of a page.
+/// The maximum number of rows on a page.
 const ROWS: usize = 200;
 
-/// How long a page looks for its rows: without a filter, and with one. Then it shows where to go on.
+/// The time limits for collecting the rows of a page: (without a filter, with a filter). After that time, the page
+/// shows a link to continue.
 const SEARCH: (Duration, Duration) = (Duration::from_millis(80), Duration::from_secs(2));
 
-/// How many names a filter asks for at once.
+/// The number of entries that are fetched in one request while a filter is active.
 const FILTERED: u32 = 20_000;
 
-/// How long a subfolder is compared with the present.
+/// The time limit for comparing a past subfolder with its present state.
 const COMPARISON: Duration = Duration::from_secs(1);
 
 struct Row {
     name: String,
-    /// See [`crate::params::Params::items`].
+    /// The percent-encoded name, which selects this row in a form. See [`crate::params::Params::items`].
     item: String,
     place: Place,
     icon: Icon,
@@ -42,9 +43,10 @@ struct Row {
     items: String,
     modified: Option<Time>,
     since: &'static str,
-    /// The version of that moment is not kept.
+    /// Whether the row shows a later version, because the version at the selected moment was thinned out of the
+    /// history.
     is_stand_in: bool,
-    /// What everybody may do with it.
+    /// The label that describes the entry's public access. It is empty for a private entry.
     public: String,
 }
 
@@ -55,7 +57,7 @@ impl Row {
             Some(_) => folder.child(&node.name),
             None => folder.present().child(&node.name),
         };
-        // Only a present folder has totals, and only for who may read it.
+        // The servers send a folder's totals only for the present, and only to users who may read the folder.
         let has_totals = node.quota.is_some();
         Row {
             name: shown(&node.name).into_owned(),
@@ -114,12 +116,12 @@ struct Folder<'a> {
     filter: &'a str,
     only_changes: bool,
     rows: Vec<Row>,
-    /// The URLs of other pages.
+    /// The URLs of the first page and of the next page.
     first: Option<String>,
     next: Option<String>,
 }
 
-/// Whatever is at a path.
+/// Shows the folder or the file at the requested path. A symbolic link redirects to its target.
 pub(crate) async fn files(visit: &Visit) -> Result<Response> {
     let (client, place) = (visit.client(), visit.params().place(visit.client()).await?);
     let pair = match place.is_past() {
@@ -138,7 +140,7 @@ pub(crate) async fn files(visit: &Visit) -> Result<Response> {
         Kind::Directory => folder(visit, &place, &pair).await,
         Kind::File => file::file(visit, &place, &pair).await,
         Kind::Symlink => {
-            // A link that leads nowhere, or in a circle, gets its error here.
+            // Resolve the link once, so that a dangling link or a loop fails here instead of redirecting.
             client.at(place.at).stat(place.path.as_str()).await?;
             let (to, at) = (&pair.node().link_to, place.at);
             let path = match to.starts_with('/') {
@@ -186,7 +188,7 @@ async fn folder(visit: &Visit, place: &Place, pair: &Pair) -> Result<Response> {
             Next::End => break None,
         }
     };
-    // Several pages keep the order of the servers.
+    // Sort only if the whole folder fits on one page. Pagination needs the servers' order.
     if after.is_empty() && next.is_none() {
         rows.sort_by_cached_key(|row| (!row.is_folder, row.name.to_lowercase()));
     }
@@ -215,7 +217,7 @@ async fn folder(visit: &Visit, place: &Place, pair: &Pair) -> Result<Response> {
     visit.page("files", &place.title(), &page)
 }
 
-/// The totals of a present folder, with its quota.
+/// Formats the total size and the number of items of a folder, together with its quota.
 fn summary(folder: &Node) -> String {
     let Some(quota) = folder.quota else {
         return String::new();
@@ -231,7 +233,7 @@ fn summary(folder: &Node) -> String {
     )
 }
 
-/// A path that was typed.
+/// Redirects to the path that the user has typed.
 pub(crate) async fn go(visit: &Visit) -> Result<Response> {
     let params = visit.params();
     let path = if params.has("to") {
@@ -252,7 +254,8 @@ struct Inside {
     is_complete: bool,
 }
 
-/// The size that a subfolder had, and how much has changed in it. The servers keep neither, so this walks it.
+/// Shows the size that a subfolder had at a past moment, and the number of changes in it since. The servers store
+/// neither value, so this walks the subfolder.
 pub(crate) async fn inside(visit: &Visit) -> Result<Response> {
     let place = visit.params().place(visit.client()).await?;
     let mut plan = place.restore(

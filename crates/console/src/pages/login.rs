@@ -21,11 +21,11 @@ struct Login<'a> {
     next: String,
     key: &'a str,
     problem: Option<&'a str>,
-    /// Their labels and URLs.
+    /// The label and the sign-in URL of each single sign-on provider.
     providers: Vec<(&'a str, String)>,
 }
 
-/// The form. `returns`: the request is repeated after the sign-in.
+/// Shows the sign-in form. If `returns` is set, the browser returns to the requested page after the sign-in.
 pub(crate) fn form(request: &Request, returns: bool, problem: Option<&str>) -> Result<Response> {
     let next = match returns {
         true => format!("{}?{}", request.view, request.query),
@@ -51,7 +51,7 @@ pub(crate) fn form(request: &Request, returns: bool, problem: Option<&str>) -> R
         }
         .render()?,
     )?;
-    // A health check asks for the form itself.
+    // A direct request for the form gets status 200, because health checks use that page.
     if problem.is_some() || request.view != "login" {
         *response.status_mut() = StatusCode::UNAUTHORIZED;
     }
@@ -122,7 +122,8 @@ pub(crate) fn sign_out(request: &Request) -> Response {
     response
 }
 
-/// Without `Path`, the cookie belongs to the path that the browser sees. With `Lax`, a link from elsewhere opens its view.
+/// Sets a cookie. It has no `Path`, so it applies to the path that the browser sees, which a proxy may have changed.
+/// `SameSite=Lax` lets a link from another site open a page without a new sign-in.
 pub(super) fn set_cookie(
     request: &Request,
     response: &mut Response,
@@ -136,7 +137,8 @@ pub(super) fn set_cookie(
     }
 }
 
-/// `next` if it stays in this console.
+/// Returns `next` if it is a page of this console, and the start page otherwise. This prevents redirects to other
+/// sites.
 fn own_view(next: &str) -> &str {
     let view = next.split('?').next().unwrap_or_default();
     let is_view = !view.is_empty() && view.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');

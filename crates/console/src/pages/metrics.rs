@@ -1,6 +1,7 @@
 //! Reads the metrics of a MetaServer.
 
-/// The calls that servers and the console make by themselves. They would hide those of clients in a plot.
+/// The metric labels of the calls that the servers and the console make on their own. They are excluded from the plots,
+/// where they would drown out the requests of clients.
 const OF_SERVERS: [&str; 4] = [
     "service=\"minfs.admin.",
     "method=\"Heartbeat\"",
@@ -24,14 +25,14 @@ impl Metrics {
         })
     }
 
-    /// The first sample whose labels contain `label`.
+    /// Returns the value of the first sample of `minfs_NAME` whose labels contain `label`.
     pub(crate) fn value(&self, name: &str, label: &str) -> Option<f64> {
         self.samples(name)
             .find(|(labels, _)| labels.contains(label))
             .map(|(_, value)| value)
     }
 
-    /// The requests of clients since the server's start, and the seconds that they took.
+    /// Returns the number of client requests since the server started, and their total duration in seconds.
     pub(crate) fn requests(&self) -> [f64; 2] {
         ["request_duration_seconds_count", "request_duration_seconds_sum"].map(|name| {
             let of_clients = self

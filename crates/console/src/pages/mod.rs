@@ -1,4 +1,5 @@
-//! The pages, by subject. A module has the data of its templates, and the changes that their forms ask for.
+//! The pages of the console, with one module for each subject. `routes` calls them. Each module collects the data for
+//! its templates, and handles the forms on its pages. Begin with `folder`, the main page.
 
 pub(crate) mod archive;
 pub(crate) mod assets;

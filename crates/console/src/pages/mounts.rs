@@ -1,4 +1,4 @@
-//! The mounts of the cluster.
+//! The page that lists the mounts of the cluster, and can end their sessions.
 
 use askama::Template;
 use minfs_client::proto::admin::Mount;

@@ -1,4 +1,4 @@
-//! What a page says about the change that has led to it, and how that is undone.
+//! The notice that a page shows after a change, with a way to undo that change.
 
 use minfs_client::Moment;
 
@@ -7,19 +7,20 @@ use crate::place::{Place, encode};
 use crate::response::{Response, redirect};
 use crate::text::{count, shown};
 
-/// Proxies refuse longer URLs.
+/// The maximum length of a redirect URL in bytes, because proxies refuse very long URLs.
 const MAX_URL: usize = 3000;
 
-/// A URL has only a word for it, so nobody can make the console say a sentence of theirs.
+/// The message about a completed change. The URL carries only a keyword for the message, so a crafted link cannot make
+/// the console display an arbitrary sentence.
 pub(crate) struct Notice {
     pub text: String,
-    /// A form that undoes it at once.
+    /// The URL of a form that undoes the change immediately.
     pub undo: Option<String>,
-    /// A preview of the restore that undoes it.
+    /// The URL of the preview of a restore that undoes the change.
     pub review: Option<String>,
 }
 
-/// The query that selects `items`.
+/// Returns the query parameters that select `items`.
 pub(crate) fn selection(items: &[String]) -> String {
     items
         .iter()
@@ -27,7 +28,8 @@ pub(crate) fn selection(items: &[String]) -> String {
         .collect()
 }
 
-/// Goes to `place`, and says what was `done` to `items`. `before`: the moment before that.
+/// Redirects to `place`, with a notice about what was `done` to `items`. `before` is the moment just before the change,
+/// which enables the undo.
 pub(crate) fn after(place: &Place, done: &str, items: &[String], before: Option<Moment>) -> Response {
     let mut url = format!(
         "{}&done={done}&count={}",

@@ -1,4 +1,4 @@
-//! What everybody may do through S3 without a key: shown at folders and files, and switched where they are shared.
+//! Shows what anonymous S3 clients may do with files and folders, and lets the share page make them public or private.
 
 use minfs_client::{Error, Kind, Node};
 use minfs_s3::public::{Bucket, Public, place_of};
@@ -8,7 +8,7 @@ use crate::place::Place;
 use crate::response::{Response, redirect};
 use crate::visit::Visit;
 
-/// Tells what is public at a place and directly below it.
+/// Looks up the public access of a path and of its direct children.
 pub(super) struct Lookup<'v> {
     root: &'v str,
     bucket: Option<Bucket>,
@@ -27,7 +27,7 @@ impl<'v> Lookup<'v> {
         Ok(Self { root, bucket })
     }
 
-    /// `None`: S3 does not reach it.
+    /// Returns what everybody may do with `node`, or `None` if it is not accessible through S3.
     pub(super) fn public(&self, place: &Place, node: &Node) -> Option<Public> {
         let is_folder = node.kind() == Kind::Directory;
         let (path, key) = place_of(self.root, place.path.as_str(), is_folder)?;
@@ -40,7 +40,7 @@ impl<'v> Lookup<'v> {
         }
     }
 
-    /// The text of a tag. Empty: it is private.
+    /// Returns the label that describes the public access of `node`. The label is empty if `node` is private.
     pub(super) fn tag(&self, place: &Place, node: &Node) -> String {
         let public = self.public(place, node).filter(|public| public.is_any());
         public.map(|public| public.to_string()).unwrap_or_default()

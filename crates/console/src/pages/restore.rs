@@ -1,4 +1,4 @@
-//! Makes a file or a folder what it was, after a preview.
+//! Restores a file or a folder to an earlier moment, after showing a preview.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::response::Response;
 use crate::text::{Icon, count, shown};
 use crate::visit::Visit;
 
-/// The changes that a preview lists, and how long it counts the others.
+/// The maximum number of changes that a preview lists. `COUNTING` is the time limit for counting the remaining changes.
 const LISTED: usize = 200;
 const COUNTING: Duration = Duration::from_secs(10);
 
@@ -35,11 +35,11 @@ struct Preview<'a> {
     has_history: bool,
     lines: Vec<Line>,
     unlisted: u64,
-    /// See [`digest_of_delete`].
+    /// A hash of everything that the restore would delete. See [`digest_of_delete`].
     deletes: u64,
     summary: Summary,
     exposure: Exposure,
-    /// Why it cannot work.
+    /// The reason why the restore would fail, if any.
     problem: Option<Failure>,
 }
 
@@ -53,7 +53,7 @@ impl Preview<'_> {
     }
 }
 
-/// Previews a restore. Also returns who gets access by it.
+/// Computes what a restore would do, without changing anything. Also returns the paths that it would make public.
 pub(super) async fn foresee(
     visit: &Visit,
     place: &Place,
@@ -69,7 +69,8 @@ pub(super) async fn foresee(
     Ok((summary.await?, exposure))
 }
 
-/// Combined by XOR, these tell whether two walks delete the same. 0: the step deletes nothing.
+/// Returns a hash of what `step` deletes, or 0 if it deletes nothing. The XOR over all steps shows whether the restore
+/// still deletes the same entries as its preview.
 fn digest_of_delete(step: &Step) -> u64 {
     match (step.effect(), &step.pair) {
         (Action::Replace, Pair::Both(then, now)) if is_folder(then) == is_folder(now) => 0,
@@ -80,7 +81,8 @@ fn digest_of_delete(step: &Step) -> u64 {
     }
 }
 
-/// The form can choose to keep what was added, and to use stand-ins.
+/// The mode that a preview uses. In the form, the user can then choose to keep added files, and to accept later
+/// versions in place of thinned ones.
 const PREVIEWED: Mode = Mode::Restore {
     deletes: true,
     stand_ins: false,

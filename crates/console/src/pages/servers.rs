@@ -1,4 +1,4 @@
-//! The servers by zone and host; drain and maintenance.
+//! Lists the servers by zone and host, and handles the forms that drain a DataServer or put it into maintenance.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ pub(crate) struct Server {
     pub load: String,
     pub free: String,
     pub encryption: String,
-    /// Labels and URLs.
+    /// The label and the URL of each action that is offered for this server.
     pub actions: Vec<(&'static str, String)>,
 }
 
@@ -111,7 +111,7 @@ impl From<&DataServer> for Server {
     }
 }
 
-/// A MetaServer is in the zone of a DataServer on its host.
+/// Groups the servers by zone and host. A MetaServer is shown in the zone of a DataServer on the same host.
 pub(crate) fn by_host(cluster: &ClusterView) -> Vec<Host> {
     let host_of = |address: &str| {
         HostPort::split(address)
@@ -147,7 +147,7 @@ struct Stop<'a> {
     server: &'a str,
     is_drain: bool,
     ends: bool,
-    /// The answer of `safe-to-stop`.
+    /// The risks of stopping the server, as the `safe-to-stop` check reports them.
     risks: Vec<String>,
     warnings: Vec<String>,
 }

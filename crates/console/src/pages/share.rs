@@ -1,4 +1,5 @@
-//! How others reach a file or a folder: a link that ends, and the commands of other programs.
+//! Shares a file or a folder: creates expiring download links, and shows the commands with which other programs can
+//! access it.
 
 use askama::Template;
 use http::StatusCode;
@@ -27,7 +28,7 @@ struct Share<'a> {
     place: &'a Place,
     token: &'a str,
     link: Option<(String, Time)>,
-    /// What everybody may do through S3, and its URL there.
+    /// What everybody may do with the path through S3, and its S3 URL.
     public: Option<(Public, String)>,
 }
 
@@ -68,13 +69,13 @@ pub(crate) async fn form(visit: &Visit) -> Result<Response> {
     page(visit, &visit.params().place(visit.client()).await?, None).await
 }
 
-/// What a link's signature covers.
+/// Returns the part of a share link that the signature covers.
 fn signed(place: &Place, key: &str, until_ms: i64) -> String {
     format!("{}&key={}&until={until_ms}", place.url("shared"), encode(key))
 }
 
-/// The place at one moment, if no symbolic link is on its way then. Otherwise whoever may write there could lead a shared link to all
-/// that its user may read.
+/// Pins `place` to one moment, and fails if its path contains a symbolic link at that moment. Otherwise anyone with
+/// write access there could redirect a share link to any file that the link's creator may read.
 async fn without_links(client: &Client, place: &Place) -> Result<Place> {
     let place = match place.is_past() {
         true => place.clone(),
@@ -100,7 +101,7 @@ pub(crate) async fn link(visit: &Visit) -> Result<Response> {
     let lifetime = lifetime.filter(|ms| *ms <= MAX_LIFETIME_MS);
     let until =
         Time::now().0 + lifetime.ok_or_else(|| Failure::invalid("a link works for 30 days at most"))?;
-    // A link outlives the temporary key of a sign-on.
+    // Sign with a long-lived key, because the link must outlive the temporary key of a single sign-on session.
     let lasting =
         TemporaryKey::parse(&visit.identity.key).map(|id| id.lasting().unwrap_or(id.origin.to_owned()));
     let id = lasting.as_ref().unwrap_or(&visit.identity.key);
@@ -118,7 +119,7 @@ pub(crate) async fn link(visit: &Visit) -> Result<Response> {
     page(visit, &place, Some((url, Time(until)))).await
 }
 
-/// Reads with the rights that the link's user has now.
+/// Serves a share link. The download uses the current rights of the user who created the link.
 pub(crate) async fn download(request: &Request) -> Result<Response> {
     let params = &request.params;
     let ended = |what| Failure::new(StatusCode::FORBIDDEN, what, "Ask the sender for a new link.");
@@ -144,7 +145,7 @@ pub(crate) async fn download(request: &Request) -> Result<Response> {
 #[template(path = "connect.html")]
 struct Connect<'a> {
     place: &'a Place,
-    /// By program.
+    /// The example commands, each with a label such as the program's name.
     commands: Vec<(&'static str, String)>,
     has_s3: bool,
     has_entrance: bool,
@@ -191,7 +192,8 @@ pub(crate) fn commands(visit: &Visit) -> Result<Response> {
         quoted(place.path.as_str()),
     );
     let has_entrance = visit.request.console.has_entrance();
-    // After `minfs connect`, a profile has the servers. Naming them would switch that profile off.
+    // After `minfs connect`, the user's profile contains the server addresses. Passing `--server` would disable that
+    // profile.
     let server = if has_entrance {
         String::new()
     } else {
@@ -210,7 +212,7 @@ pub(crate) fn commands(visit: &Visit) -> Result<Response> {
     visit.page("files", &format!("Connect to {}", place.title()), &page)
 }
 
-/// `bucket/key/` of a folder. `None`: S3 does not reach it.
+/// Returns the S3 prefix of a folder as `bucket/key/`, or `None` if the folder is not accessible through S3.
 fn prefix_of(path: &str, root: &str) -> Option<String> {
     if path.trim_end_matches('/') == root.trim_end_matches('/') {
         return Some(String::new());

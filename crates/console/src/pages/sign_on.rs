@@ -1,4 +1,4 @@
-//! Single sign-on: sends the browser to a provider, and takes it back.
+//! Single sign-on: redirects the browser to an identity provider, and completes the sign-in when the browser returns.
 
 use std::time::Duration;
 
@@ -12,13 +12,14 @@ use crate::response::{Response, redirect};
 use crate::text::shown;
 use crate::visit::Request;
 
-/// How long a person may take at the provider, in seconds.
+/// How long a user may take to sign in at the provider, in seconds.
 const ATTEMPT_LIFETIME: i64 = 1800;
 
-/// A browser keeps only 4 KiB of a cookie.
+/// The maximum length of the return URL that is stored in the cookie. Browsers limit a cookie to 4 KiB.
 const MAX_NEXT: usize = 2000;
 
-/// Each tab has its own cookie.
+/// Returns the cookie name for one sign-in attempt. Each attempt has its own cookie, so that several tabs can sign in
+/// at once.
 fn cookie_name(state: &str) -> String {
     let plain = state.chars().filter(char::is_ascii_alphanumeric);
     format!("minfs_sign_on_{}", String::from_iter(plain.take(12)))
@@ -77,7 +78,7 @@ async fn finish(request: &Request, sign_on: &SignOn) -> Result<Response> {
             login::sign_in(request, &id, &key, &next).await?
         }
         Err(why) => {
-            // An outage must not slow down others behind the same proxy.
+            // Do not count an outage as a guess, because that would slow down other users behind the same proxy.
             if !matches!(why, Refusal::Provider(_) | Refusal::Cluster(_)) {
                 console.guesses.add(request.address());
             }

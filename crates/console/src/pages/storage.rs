@@ -1,4 +1,4 @@
-//! Quotas and snapshots.
+//! The pages that show and change quotas and snapshots.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +15,16 @@ use crate::response::{Response, redirect};
 use crate::text::{Icon, Time, number, shown, size};
 use crate::visit::Visit;
 
-/// The servers have no list of quotas. So many folders are searched for them, the upper ones first, and so many names in each.
+/// The limits of the search for quotas: (number of folders, entries in each folder). The servers keep no list of
+/// quotas, so the console searches the tree breadth-first.
 const SEARCHED: (usize, u32) = (200, 1000);
 
 struct Limited {
     place: Place,
     path: String,
-    /// For bytes and for files: what is used, the limit, and the percent.
+    /// For bytes and for files: the usage, the limit, and the usage in percent of the limit.
     uses: [(String, String, u64); 2],
-    /// The limits as they are typed.
+    /// The two limits, formatted as input for the form.
     typed: [String; 2],
 }
 
@@ -54,7 +55,7 @@ impl Limited {
 struct Quotas<'a> {
     token: &'a str,
     folders: Vec<Limited>,
-    /// The folder of the form.
+    /// The folder whose quota the form edits.
     chosen: Option<Limited>,
     is_complete: bool,
 }
@@ -81,13 +82,13 @@ pub(crate) async fn quotas(visit: &Visit) -> Result<Response> {
     visit.page("users", "Quotas", &page)
 }
 
-/// Folders by their paths, and whether these are all.
+/// Searches for folders with a quota. Returns them by path, and whether the search has covered the whole tree.
 async fn search(client: &Client) -> Result<(BTreeMap<String, (Place, Node)>, bool)> {
     let (path, at) = (CleanPath::root(), Moment::PRESENT);
     let mut level = vec![(Place { path, at }, client.stat("/").await?)];
     let (mut found, mut left, mut is_complete) = (BTreeMap::new(), SEARCHED.0, true);
     while !level.is_empty() {
-        // A folder has two links, and one more for each folder in it.
+        // Skip folders without subfolders. A folder's link count is two, plus one for each subfolder.
         let parents = level
             .iter()
             .filter(|(_, node)| node.links != Some(2))
@@ -155,7 +156,7 @@ pub(crate) async fn set_quota(visit: &Visit) -> Result<Response> {
 #[template(path = "snapshots.html")]
 struct Snapshots<'a> {
     token: &'a str,
-    /// The name, the root at its moment, and whether it holds space.
+    /// For each snapshot: its name, the root folder at its moment, and whether it keeps disk space from being freed.
     snapshots: Vec<(String, Place, bool)>,
     horizon: Option<Time>,
 }

@@ -1,4 +1,4 @@
-//! Uploads. A file changes in one step, when all its bytes are stored.
+//! Handles uploads from the browser. The file is replaced atomically, after all of its bytes are stored.
 
 use std::time::Duration;
 
@@ -17,10 +17,11 @@ use crate::place::Place;
 use crate::response::{self, Response};
 use crate::visit::Visit;
 
-/// How long a browser may send nothing.
+/// An upload fails if the browser sends nothing for this long.
 const STALL: Duration = Duration::from_secs(120);
 
-/// Makes the folder of an upload, or tries whether a large file will be taken. A browser sends all of a file before it reads an error.
+/// Prepares an upload: either creates a folder, or tests whether a large file would be accepted. The test is needed
+/// because a browser sends the whole file before it reads an error.
 pub(crate) async fn prepare(visit: &Visit) -> Result<Response> {
     let (client, place) = (visit.client(), visit.params().present_place()?);
     let path = place.path.as_str();

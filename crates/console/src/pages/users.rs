@@ -1,4 +1,4 @@
-//! Users, their rights and their keys. The MetaServers decide who may change which.
+//! The pages for users, their rights and their access keys. The MetaServers decide who may make each change.
 
 use askama::Template;
 use minfs_client::keys::TemporaryKey;
@@ -14,7 +14,8 @@ use crate::response::{Response, redirect};
 use crate::text::{Icon, Time, shown};
 use crate::visit::Visit;
 
-/// An open cluster does not know the user of a key, and lets it do everything.
+/// Infers from the visible `users` whether `name` is an administrator. Only administrators see other users. A cluster
+/// without authentication does not know the user at all, and allows everything.
 pub(crate) fn is_administrator(users: &[User], name: &str) -> bool {
     let has_root = |user: &User| {
         user.grants
@@ -27,9 +28,9 @@ pub(crate) fn is_administrator(users: &[User], name: &str) -> bool {
 struct Account {
     name: String,
     uid: u32,
-    /// The URL of its page, and of its forms.
+    /// The URL of the user's page, which is also the target of the forms on that page.
     url: String,
-    /// A right, its path, and the query that names the path.
+    /// For each grant: the right, the path, and the query parameter for that path.
     grants: Vec<(String, String, String)>,
     keys: Vec<(String, Time)>,
 }
@@ -71,12 +72,12 @@ struct Users<'a> {
 struct OneUser<'a> {
     token: &'a str,
     account: Account,
-    /// The page of one's own keys.
+    /// Whether this page shows the signed-in user's own keys.
     is_own: bool,
     key_in_use: &'a str,
-    /// The session has only the rights of some rules of single sign-on.
+    /// Whether the session comes from single sign-on, and has only the rights of the rules that admitted it.
     is_limited: bool,
-    /// Other machines can connect to this site.
+    /// Whether invitations are possible, because other machines can connect to this site.
     can_invite: bool,
 }
 
@@ -139,11 +140,13 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
     let (client, params, view) = (visit.client(), visit.params(), &visit.request.view);
     let account = params.typed("user", "the name of the user")?;
     let mut back = format!("{view}?user={}", encode(account));
-    // A session of single sign-on has only some rights of its user. So the MetaServers let it manage no keys, and the console does that.
+    // A single sign-on session has only some of its user's rights, so the MetaServers do not let it manage keys. The
+    // console manages the keys for it, with the gateway's rights.
     let session = TemporaryKey::parse(&visit.identity.key)
         .filter(|id| id.rules().is_some() && account == visit.identity.viewer.user);
     let as_gateway = visit.request.console.client().acting_for(GATEWAY_ITSELF);
-    // A key from a session of the release 0.5.0 would get the rights of all her later sign-ins.
+    // A session from release 0.5.0 does not record its rules. A key created from it would also get the rights of all
+    // the user's later sign-ins.
     if matches!(params.get("change"), "add-key" | "invite")
         && account == visit.identity.viewer.user
         && TemporaryKey::parse(&visit.identity.key).is_some_and(|id| id.rules().is_none())
@@ -183,7 +186,8 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
             let back = &back;
             return visit.page(view, "New key", &Secret { account, key, back });
         }
-        // The MetaServers check its token, and know nothing of her groups and sign-ins.
+        // The MetaServers check an invitation's token themselves, and know nothing about the user's groups and sign-ins
+        // at the identity provider.
         "invite" if session.is_some() => {
             return Err(Failure::invalid(
                 "an invitation would outlive your account at the provider: add a user for the mount, and invite that",
@@ -198,7 +202,8 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
 
 async fn invite(visit: &Visit, account: &str, back: &str) -> Result<Response> {
     let console = &visit.request.console;
-    // Only the console itself may ask the MetaServers for their addresses. The key is made with the rights of the visitor.
+    // Only the console's own client may ask the MetaServers for their addresses. The key is still created with the
+    // signed-in user's rights.
     let mut entrance = console.client().entrance().await?;
     if entrance.endpoint.is_empty() {
         entrance.endpoint = console.settings.s3_endpoint.clone().unwrap_or_default();

@@ -1,10 +1,12 @@
-//! Uploads in parts. Each part is a file in a directory of the bucket that no listing shows. At the end the object gets the
-//! blocks of all parts, and no content is moved.
+//! Multipart uploads. Each upload is a directory inside the bucket that S3 listings hide, and each part is a file in
+//! that directory. When the upload is completed, the object takes over the blocks of all parts, so no content is
+//! copied.
 //!
-//! The directory has the key and the attributes of the future object. So every gateway can go on with an upload.
+//! The upload's directory stores the key and the attributes of the future object. So any gateway can continue an
+//! upload.
 //!
-//! Uploads are in the highest directory on the way to their key in which the user may write: usually the bucket. Else the id of
-//! the upload ends with the depth of that directory, as in `…-2`.
+//! An upload is stored under the topmost parent directory of its key in which the user may write. Usually that is the
+//! bucket itself. If it is a deeper directory, the upload id ends with the depth of that directory, as in `…-2`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -27,32 +29,33 @@ use crate::store::session::Session;
 use crate::store::settings::Versioning;
 use crate::store::write::{self, Content, Stored};
 
-/// The extended attribute of an upload's directory, as JSON.
+/// The extended attribute of an upload's directory that stores the `Upload` as JSON.
 pub(crate) const UPLOAD: &str = "s3.upload";
 
-/// What an upload is for.
+/// The key and the properties of the object that a multipart upload will create.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Upload {
     pub(crate) key: String,
-    /// `CRC32`, for example, if the client said so at the beginning.
+    /// The checksum algorithm, such as `CRC32`, if the client named one when it created the upload.
     pub(crate) algorithm: Option<String>,
-    /// `FULL_OBJECT` or `COMPOSITE`.
+    /// The checksum type: `FULL_OBJECT` or `COMPOSITE`.
     pub(crate) checksum_type: Option<String>,
     pub(crate) attributes: Attributes,
     #[serde(default, skip_serializing_if = "Lock::is_none")]
     pub(crate) lock: Lock,
-    /// With a customer's key.
+    /// The encryption details, if the upload uses SSE-C.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sealed: Option<Sealed>,
 }
 
 impl Upload {
-    /// For a request that needs no key, and may have one.
+    /// Verifies the SSE-C key if the request has one. This is for requests in which the key is optional.
     pub(crate) fn unlock(&self, key: Option<&CustomerKey>) -> Result<Option<Unlocked>> {
         sealed::unlock(self.sealed.as_ref().filter(|_| key.is_some()), key)
     }
 
-    /// `None`: a gateway cannot have stored it.
+    /// Reads the upload from its directory. Returns `None` if the attribute is missing, or has a value that no gateway
+    /// would write.
     pub(crate) fn of(node: &Node) -> Option<Self> {
         let upload: Self = serde_json::from_slice(node.extended.get(UPLOAD)?).ok()?;
         let mut names = upload.algorithm.iter().chain(&upload.checksum_type);
@@ -66,9 +69,9 @@ impl Upload {
 /// A part that was uploaded.
 #[derive(Clone)]
 pub(crate) struct Part {
-    /// Of its file.
+    /// The name of the part's file.
     pub(crate) name: String,
-    /// Of its plaintext, and of its file.
+    /// The size of the part's plaintext in bytes. `stored_size` is the size of its file, which is larger with SSE-C.
     pub(crate) size: u64,
     pub(crate) stored_size: u64,
     pub(crate) sealed: Option<Sealed>,
@@ -76,12 +79,12 @@ pub(crate) struct Part {
     pub(crate) etag: String,
     pub(crate) checksum: Option<StoredChecksum>,
     pub(crate) copied: Option<Copied>,
-    /// The stamp at which it was stored.
+    /// The stamp at which the part was stored.
     pub(crate) stored: u64,
 }
 
 impl Part {
-    /// With its number. `None`: it is another file.
+    /// Reads a part and its number from a file in the upload's directory. Returns `None` if the file is not a part.
     fn of(node: Node, unlocked: Option<&Unlocked>) -> Option<(i32, Self)> {
         let number = node.name.parse().ok()?;
         part_number(number).ok().filter(|name| *name == node.name)?;
@@ -112,7 +115,7 @@ fn no_such_upload(id: &str) -> StoreError {
     StoreError::NoSuchUpload(id.to_owned())
 }
 
-/// The name of a part's file.
+/// Validates a part number, and returns the name of that part's file.
 pub(crate) fn part_number(part: i32) -> Result<String> {
     match (1..=MAX_PARTS).contains(&part) {
         true => Ok(format!("{part:05}")),
@@ -122,7 +125,8 @@ pub(crate) fn part_number(part: i32) -> Result<String> {
     }
 }
 
-/// The paths at which the user has a right. `None`: the cluster does not know the user, so it is open or refuses everything.
+/// Returns the paths at which the user has at least `right`. Returns `None` if the cluster does not know the user. Such
+/// a cluster either has no authentication, or refuses all of the user's requests.
 async fn granted(session: &Session, right: Right) -> Result<Option<Vec<String>>> {
     let users = session.client().users().await?;
     let user = users.into_iter().find(|user| user.name == session.user);
@@ -145,7 +149,7 @@ async fn granted(session: &Session, right: Right) -> Result<Option<Vec<String>>>
     ))
 }
 
-/// The id of a new upload.
+/// Creates the id for a new upload. The id encodes the depth of the directory in which the upload is stored.
 async fn new_upload_id(session: &Session, bucket: &str, key: &str) -> Result<String> {
     let granted = granted(session, Right::Write).await?.unwrap_or_default();
     let (top, path) = (session.bucket_path(bucket), session.path(bucket, key));
@@ -158,7 +162,7 @@ async fn new_upload_id(session: &Session, bucket: &str, key: &str) -> Result<Str
     )
 }
 
-/// The directory of an upload. Ids of other forms do not exist.
+/// Returns the path of an upload's directory. A malformed id fails with `NoSuchUpload`.
 fn upload_path(session: &Session, bucket: &str, key: &str, id: &str) -> Result<String> {
     let path = session.path(bucket, key);
     let at_depth = |depth: &str| {
@@ -177,7 +181,8 @@ fn upload_path(session: &Session, bucket: &str, key: &str, id: &str) -> Result<S
     Ok(format!("{above}/{UPLOADS}/{id}"))
 }
 
-/// Removes uploads. Their parts stay in the past, unless the user may delete for ever.
+/// Returns the operation that removes the upload or uploads at `path`. The parts are deleted permanently if the user
+/// has the right to do that. Otherwise they stay in the history.
 pub(crate) async fn removal_of(session: &Session, path: &str) -> Result<Operation> {
     Ok(match granted(session, Right::Administer).await? {
         Some(granted) if !is_below_any(path, &granted) => delete(path, true),
@@ -188,7 +193,7 @@ pub(crate) async fn removal_of(session: &Session, path: &str) -> Result<Operatio
     })
 }
 
-/// Finds an upload: the path of its directory, that directory, and what it is for.
+/// Finds an upload. Returns the path of its directory, the directory's entry, and the stored `Upload`.
 pub(crate) async fn upload(
     session: &Session,
     bucket: &str,
@@ -231,7 +236,8 @@ pub(crate) async fn create_upload(session: &Session, bucket: &str, upload: &Uplo
             ..AttributeChange::default()
         },
     );
-    // In one request, because the end of another upload removes these directories while they are empty.
+    // Create the parent directories in the same request, because another upload that ends removes them if they are
+    // empty.
     let way = session.directories(bucket, &path).into_iter().rev().take(2).rev();
     let steps = way
         .map(|path| create_directory(path, implicit()))
@@ -254,7 +260,8 @@ pub(crate) async fn put_part<C: Content>(
     (content, customer_key): (C, Option<&CustomerKey>),
 ) -> Result<Stored, C::Error> {
     let name = part_number(number)?;
-    // A policy is about keys, so the upload must be one of this key.
+    // Check that the upload belongs to this key, because the bucket policy has authorized the request for this key
+    // only.
     let (directory, _, upload) = upload(session, bucket, key, id).await?;
     let unlocked = sealed::unlock(upload.sealed.as_ref(), customer_key)?;
     let sealing = unlocked
@@ -288,7 +295,8 @@ pub(crate) async fn put_part<C: Content>(
     }
 }
 
-/// The parts of an upload by their numbers. Encrypted ones have their checksums only if the upload is `unlocked`.
+/// Returns the parts of an upload by part number. The checksums of encrypted parts are available only if `unlocked` is
+/// given.
 pub(crate) async fn parts(
     session: &Session,
     path: &str,
@@ -301,8 +309,8 @@ pub(crate) async fn parts(
     Ok(parts)
 }
 
-/// Gives `visit` each upload of a bucket that the user may see, with its directory, whose name is its id. They come in no order,
-/// and there can be any number of them.
+/// Calls `visit` for each upload in the bucket that the user may see. The second argument is the upload's directory,
+/// whose name is the upload id. The order is unspecified, and the number of uploads is unbounded.
 pub(crate) async fn for_each_upload(
     session: &Session,
     bucket: &str,
@@ -322,7 +330,8 @@ pub(crate) async fn for_each_upload(
             let mut pages = session.client().pages(&directory, "")?;
             while let Some(page) = pages.next().await? {
                 for node in page {
-                    // Else a writer could name the upload of another user, and have it removed.
+                    // Check that the key and the id lead back to this directory. Otherwise a writer could forge an
+                    // entry that points to another user's upload, and get that upload removed.
                     let is_here = |upload: &Upload| {
                         let path = upload_path(session, bucket, &upload.key, &node.name);
                         path.is_ok_and(|path| path == format!("{directory}/{}", node.name))
@@ -336,7 +345,8 @@ pub(crate) async fn for_each_upload(
         };
         let listed = listed.await;
         match listed {
-            // A writer can put anything in the place of the directory. That must not fail the list of others.
+            // A writer can replace the uploads directory with a file or a link. That must not make the listing fail for
+            // other users.
             Err(failure)
                 if matches!(
                     failure.reason(),
@@ -351,15 +361,15 @@ pub(crate) async fn for_each_upload(
     Ok(())
 }
 
-/// Removes an upload for the user.
+/// Aborts an upload with the user's rights.
 pub(crate) async fn abort_upload(session: &Session, bucket: &str, key: &str, id: &str) -> Result<()> {
     let (path, ..) = upload(session, bucket, key, id).await?;
     let removal = removal_of(session, &path).await?;
     abort(session, bucket, &path, removal).await
 }
 
-/// Removes an upload that nobody completes. The gateway does that with its own rights. So it follows no link, and the past
-/// keeps the parts: a user can make anything look like an upload.
+/// Removes an abandoned upload with the gateway's own rights. A user can make any directory look like an upload. So, to
+/// be safe, this function follows no symbolic link, and leaves the parts in the history.
 pub(crate) async fn expire_upload(session: &Session, bucket: &str, key: &str, id: &str) -> Result<()> {
     let path = upload_path(session, bucket, key, id)?;
     let mut directory = session.bucket_node(bucket).await?.inode;

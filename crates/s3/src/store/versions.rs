@@ -1,5 +1,32 @@
-//! Versions of objects, and delete markers. The MetaServers keep them and give them their ids. In a bucket without versioning
-//! they are what the past has.
+//! Looks up and lists the versions of objects, and delete markers.
+//!
+//! # How versions work
+//!
+//! Versioning must also cover files that a mount or the command line overwrites, so the gateway cannot keep the
+//! versions itself. Instead, S3 versions are entries in the MinFS history. In a bucket with versioning, the MetaServers
+//! keep each replaced or deleted file as a past entry that does not expire. The id of a version is its *stamp* (its
+//! position in the order of all changes) in hexadecimal. With shortened ids:
+//!
+//! ```text
+//! stamp  request                versions, newest first  GET a returns
+//! 10     PUT a "one"            10                      "one"
+//! 20     PUT a "two"            20, 10                  "two"
+//! 30     DELETE a               marker 30, 20, 10       NoSuchKey
+//! 40     DELETE a?versionId=30  20, 10                  "two"
+//! ```
+//!
+//! For `GET a?versionId=10`, `find_version` asks the MetaServers for that version, and then opens the key's path at
+//! `Moment::of_version`. From there on, the read is like any other.
+//!
+//! Invariant: a stamp-based id always refers to the same content. The special id `null` does not: while versioning is
+//! suspended, each new object or delete marker replaces the version `null`. So the gateway first resolves an id to its
+//! stamp, and then uses only the stamp.
+//!
+//! A bucket that never had versioning shows its ordinary history as versions, with `null` as the current object. Those
+//! versions expire with the history, and a bucket policy never gives access to them.
+//!
+//! The trade-off is that versions belong to their directory: renaming a directory outside of S3 moves its versions too,
+//! even out of the bucket.
 
 use minfs_client::proto::object_keys::{NULL, stamp_of};
 use minfs_client::proto::v1::{ObjectVersion, Position};
@@ -12,7 +39,7 @@ use crate::store::objects::{self, Find, Object};
 use crate::store::session::{Session, TRIES};
 use crate::store::settings::Versioning;
 
-/// The version or delete marker with this id. `None`: there is none.
+/// Returns the version or delete marker with this id, or `None` if it does not exist.
 pub(crate) async fn version(
     session: &Session,
     bucket: &str,
@@ -35,7 +62,7 @@ pub(crate) async fn version(
     }
 }
 
-/// The object or version that a request names.
+/// Finds the current object, or its version `id`. Fails if it does not exist.
 pub(crate) async fn existing(
     session: &Session,
     bucket: &str,
@@ -67,7 +94,7 @@ async fn find_version(
     id: &str,
     what: Find,
 ) -> Result<Option<Object>> {
-    // The version `null` may be another one by the time it is opened.
+    // Retry, because the version `null` can be replaced between the lookup and the opening of its content.
     for _ in 0..TRIES {
         let Some(ObjectVersion { id, node, stored, .. }) = version(session, bucket, key, id).await? else {
             return Ok(None);
@@ -101,8 +128,8 @@ async fn find_version(
     )))
 }
 
-/// The error for an object that was not found: perhaps there is no bucket either. If it was deleted in a bucket with
-/// versioning, the error names the delete marker.
+/// Returns the error for an object that was not found. This is `NoSuchBucket` if the bucket is missing too, and
+/// `NoSuchKey` otherwise. If a delete marker hides the object, the error contains the marker's id.
 pub(crate) async fn missing(session: &Session, bucket: &str, key: &str) -> StoreError {
     let node = match session.bucket_node(bucket).await {
         Ok(node) => node,
@@ -124,9 +151,11 @@ pub(crate) async fn missing(session: &Session, bucket: &str, key: &str) -> Store
     }
 }
 
-/// Lists versions, delete markers and common prefixes. `behind`: the id of the last version of the page before.
+/// Lists one page of versions, delete markers and common prefixes. `behind` is the id of the last version on the
+/// previous page.
 ///
-/// A bucket without versioning shows its history only to those with a right of their own. A policy gives the present objects.
+/// In a bucket without versioning, the history is listed only for users whose own rights allow it. A user who has
+/// access only through a policy sees just the current objects.
 pub(crate) async fn page_of_versions(
     session: &Session,
     bucket: &str,
@@ -167,7 +196,8 @@ async fn page(
     if let Some(id) = behind.filter(|_| !wanted.after.whole_prefix) {
         wanted.after.version = match stamp_of(id) {
             Some(stored) => stored,
-            // The client may have deleted that version. Then the key begins again, so that none is left out.
+            // The client may have deleted the marker's version. In that case, list this key again from its newest
+            // version, so that no version is skipped.
             None => version(session, bucket, &wanted.after.key, id)
                 .await?
                 .map_or(u64::MAX, |last| last.stored),

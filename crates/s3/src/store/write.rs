@@ -1,4 +1,5 @@
-//! Puts objects.
+//! Puts objects: streams the content to the cluster, verifies its checksums, and then commits the file in one atomic
+//! step.
 
 use std::collections::VecDeque;
 
@@ -25,33 +26,34 @@ use crate::store::sealed::{self, CustomerKey, Unlocked};
 use crate::store::session::{Session, TRIES};
 use crate::store::settings::Versioning;
 
-/// The largest object that can be put at once, as in AWS. Larger ones come in parts.
+/// The maximum size of a single put in bytes, as in AWS. A larger object needs a multipart upload.
 pub(crate) const MAX_PUT: u64 = 5 << 30;
 
-/// Content that arrives from a client.
+/// A stream of content to store as an object or a part.
 pub(crate) trait Content: Stream<Item = Result<Bytes, Self::Error>> + Unpin + Send {
-    /// Why it did not arrive, or was not stored.
+    /// The error when the content cannot be received or stored.
     type Error: From<StoreError> + From<TransferError> + Send;
 
     /// The length that the client has announced, in bytes.
     fn size(&self) -> Option<u64>;
 
-    /// Whether [`Self::verify`] looks at the MD5.
+    /// Returns whether [`Self::verify`] needs the MD5 of the content.
     fn needs_md5(&self) -> bool;
 
-    /// Compares the checksums of what has arrived, and its `md5`, with those that the client sent. Returns the one to keep.
+    /// Compares `md5` and the other checksums of the received content with the values that the client sent. Returns the
+    /// checksum to store with the object.
     fn verify(self, md5: &str) -> Result<Option<StoredChecksum>, Self::Error>;
 }
 
-/// How content is encrypted with a customer's key, and the number of its part.
+/// The SSE-C key and the part number with which to encrypt content, or `None` for no encryption.
 pub(crate) type Sealing<'a> = Option<(&'a Unlocked, u32)>;
 
-/// Content that was written, and is not part of an object yet.
+/// Content that has been written to the cluster, but not yet committed to an object.
 pub(crate) struct Received {
     pub(crate) written: Written,
-    /// What is stored about it.
+    /// The checksum and the encryption details to store with the content.
     pub(crate) about: Option<OfContent>,
-    /// Of the plaintext, like the next one.
+    /// The size of the plaintext in bytes. `checksum` also refers to the plaintext.
     size: u64,
     checksum: Option<StoredChecksum>,
 }
@@ -67,7 +69,8 @@ impl Received {
     }
 }
 
-/// The bytes that content will take, if that is known.
+/// Returns the size that the content will have when it is stored, including any encryption overhead. Returns `None` if
+/// its length is unknown.
 pub(crate) fn stored_size(content: &impl Content, sealing: Sealing<'_>) -> Result<Option<u64>> {
     match sealing {
         Some(_) => Ok(Some(sealed::stored_size(
@@ -80,13 +83,14 @@ pub(crate) fn stored_size(content: &impl Content, sealing: Sealing<'_>) -> Resul
 /// An object or a part that was written.
 pub(crate) struct Stored {
     pub(crate) etag: String,
-    /// In bytes.
+    /// The size of the object or part in bytes.
     pub(crate) size: u64,
     pub(crate) checksum: Option<StoredChecksum>,
     pub(crate) version: Option<String>,
-    /// The stamp at which it was stored.
+    /// The stamp at which the object or part was stored.
     pub(crate) at: u64,
-    /// Of a completed upload: it has a customer's key, which the request may lack.
+    /// Whether a completed multipart upload is encrypted with SSE-C. The completing request need not contain the key,
+    /// so it does not show this.
     pub(crate) is_sealed: bool,
 }
 
@@ -121,7 +125,7 @@ pub(crate) async fn put<C: Content>(
     let sealing = unlocked.as_ref().map(|unlocked| (unlocked, 1));
     let size = stored_size(&content, sealing)?;
     if key.ends_with('/') && size == Some(0) {
-        // Checksums and signatures may come behind the content.
+        // Read the empty body to its end, because trailing checksums and signatures may follow.
         while content.try_next().await?.is_some() {}
         let checksum = content.verify(EMPTY_MD5)?;
         let stored = put_empty_folder(session, (bucket, key), (&attributes, lock), expected).await?;
@@ -161,7 +165,7 @@ pub(crate) async fn put<C: Content>(
     Ok(received.stored(versioning, stored))
 }
 
-/// Puts an empty object whose key ends with a slash. Returns the stamp of that.
+/// Puts an empty object whose key ends with a slash. Returns the stamp of the change.
 pub(crate) async fn put_empty_folder(
     session: &Session,
     (bucket, key): (&str, &str),
@@ -196,7 +200,8 @@ pub(crate) async fn put_empty_folder(
     commit_as_expected(session, (bucket, key), (expected, condition), &commit).await
 }
 
-/// Carries out `steps`, one of which composes a file, and `then` in one moment. Returns the stamp of the file.
+/// Executes `steps` followed by `then` as one atomic change. One of the steps must compose a file. Returns the stamp of
+/// that file.
 pub(crate) async fn compose_with(
     session: &Session,
     mut steps: Vec<Operation>,
@@ -211,7 +216,7 @@ pub(crate) async fn compose_with(
     stamp.ok_or_else(|| Error::OutcomeUnknown(format!("the answer to a compose is {outcomes:?}")))
 }
 
-/// Prepares a key for a write of its file, and returns the condition of that write.
+/// Prepares for writing an object as a file, and returns the condition under which the write must be committed.
 pub(crate) async fn condition_for_file(
     session: &Session,
     object: (&str, &str),
@@ -221,10 +226,11 @@ pub(crate) async fn condition_for_file(
     condition_of(session, object, expected).await
 }
 
-/// Lets `commit` give the object its content, under the `condition` that [`condition_for_file`] has returned. Returns its stamp.
+/// Calls `commit` with the `condition` from [`condition_for_file`], and returns the stamp of the new object.
 ///
-/// That condition names the version whose ETag was compared. `If-None-Match` with ETags forbids only certain objects. So if
-/// another write has come in between, its ETag is compared, and the commit is tried again.
+/// The condition requires the exact version whose ETag was compared. That is stricter than `If-None-Match` with ETags,
+/// which forbids only certain objects. So in that case, if another write has come in between, its ETag is compared, and
+/// the commit is retried.
 pub(crate) async fn commit_as_expected<'a>(
     session: &Session,
     object: (&str, &str),
@@ -245,7 +251,8 @@ pub(crate) async fn commit_as_expected<'a>(
     )))
 }
 
-/// Writes the content of a request, for which [`stored_size`] bytes were begun.
+/// Writes the content of a request to the cluster, and verifies its checksums. `begun` must be an open write of
+/// [`stored_size`] bytes.
 pub(crate) async fn receive<C: Content>(
     session: &Session,
     begun: Begun,
@@ -290,7 +297,7 @@ pub(crate) async fn receive<C: Content>(
     })
 }
 
-/// The ciphertext of a part, which begins with `prefix`.
+/// Encrypts the stream `plain`. The returned stream yields `prefix`, followed by the ciphertext.
 fn sealed<'a, E: Send + 'a>(
     plain: impl Stream<Item = Result<Bytes, E>> + Unpin + Send + 'a,
     (prefix, sealer): (Bytes, Sealer),
@@ -308,7 +315,7 @@ fn sealed<'a, E: Send + 'a>(
     sealed.boxed()
 }
 
-/// The object gets its new content. Returns the stamp of that.
+/// Commits the written content to the object's path. Returns the stamp of the change.
 async fn finish(
     session: &Session,
     bucket: &str,
@@ -323,7 +330,7 @@ async fn finish(
             .finish_with(&path, written, attributes.change(), condition, then.clone())
             .await
     };
-    // No request has needed the directories of a small object yet.
+    // This is the first request to the cluster for a small object, so its parent directories may still be missing.
     if written.is_small() {
         return Ok(write_at(session, bucket, path, finish).await?.1);
     }
@@ -334,7 +341,8 @@ async fn finish(
         };
         match failure.reason() {
             Some(Reason::ConditionFailed | Reason::AlreadyExists) => return Err(StoreError::ConditionFailed),
-            // The blocks are for this name in this very directory. Somebody else may bring it back, too.
+            // The blocks were allocated for this name in one specific directory, so restore that directory. Ignore the
+            // result, because another request may restore it first.
             Some(Reason::NotFound) => drop(directories::bring_back_directories(session, bucket, &path).await),
             Some(Reason::IsADirectory | Reason::WriteMismatch | Reason::WriteNotOpen) => break,
             _ => return Err(failure.into()),

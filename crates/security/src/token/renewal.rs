@@ -1,4 +1,5 @@
-//! Follows the file of a token. A thread reads it, because the file may be on a file system that waits for this process.
+//! Watches a token's file for renewed tokens. A separate thread reads the file, because it may be on a file system that
+//! this process itself serves.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Once, PoisonError, Weak};
@@ -10,7 +11,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// The file that a token was read from. All clones of the token share it.
 pub(super) struct TokenFile {
-    /// Absolute, but its links are followed at each read.
+    /// The absolute path of the file. Symbolic links in it are resolved again at each read.
     path: PathBuf,
     user: String,
     limits: Vec<TokenLimit>,
@@ -19,7 +20,7 @@ pub(super) struct TokenFile {
 }
 
 impl TokenFile {
-    /// `None`: it can be read only once, like a pipe.
+    /// Returns `None` if `path` is not a regular file. A pipe, for example, can be read only once.
     pub(super) fn new(path: PathBuf, token: &Token) -> Option<Arc<Self>> {
         Some(Arc::new(Self {
             path: std::path::absolute(path).ok().filter(|path| path.is_file())?,
@@ -41,17 +42,18 @@ impl TokenFile {
     }
 
     fn read_again(&self) -> Result<(), String> {
-        // A part of a token is no token: its tag comes last.
+        // A partly written file fails to parse, because the HMAC is at the end of a token.
         let token = Token::read(self.path.clone()).map_err(|error| error.to_string())?;
         let (path, text) = (self.path.display(), token.to_string());
-        // What was cached for one user must not be shown to another.
+        // The user must stay the same, because data that was cached for one user must not be shown to another.
         if token.user != self.user {
             return Err(format!(
                 "{path} has a token of {}, not of {}",
                 token.user, self.user
             ));
         }
-        // A mount's session belongs to them. It would end, and lose its queue.
+        // The limits must stay the same, because a mount's session is bound to them. The session would end, and lose
+        // its queued changes.
         if lasting_limits(&token) != self.limits {
             return Err(format!(
                 "{path} has a token with other limits, which needs a restart"
