@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs};
 #[error("not an address of the form host:port: {0:?}")]
 pub struct InvalidAddress(pub String);
 
-/// An address in two parts.
+/// An address that is split into its host and its port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostPort<'a> {
     /// The host as written. An IPv6 address is in brackets.
@@ -31,7 +31,7 @@ impl<'a> HostPort<'a> {
     /// port.
     ///
     /// # Errors
-    /// `text` is not such an address.
+    /// Fails if the host or the port is missing or malformed.
     pub fn parse(text: &'a str) -> Result<Self, InvalidAddress> {
         let of_a_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         let valid = |host: &str| match bracketed(host) {
@@ -58,9 +58,9 @@ impl<'a> HostPort<'a> {
         self.host.eq_ignore_ascii_case("localhost") || self.ip().is_some_and(|ip| ip.is_loopback())
     }
 
-    /// The IP address on which a server must listen to be reachable at this address: the same loopback
-    /// address, or all addresses. A name may stand for addresses of either family, now or later, so it needs `::`, which
-    /// takes IPv4, too.
+    /// Returns the IP address on which a server must listen to be reachable at this address: the loopback address
+    /// itself, or else the wildcard address. A host name gets `::`, which also accepts IPv4, because the name may
+    /// resolve to either family.
     pub fn listen_ip(&self) -> IpAddr {
         match self.ip() {
             Some(ip) if ip.is_loopback() => ip,
@@ -87,7 +87,8 @@ fn bracketed(host: &str) -> Option<&str> {
 /// Parses `host:port[,host:port…]`. Keeps the order and removes duplicates.
 ///
 /// # Errors
-/// The first invalid part, or the whole list when it is empty.
+/// Fails if an address is invalid or the list is empty. The error contains the first invalid address, or the whole text
+/// of an empty list.
 pub fn parse_list(list: &str) -> Result<Vec<String>, InvalidAddress> {
     let mut found: Vec<String> = Vec::new();
     for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {

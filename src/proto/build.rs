@@ -30,7 +30,8 @@ const SERIALIZE: &str = r#"#[derive(serde::Serialize)] #[serde(rename_all = "sna
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
-    // The contract defines the answer to a request that cannot be decoded. Our own services give the same.
+    // The legacy protocol specifies the status for a request that cannot be decoded, so it needs a custom codec. The
+    // newer services use that codec, too.
     tonic_prost_build::configure()
         .codec_path("crate::codec::ContractCodec")
         .file_descriptor_set_path(out.join("contract.bin"))
@@ -42,7 +43,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Avoid copies of block data: share the bytes.
         .bytes(".dfs_project.WriteBlockRequest")
         .bytes(".dfs_project.ReadBlockResponse")
-        // And tickets, which a DataServer passes on.
+        // Share the bytes of tickets, too, because DataServers pass them on.
         .bytes(".dfs_project.BlockLocations.ticket")
         .bytes(".dfs_project.Command.ticket")
         .bytes(".dfs_project.WriteBlockMetadata.ticket")
@@ -61,7 +62,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // The encoding must be the same on every node, so maps are sorted by key.
         .btree_map(".minfs.raft.Membership")
         .btree_map(".minfs.v1")
-        // Later releases add reasons.
+        // `Reason` is non-exhaustive because later releases may add reasons.
         .enum_attribute(".minfs.v1.Reason", "#[non_exhaustive]")
         .bytes(".minfs.v1.Block.ticket")
         .bytes(".minfs.v1.Block.content")
@@ -80,7 +81,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Writes an enum with every call of [`SERVICES`]. Whoever matches on it must know a new call before it compiles.
+/// Generates the enum `Rpc`, with a variant for every call of [`SERVICES`]. Code that matches on it then fails to
+/// compile until it handles a newly added call.
 fn list_calls(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let mut calls = Vec::new();
     for file in ["contract.bin", "ours.bin"] {

@@ -20,25 +20,26 @@ pub enum Cause<'a> {
     DiskFull,
     /// The MetaServers have no room for the change.
     MetadataFull,
-    /// The MetaServer lacks a state that the calling DataServer has already served.
+    /// The MetaServer's state is older than a state that the calling DataServer has already seen.
     OutdatedState,
     /// The token of the call has expired.
     TokenExpired,
-    /// The block at this byte of the file has too many extents.
+    /// A patched block of the file consists of too many extents.
     Fragmented {
         /// The offset of the block in the file.
         offset: u64,
     },
-    /// Another DataServer has the id of the calling one.
+    /// Another DataServer already uses the calling DataServer's id.
     IdInUse {
-        /// The id.
+        /// The id that both DataServers claim.
         id: &'a str,
         /// The address of the other DataServer.
         holder: &'a str,
     },
 }
 
-/// The causes that a server names in a trailer. The others belong to refusals, which are stored and forwarded as a code and a fixed wording.
+/// The causes that a server sends in a trailer, with their names on the wire. The other causes belong to refusals,
+/// which are stored and forwarded as only a status code and a fixed message.
 const WORDS: [(Cause<'static>, &str); 3] = [
     (Cause::DiskFull, "disk_full"),
     (Cause::MetadataFull, "metadata_full"),
@@ -46,7 +47,8 @@ const WORDS: [(Cause<'static>, &str); 3] = [
 ];
 
 impl<'a> Cause<'a> {
-    /// The cause that `status` names. A status without the trailer is judged by [`Self::of_text`].
+    /// Returns the cause in the trailer of `status`. If there is no such trailer, derives the cause from the message
+    /// with [`Self::of_text`].
     pub fn of(status: &'a Status) -> Option<Self> {
         match status.metadata().get(metadata::CAUSE) {
             Some(word) => Cause::of_word(word.to_str().ok()?),
@@ -54,7 +56,7 @@ impl<'a> Cause<'a> {
         }
     }
 
-    /// The cause that [`Self::word`] has named. `None`: the word is empty, or from a later release.
+    /// Parses a name that [`Self::word`] produced. Returns `None` if the name is empty or comes from a later release.
     pub fn of_word(word: &str) -> Option<Self> {
         let found = WORDS.iter().find(|(_, known)| *known == word);
         found.map(|(cause, _)| *cause)
@@ -75,8 +77,9 @@ impl<'a> Cause<'a> {
         status
     }
 
-    /// The cause of an error that is only a code and a text: a status from a server of 0.5.0 or older, or a refusal.
-    /// Neither text can change: the old servers are released, and the wording of a refusal is part of the hashed state.
+    /// Derives the cause from a status code and a message, for refusals and for servers of release 0.5.0 or older,
+    /// which send no trailer. Matching on the text is safe: released servers cannot change, and the messages of
+    /// refusals are fixed because they are part of the hashed state.
     pub fn of_text(code: Code, message: &'a str) -> Option<Self> {
         let has_any = |parts: &[&str]| parts.iter().any(|part| message.contains(part));
         match code {

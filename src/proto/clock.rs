@@ -16,19 +16,21 @@
 
 use crate::v1::ClockCorrection;
 
-/// The stamps in a millisecond while no correction applies.
+/// The number of stamps per millisecond while no correction applies.
 pub const STAMPS_PER_MS: u64 = 1 << 16;
 
-/// The stamps in a millisecond within a correction. An atomic request of 1,000 changes fits into one such millisecond.
+/// The number of stamps per millisecond during a correction. An atomic request of 1,000 changes still fits into one
+/// millisecond.
 pub const CORRECTED_STAMPS_PER_MS: u64 = 1 << 10;
 
-/// The time in Unix milliseconds that a stamp reads without any correction.
+/// Converts a stamp to Unix milliseconds, ignoring clock corrections.
 pub fn uncorrected_ms(stamp: u64) -> i64 {
     (stamp / STAMPS_PER_MS).cast_signed()
 }
 
 impl ClockCorrection {
-    /// The last stamp of the millisecond `unix_ms`, if this correction lasts until then.
+    /// Returns the last stamp of the millisecond `unix_ms`, assuming that this correction is still in effect at that
+    /// time.
     pub fn end_of(&self, unix_ms: i64) -> u64 {
         let passed = u64::try_from(unix_ms.saturating_sub(self.from_ms)).unwrap_or(0);
         let stamps = passed.saturating_add(1).saturating_mul(CORRECTED_STAMPS_PER_MS);
@@ -41,9 +43,11 @@ impl ClockCorrection {
         self.from_ms.saturating_add_unsigned(passed)
     }
 
-    /// Whether the clock was right when this correction began. A clock that is behind for a moment begins one, too.
+    /// Returns whether this correction began because the clock was set right. A clock that briefly jumps back by
+    /// mistake also starts a correction.
     ///
-    /// The clock was right if the stamps are still in the future, or if it has run for a twentieth of the time that it went back.
+    /// The clock counts as right if the correction's stamps are still in the future, or if the correction lasted for at
+    /// least a twentieth of the backward jump.
     fn was_right(&self, now_ms: i64) -> bool {
         let lasted = self.time_of(self.last).saturating_sub(self.from_ms);
         let first_ms = uncorrected_ms(self.first);
@@ -51,13 +55,15 @@ impl ClockCorrection {
     }
 }
 
-/// The last stamp that `corrections` give to the time `unix_ms`. `None`: no correction concerns that time.
+/// Returns the last stamp of the millisecond `unix_ms` according to `corrections`, or `None` if no correction applies
+/// to that time.
 pub fn corrected_stamp(corrections: &[ClockCorrection], unix_ms: i64, now_ms: i64) -> Option<u64> {
     let (index, correction) = corrections
         .iter()
         .enumerate()
         .rfind(|(_, it)| unix_ms >= it.from_ms && (unix_ms <= it.time_of(it.last) || it.was_right(now_ms)))?;
-    // The newest correction may go on. Its stamp for a time must not depend on when somebody asks.
+    // The newest correction may still be in effect, so its `last` keeps growing. Do not cap the stamp at `last` then,
+    // or the result would depend on when it is computed.
     let goes_on = index + 1 == corrections.len() && uncorrected_ms(correction.last) > now_ms;
     let stamp = correction.end_of(unix_ms);
     Some(if goes_on {

@@ -1,28 +1,30 @@
-//! The id of a cluster as text: 32 hex digits. After a recovery, a point and the number of its epoch follow.
+//! Parses and compares cluster ids. An id consists of 32 hex digits. Each recovery of the cluster starts a new *epoch*,
+//! whose number is appended after a dot.
 
-/// Whether `later` is the cluster `earlier` in a later epoch. MetaServers of the earlier epoch must not be listened to any
-/// more.
+/// Returns whether `later` identifies the same cluster as `earlier`, but in a later epoch. MetaServers of the earlier
+/// epoch must then be ignored.
 pub fn is_later_epoch(later: &str, earlier: &str) -> bool {
     let ((cluster, epoch), (other, before)) = (split(later), split(earlier));
     cluster == other && epoch > before
 }
 
-/// Epochs from this number on have a random part, and DataServers remember those that they have left. Lower numbers are the Unix
-/// seconds of earlier releases.
+/// Epoch numbers from this value upwards contain a random part, and DataServers remember which of these epochs they
+/// have left. Lower numbers come from earlier releases, which used Unix seconds.
 pub const FIRST_UNIQUE_EPOCH: u64 = 1 << 40;
 
-/// Whether `other` is an epoch of the cluster `own` that may have begun after it. A wrong clock gives such an epoch a lower number.
+/// Returns whether `other` is an epoch of the same cluster that may have begun after the epoch `own`. This includes
+/// some lower numbers, because a wrong clock can give a later epoch a lower number.
 pub fn may_be_later_epoch(other: &str, own: &str) -> bool {
     let ((cluster, epoch), (own_cluster, own_epoch)) = (split(other), split(own));
     cluster == own_cluster && (epoch > own_epoch || epoch != own_epoch && epoch >= FIRST_UNIQUE_EPOCH)
 }
 
-/// The id without its epoch: the same for a cluster and all that were restored from it.
+/// Returns the id without its epoch. The result is equal for a cluster and for every cluster that was restored from it.
 pub fn without_epoch(id: &str) -> &str {
     split(id).0
 }
 
-/// The cluster and its epoch, 0 for the first.
+/// Splits an id into the cluster part and the epoch number, which is 0 for the first epoch.
 pub fn split(text: &str) -> (&str, u64) {
     let split = text.split_once('.');
     split

@@ -1,10 +1,10 @@
-//! The codec of the contract's services: that of prost, with another answer to messages that cannot be
+//! The gRPC codec of all MinFS services. It differs from prost's codec in how it answers a message that cannot be
 //! decoded.
 //!
-//! The codec of prost answers them with `INTERNAL`, which clients take for a server error and retry. But an
-//! invalid request is an error of the client, so this codec answers `INVALID_ARGUMENT`. If field 1 is not
-//! UTF-8, the message names its text: in every request field 1 is the path. `build.rs` puts [`ContractCodec`]
-//! into the generated code.
+//! Prost's codec answers `INTERNAL`, which clients take for a server error and retry. An invalid request is the
+//! client's fault, so this codec answers `INVALID_ARGUMENT`. If field 1 is not valid UTF-8, the error quotes it,
+//! because field 1 is the path in the requests of the legacy protocol. `build.rs` puts [`ContractCodec`] into the
+//! generated code.
 
 use std::marker::PhantomData;
 
@@ -52,7 +52,7 @@ impl<T: Message> Encoder for ContractEncoder<T> {
     type Error = Status;
 
     fn encode(&mut self, message: T, buf: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        // A buffer that grows step by step copies the blocks of a message several times.
+        // Reserve the full length first, because a growing buffer would copy the message's block data several times.
         let length = message.encoded_len();
         buf.reserve(length);
         // A slice takes single bytes much faster than `buf`, which calls `memcpy` for each.
@@ -60,7 +60,7 @@ impl<T: Message> Encoder for ContractEncoder<T> {
         let mut rest = unsafe { buf.chunk_mut()[..length].as_uninit_slice_mut() };
         message.encode_raw(&mut rest);
         let written = length - rest.len();
-        // SAFETY: so many bytes at the beginning of the slice are initialized now.
+        // SAFETY: `encode_raw` has initialized the first `written` bytes of the slice.
         unsafe { buf.advance_mut(written) };
         Ok(())
     }

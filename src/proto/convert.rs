@@ -1,4 +1,4 @@
-//! Short ways to write the messages of `minfs.proto` and `blocks.proto`.
+//! Conversions and helpers for building the messages of `minfs.proto` and `blocks.proto`.
 
 use std::ops::Range;
 
@@ -7,7 +7,7 @@ use tonic::Status;
 use crate::causes::Cause;
 use crate::{blocks, dfs, v1};
 
-/// The block was not stored.
+/// Builds the result for a block that could not be stored.
 impl From<Status> for blocks::WriteResult {
     fn from(status: Status) -> Self {
         blocks::WriteResult {
@@ -22,7 +22,7 @@ impl From<Status> for blocks::WriteResult {
     }
 }
 
-/// The block was not read.
+/// Builds the result for a block that could not be read.
 impl From<Status> for blocks::ReadResult {
     fn from(status: Status) -> Self {
         blocks::ReadResult {
@@ -33,7 +33,7 @@ impl From<Status> for blocks::ReadResult {
     }
 }
 
-/// A path from the root.
+/// Builds a target whose path is resolved from the root directory.
 impl<T: AsRef<str> + ?Sized> From<&T> for v1::Target {
     fn from(path: &T) -> Self {
         v1::Target {
@@ -44,7 +44,8 @@ impl<T: AsRef<str> + ?Sized> From<&T> for v1::Target {
 }
 
 impl v1::ByteRange {
-    /// The bytes that it names in a file of `size` bytes.
+    /// Resolves this range to byte offsets in a file of `size` bytes. A range without an offset means the last `length`
+    /// bytes.
     pub fn within(&self, size: u64) -> Range<u64> {
         let start = self.offset.unwrap_or(size.saturating_sub(self.length)).min(size);
         start..start.saturating_add(self.length).min(size)
@@ -60,7 +61,7 @@ impl From<Range<u64>> for v1::ByteRange {
     }
 }
 
-/// The kind of a file or directory of the old contract, which has no links.
+/// Converts a file type of the legacy protocol, which has no symbolic links.
 impl From<dfs::FileType> for v1::Kind {
     fn from(kind: dfs::FileType) -> Self {
         match kind {
@@ -71,6 +72,6 @@ impl From<dfs::FileType> for v1::Kind {
 }
 
 impl v1::Condition {
-    /// There must be no file yet.
+    /// The condition that the file does not exist yet.
     pub const MISSING: Self = v1::Condition { version: 0 };
 }

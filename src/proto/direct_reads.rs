@@ -10,35 +10,35 @@
 //! ```
 //!
 //! All numbers are big-endian. There is a CRC-32C for each [`CHUNK`](crate::blocks::CHUNK) of the data that are sent. The last
-//! chunk may be shorter. The length [`REFUSED`] ends an answer: gRPC says why.
+//! chunk may be shorter. The length [`REFUSED`] means that no data follows; a gRPC read then returns the reason.
 //!
 //! A range of up to [`MAX_EXACT`] bytes may begin and end anywhere in the block. The server verifies the chunks that cover it, and
 //! sends only the range. A longer range must consist of whole chunks.
 //!
-//! A server that does not know direct reads closes the connection, or answers with a frame of HTTP/2, which is no length of a
+//! A server that does not know direct reads closes the connection, or answers with a frame of HTTP/2, which cannot be the length of a
 //! block. A server that knows no ranges closes the connection, because the ticket seems too long.
 
 use std::ops::Range;
 
-/// The first bytes of a connection. There are as many as in the preface of HTTP/2.
+/// The bytes with which a client starts a direct-read connection. They have the same length as the HTTP/2 preface.
 pub const PREFACE: [u8; 24] = *b"MinFS direct reads 1\r\n\r\n";
 
-/// Instead of a length: the block is not sent.
+/// The value that the server sends in place of the block's length when it refuses a read.
 pub const REFUSED: u64 = u64::MAX;
 
-/// The bytes of a request before the ticket.
+/// The size in bytes of a request's fixed head: the block id and the length of the ticket.
 pub const HEAD: usize = 10;
 
 /// The longest ticket, in bytes.
 pub const MAX_TICKET: usize = 4 << 10;
 
-/// Added to the length of the ticket: the request has a range.
+/// A flag that is added to the ticket length to mark a request that includes a byte range.
 pub const RANGED: usize = 1 << 15;
 
 /// The longest range that need not consist of whole chunks, in bytes.
 pub const MAX_EXACT: u64 = 256 << 10;
 
-/// Encodes a request for the bytes `range` of a block. `None`: the ticket is too long.
+/// Encodes a request for the bytes `range` of a block. Returns `None` if the ticket is too long.
 pub fn range_request(block_id: u64, range: &Range<u64>, ticket: &[u8]) -> Option<Vec<u8>> {
     let length = u16::try_from(RANGED + ticket.len())
         .ok()
@@ -47,7 +47,7 @@ pub fn range_request(block_id: u64, range: &Range<u64>, ticket: &[u8]) -> Option
     Some([&id[..], &length.to_be_bytes(), &start, &end, ticket].concat())
 }
 
-/// Encodes a request for a whole block. `None`: the ticket is too long.
+/// Encodes a request for a whole block. Returns `None` if the ticket is too long.
 pub fn request(block_id: u64, ticket: &[u8]) -> Option<Vec<u8>> {
     let length = u16::try_from(ticket.len())
         .ok()

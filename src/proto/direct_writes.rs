@@ -23,35 +23,35 @@ use tonic::{Code, Status};
 use crate::causes::Cause;
 use crate::dfs::{WriteBlockMetadata, WriteBlockResponse};
 
-/// The first bytes of a connection. There are as many as in the preface of HTTP/2.
+/// The bytes with which a client starts a direct-write connection. They have the same length as the HTTP/2 preface.
 pub const PREFACE: [u8; 24] = *b"MinFS direct write 1\r\n\r\n";
 
-/// The server takes requests.
+/// The byte with which the server confirms that it accepts direct writes.
 pub const READY: u8 = b'R';
 
-/// The block is complete.
+/// The byte that the client sends after the data, to confirm that the block is complete.
 pub const COMMIT: u8 = b'C';
 
-/// The write goes on.
+/// The byte with which the server signals that the write is still making progress.
 pub const PROGRESS: u8 = b'.';
 
-/// The answer follows.
+/// The byte with which the server starts its final response.
 pub const ANSWER: u8 = b'A';
 
-/// The longest head and the longest answer, in bytes.
+/// The maximum size in bytes of a request's head, and of a response.
 pub const MAX_MESSAGE: usize = 64 << 10;
 
 /// The result of a write. It is what the call `WriteBlock` would return.
 #[derive(Clone, PartialEq, Message)]
 struct Answer {
-    /// Missing in a refusal.
+    /// The response to the write, or `None` if the server refused it.
     #[prost(message, optional, tag = "1")]
     response: Option<WriteBlockResponse>,
     #[prost(int32, tag = "2")]
     code: i32,
     #[prost(string, tag = "3")]
     message: String,
-    /// See [`Cause::word`].
+    /// The name of the failure's cause, as [`Cause::word`] returns it, or an empty string.
     #[prost(string, tag = "4")]
     cause: String,
 }
@@ -66,7 +66,7 @@ pub fn head(metadata: &WriteBlockMetadata) -> Vec<u8> {
     with_length(metadata)
 }
 
-/// Encodes an answer, from [`ANSWER`] on.
+/// Encodes the final response to a write, starting with the byte [`ANSWER`].
 pub fn answer(result: &Result<WriteBlockResponse, Status>) -> Vec<u8> {
     let answer = match result {
         Ok(response) => Answer {
@@ -89,7 +89,7 @@ pub fn answer(result: &Result<WriteBlockResponse, Status>) -> Vec<u8> {
 /// Decodes what follows the length of an answer.
 ///
 /// # Errors
-/// The server's refusal, or `INTERNAL` if the bytes are no answer.
+/// Returns the server's status if it refused the write, and `INTERNAL` if the bytes cannot be decoded.
 pub fn result_of(rest: &[u8]) -> Result<WriteBlockResponse, Status> {
     let answer = Answer::decode(rest).map_err(|error| Status::internal(error.to_string()))?;
     answer.response.ok_or_else(|| {

@@ -11,17 +11,18 @@ use tonic::Status;
 use crate::limits::MAX_WIDE_EXTENTS;
 use crate::{blocks, dfs, v1};
 
-/// The most operations or files of one request.
+/// The maximum number of operations or files in one request.
 const MAX_ELEMENTS: usize = 1000;
 
-/// The most fields in all operations of a request: those of each operation and of its attributes. Each part of a composed
-/// file and each extended attribute is a field.
+/// The maximum total number of fields in the operations of a request, including the fields of their attributes. Each
+/// part of a composed file and each extended attribute counts as a field.
 const MAX_FIELDS: usize = 65_536;
 
-/// Smaller messages are harmless, in bytes.
+/// Messages of up to this many bytes are not checked, because they cannot contain enough elements to do harm.
 const SMALL: usize = 2 << 10;
 
-/// Checks the encoded message of the type `M`. What is malformed passes: decoding refuses it.
+/// Rejects an encoded message of type `M` that has too many elements. A malformed message passes this check, because
+/// decoding rejects it afterwards.
 pub(crate) fn check<M: 'static>(message: &[u8]) -> Result<(), Status> {
     let is = |request: TypeId| message.len() > SMALL && TypeId::of::<M>() == request;
     if is(TypeId::of::<v1::ChangeRequest>()) {
@@ -54,7 +55,8 @@ fn check_count(message: &[u8], tag: u32, what: &str) -> Result<(), Status> {
     }
 }
 
-/// A block is also an answer, that of `LocatePatched`. So it may have extents, whose stored blocks have none.
+/// Limits the extents in an encoded `Block`. Extents must be allowed, because `Block` is also the response of
+/// `LocatePatched`, but they must not be nested.
 fn check_extents(block: &[u8]) -> Result<(), Status> {
     let stored = || {
         values(block, 9)
@@ -77,7 +79,8 @@ fn check_extents(block: &[u8]) -> Result<(), Status> {
     }
 }
 
-/// For a write to a DataServer: its field 1 describes a block, and the field 2 of that names the replicas.
+/// Limits the replica addresses in a write request to a DataServer. Field 1 of the request describes a block, and field
+/// 2 of that block lists the addresses.
 fn check_locations(request: &[u8]) -> Result<(), Status> {
     let blocks = fields(request).filter(|field| field.0 == 1);
     let mut locations = blocks
@@ -110,7 +113,8 @@ fn check_fields<'m>(operations: impl Iterator<Item = &'m [u8]>) -> Result<(), St
     }
 }
 
-/// The number of the field `attributes` in the operation that is this field of `Operation`.
+/// Returns the field number of `attributes` in an operation's message. `operation` is that message's field number in
+/// `Operation`.
 fn attributes_in(operation: u32) -> Option<u32> {
     match operation {
         1 | 12 | 24 => Some(4), // create, compose, create_special
@@ -121,12 +125,13 @@ fn attributes_in(operation: u32) -> Option<u32> {
     }
 }
 
-/// The bytes of each field with this number.
+/// Returns the encoded value of each field in `message` whose field number is `tag`.
 fn values(message: &[u8], tag: u32) -> impl Iterator<Item = &[u8]> {
     fields(message).filter_map(move |(found, value)| (found == tag).then_some(value))
 }
 
-/// The number of each field, and its bytes if it has a length.
+/// Iterates over the fields of an encoded message. Yields each field number with the field's bytes, which are empty
+/// unless the field is length-delimited.
 fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         if message.is_empty() {

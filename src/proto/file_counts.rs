@@ -33,7 +33,8 @@ impl FileCounts {
         }
     }
 
-    /// Whether no file has a problem. More replicas than needed are none: a block has them while it moves.
+    /// Returns whether no file has a problem. Surplus replicas are not a problem, because a block has them while it is
+    /// being moved.
     pub fn is_healthy(&self) -> bool {
         self.under_replicated == 0 && self.missing == 0 && self.corrupt == 0
     }

@@ -9,11 +9,12 @@ type Target = fn(&[u8]);
 /// All targets, by name.
 pub const TARGETS: [(&str, Target); 2] = [("object_key", object_key), ("pem", pem)];
 
-/// Each key has a clean path that leads back to it. `*` stands for 61 letters, so that short inputs have long parts.
+/// Checks that every object key maps to a clean path that maps back to the key. Each `*` in the input expands to 61
+/// letters, so that short inputs also produce long components.
 fn object_key(data: &[u8]) {
     let text = String::from_utf8_lossy(data).replace('*', &"x".repeat(61));
     let key = &text[..text.floor_char_boundary(MAX_KEY_BYTES)];
-    // Other programs store any name.
+    // `Meaning::of` must accept any name, because programs other than the S3 gateway can store arbitrary names.
     let _ = Meaning::of(key);
     assert!(stamp_of(key).is_none_or(|stamp| version_id(stamp) == key));
     if key.contains('\0') {
@@ -34,7 +35,8 @@ fn object_key(data: &[u8]) {
     assert_eq!(parts.collect::<String>(), format!("{key}/"));
 }
 
-/// What was read is read again from its usual form. No block of an accepted file is lost.
+/// Checks that parsed PEM blocks survive being written and parsed again, and that the parser drops no block of a file
+/// that it accepts.
 fn pem(data: &[u8]) {
     for content in [
         Content::Certificates,

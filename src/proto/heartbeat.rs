@@ -27,11 +27,11 @@ pub struct HeartbeatRequest {
     pub data_server_addr: String,
     /// The number of good blocks.
     pub block_count: u64,
-    /// In bytes.
+    /// The DataServer's free space, in bytes.
     pub free_space: u64,
     /// The ids of the good blocks.
     pub block_ids_report: BlockIds,
-    /// In bytes.
+    /// The DataServer's total space, in bytes.
     pub total_capacity: u64,
     /// The ids of the damaged blocks.
     pub corrupt_block_ids: Vec<u64>,
@@ -40,19 +40,21 @@ pub struct HeartbeatRequest {
     /// The DataServer stops, or its connection has ended. Such a message contains no report. The DataServer
     /// gets no new blocks until its next heartbeat.
     pub leaving: bool,
-    /// The number of the connection that the heartbeat came over. The MetaServer at its other end sets it. 0:
-    /// none.
+    /// The id of the connection on which the heartbeat arrived, or 0 if it is not set. The receiving MetaServer fills
+    /// it in.
     pub connection: u64,
-    /// The failure domain of the DataServer, for example a rack. Empty: it names none.
+    /// The DataServer's failure domain, for example a rack, or an empty string if it has none.
     pub zone: String,
-    /// Why the disk takes no blocks. Empty: it works. The report has the blocks that can still be read.
+    /// The reason why the disk accepts no blocks, or an empty string if it works. After a failure, the report lists the
+    /// blocks that are still readable.
     pub disk_failure: String,
-    /// The data directory has no blocks, and no cluster has accepted it. Such a heartbeat registers nothing. An answer
-    /// accepts the directory.
+    /// Whether the data directory is empty and no cluster has accepted it yet. Such a heartbeat does not register the
+    /// DataServer. A successful response means that the cluster accepts the directory.
     pub blank: bool,
     /// The DataServer serves patched blocks: it assembles them from their extents.
     pub assembles: bool,
-    /// Random, and new at each start. It tells a DataServer from a copy with the same address. 0: none.
+    /// A random id that changes at each start, or 0 if it is not set. It distinguishes a DataServer from a clone that
+    /// advertises the same address.
     pub process: u64,
 }
 
@@ -311,35 +313,40 @@ fn check(mut bytes: &[u8]) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// Why a MetaServer refuses a call with [`SERVED`](crate::metadata::SERVED).
+/// The error message of a MetaServer whose state is older than the position that a DataServer sends in
+/// [`SERVED`](crate::metadata::SERVED).
 pub const LACKS_SERVED_STATE: &str = "this DataServer has served a state of the cluster that the MetaServer lacks, and does not obey it. \
     The MetaServer runs on an old data directory. If newer ones exist, stop it and use those. If none exists, stop it, run \
     `metaserver recover`, and start it (docs/guides/copies.md)";
 
-/// The first word of an [`original_service`], and the metadata key with which an original answers.
+/// The first word of the service name that [`original_service`] builds. The original DataServer also sets this metadata
+/// key in its response.
 pub const ORIGINAL: &str = "minfs.original";
 
-/// The service of a health check that only another process with this `id` answers. The `process` at `addr` is a copy then.
+/// Builds the service name for a health check that detects a cloned DataServer. Only a different process with the same
+/// DataServer `id` confirms this check. If one does, the `process` at `addr` is a clone.
 pub fn original_service(cluster: &str, id: &str, process: u64, addr: &str) -> String {
     let cluster = crate::cluster_id::without_epoch(cluster);
     format!("{ORIGINAL} {cluster} {id} {process} {addr}")
 }
 
-/// Why the DataServer at `refused` cannot have the `id` of the one at `holder`. DataServers read it with [`holder_of_id`].
+/// Builds the error message for the DataServer at `refused`, whose `id` is already in use at the address `holder`.
+/// DataServers parse it with [`holder_of_id`].
 pub fn id_conflict(id: &str, holder: &str, refused: &str) -> String {
     format!(
         "two DataServers claim the id {id}, at {holder} and at {refused}: the one at {refused} is refused"
     )
 }
 
-/// The same while nothing shows that a DataServer still runs at `holder`.
+/// Builds the error message for a DataServer that reports from the new address `refused`, and must wait until its old
+/// address `holder` has timed out. It is used when there is no evidence that a DataServer still runs at `holder`.
 pub fn id_awaited(id: &str, holder: &str, refused: &str) -> String {
     format!(
         "DataServer {id} was last at {holder} and now reports from {refused}: it waits until the former address has timed out"
     )
 }
 
-/// The address of the DataServer that has `id`, if `refusal` has an [`id_conflict`] or an [`id_awaited`].
+/// Extracts the address of the DataServer that holds `id` from a message of [`id_conflict`] or [`id_awaited`].
 pub fn holder_of_id<'r>(id: &str, refusal: &'r str) -> Option<&'r str> {
     match Cause::of_text(tonic::Code::FailedPrecondition, refusal)? {
         Cause::IdInUse { id: claimed, holder } if claimed == id => Some(holder),

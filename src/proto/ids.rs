@@ -23,7 +23,7 @@ id! {
 }
 
 id! {
-    /// The id of a block, from 1 to 2^63 - 1. Higher numbers are those of [shards](crate::shards).
+    /// The id of a block, from 1 to 2^63 - 1. Higher values identify [shards](crate::shards).
     BlockId(u64)
 }
 
@@ -41,18 +41,19 @@ impl InodeId {
 }
 
 impl ServerId {
-    /// Stands in a record for a shard that no DataServer has.
+    /// The placeholder that a stored record uses for a shard that is on no DataServer.
     pub const NONE: ServerId = ServerId(0);
 }
 
 /// The limit for [`InodeId`] and [`BlockId`] (exclusive): clients store them in signed 64-bit integers.
 pub const ID_LIMIT: u64 = 1 << 63;
 
-/// The first number of a patched block. Such a block has no replicas: its bytes are extents of stored blocks, and zeros.
+/// The lowest id of a patched block. A patched block has no replicas of its own: it consists of byte ranges of stored
+/// blocks, and zeros.
 pub const PATCHED_FROM: u64 = 7 << 60;
 
 impl BlockId {
-    /// Whether it is a patched block, see [`PATCHED_FROM`].
+    /// Returns whether this id belongs to a patched block. See [`PATCHED_FROM`].
     pub fn is_patched(self) -> bool {
         (PATCHED_FROM..ID_LIMIT).contains(&self.0)
     }

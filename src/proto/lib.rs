@@ -1,19 +1,23 @@
-//! The protocol of MinFS, shared by clients and servers: messages and services, ids, paths, addresses.
+//! The wire protocol of MinFS: the gRPC messages and services, and the ids, paths and addresses in them. Clients and
+//! servers both depend on this crate.
 //!
-//! - [`dfs`]: the contract with existing clients and DataServers
-//! - [`v1`]: the service for clients of today, and the operations in the Raft log
+//! Begin with `minfs.proto`, which defines the file system operations. `build.rs` generates the Rust types from the
+//! `.proto` files.
+//!
+//! - [`v1`]: the service for current clients, and the operations in the Raft log
+//! - [`dfs`]: the protocol of the earlier Go server, which existing clients and DataServers rely on
 //! - [`blocks`]: the DataServers' service for several small blocks in one call
 //! - [`admin`]: the service for operators
 //! - [`raft`]: messages between MetaServers, and the entries of the Raft log
-//! - [`address`], [`channel`], [`metadata`]: connections and request metadata, for every client and server
-//! - [`reports`]: the heartbeats that name only changed blocks
+//! - [`address`], [`channel`], [`metadata`]: addresses, connections and gRPC headers
+//! - [`reports`]: incremental block reports, which list only changed blocks
 //! - [`shards`]: the schemes of erasure coding
-//! - [`refusals`]: the reason and the wording of each refusal
-//! - [`causes`]: the causes of failures on which a client acts, such as a full disk
-//! - [`clock`]: the real times of stamps after a clock was ahead
-//! - [`old_servers`]: which servers do not know a newer call
-//! - [`object_keys`]: the paths of S3 objects
-//! - [`Rpc`]: every call of a MetaServer's port for clients
+//! - [`refusals`]: the reason and the message of each refused request
+//! - [`causes`]: the causes of failures that a client reacts to, such as a full disk
+//! - [`clock`]: converts the stamps of changes to real times after a server's clock ran ahead
+//! - [`old_servers`]: remembers which servers do not implement a newer call
+//! - [`object_keys`]: maps S3 object keys to paths
+//! - [`Rpc`]: lists every call on a MetaServer's client port
 
 pub mod address;
 pub mod causes;
@@ -44,7 +48,8 @@ mod timeout;
 
 pub use timeout::grpc_timeout;
 
-// These are no part of the wire. Programs that were written for 0.5.0 find them here.
+// These modules are not part of the protocol. They are re-exported because programs written for release 0.5.0 import
+// them from here.
 pub use minfs_etcd as etcd;
 pub use minfs_input::{home, pem, text_file};
 
@@ -67,23 +72,26 @@ pub mod blocks {
     //! `blocks.proto`, package `minfs.blocks`.
     tonic::include_proto!("minfs.blocks");
 
-    /// The bytes of a chunk, in which blocks are sent. The contract says so. Block files have a checksum for each chunk, so it
-    /// must not change.
+    /// The size in bytes of a chunk, the unit in which blocks are sent. It must not change: the legacy protocol fixes
+    /// it, and block files store one checksum per chunk.
     pub const CHUNK: usize = 64 << 10;
-    /// The most blocks of one call.
+    /// The maximum number of blocks in one batched call.
     pub const MAX_BLOCKS: usize = 128;
-    /// The largest block of a call, in bytes.
+    /// The maximum size of a block in a batched call, in bytes.
     pub const MAX_BLOCK_BYTES: usize = 256 << 10;
-    /// The most bytes of all blocks of a call.
+    /// The maximum total size of the blocks in one batched call, in bytes.
     pub const MAX_BYTES: usize = 1 << 20;
-    /// A block counts as written when so many DataServers have it; one, if the file has one replica.
+    /// The number of DataServers that must store a block before it counts as written. With a replication factor of 1,
+    /// one is enough.
     pub const QUORUM: usize = 2;
-    /// The largest content that a MetaServer takes itself (`Put` in `minfs.proto`), in bytes.
+    /// The maximum size in bytes of content that is stored inline in the MetaServers (`Put` in `minfs.proto`).
     pub const MAX_INLINE_BYTES: usize = 16 << 10;
-    /// The blocks in a page of a file's locations. Only the last page has fewer.
+    /// The maximum number of blocks in one page of a file's block list. The last page, and a page with many extents,
+    /// may have fewer.
     pub const PAGE_BLOCKS: usize = 1024;
 
-    /// The bytes of the chunks that cover `range`, in a block of `length` bytes. It is empty if the block has none of `range`.
+    /// Widens `range` to chunk boundaries within a block of `length` bytes. The result is empty if `range` lies outside
+    /// the block.
     pub fn chunks_of(range: &std::ops::Range<u64>, length: u64) -> std::ops::Range<u64> {
         let (chunk, end) = (CHUNK as u64, range.end.min(length));
         match range.start < end {
@@ -104,23 +112,23 @@ pub mod admin {
     //! `admin.proto`, package `minfs.admin`.
     tonic::include_proto!("minfs.admin");
 
-    /// The most blocks of a [`GetBlockSizesRequest`].
+    /// The maximum number of blocks in a [`GetBlockSizesRequest`].
     pub const MAX_BLOCK_SIZES: usize = 4096;
 
-    /// The most elements of a [`LocateBlocksRequest`] or a [`PlaceLostBlocksRequest`].
+    /// The maximum number of list elements in a [`LocateBlocksRequest`] or a [`PlaceLostBlocksRequest`].
     pub const MAX_LOCATED: usize = 4096;
 
     impl StoredBlocks {
-        /// The `written_ms` of content that only the MetaServers have.
+        /// The special value of `written_ms` that marks inline content, which only the MetaServers store.
         pub const INLINE_MS: i64 = i64::MAX;
 
-        /// Whether `written_ms` is no time, because only the MetaServers have the content.
+        /// Returns whether `written_ms` is the marker for inline content instead of a real time.
         pub fn is_inline(written_ms: i64) -> bool {
             written_ms == Self::INLINE_MS
         }
     }
 
-    /// The most blocks of a [`PlaceLostBlocksRequest`].
+    /// The maximum total number of blocks that a [`PlaceLostBlocksRequest`] covers.
     pub const MAX_PLACED: u64 = 1 << 17;
 }
 

@@ -1,72 +1,77 @@
 //! Limits of changes that servers and clients both know. `docs/reference/limits.md` lists all limits.
 
-/// The most operations of one request, and the most parts of all files that it composes.
+/// The maximum number of operations in one request. It also limits the total number of parts in the request's `Compose`
+/// operations.
 pub const MAX_OPERATIONS: usize = 1000;
 
-/// The most levels of directories below the root. No path has more names.
+/// The maximum depth of directories below the root. No valid path has more components than this.
 pub const MAX_DEPTH: u64 = 2048;
 
-/// The most pieces of a composed file. An upload with S3 can have 10,000 parts.
+/// The maximum number of pieces (ranges of consecutive blocks) in a composed file. It leaves room for the 10,000 parts
+/// of an S3 multipart upload.
 pub const MAX_PIECES: usize = 10_240;
 
-/// The most blocks of one allocation. A larger file needs several.
+/// The maximum number of blocks in one allocation. A larger file needs several allocations.
 pub const MAX_ALLOCATED_BLOCKS: u64 = 1 << 16;
 
-/// The most DataServers that an allocation can ask to avoid. Further ones are ignored.
+/// The maximum number of DataServers that an allocation can ask to avoid. Further entries are ignored.
 pub const MAX_AVOIDED: usize = 32;
 
 /// The size of the first allocation for content whose size is not known, in bytes. Later ones are at least as large. Such an
 /// allocation gets fewer blocks if a quota has less room.
 pub const STREAM_PART: u64 = 1 << 30;
 
-/// A client reads so many bytes of content whose size is not known before it allocates.
+/// The number of bytes that a client buffers before it allocates blocks for content of unknown size.
 pub const STREAM_START: u64 = STREAM_PART / 64;
 
-/// The most extents of a patched block that a DataServer of the release 0.4.0 assembles.
+/// The maximum number of extents in a patched block that a DataServer of release 0.4.0 can assemble.
 pub const MAX_EXTENTS: usize = 128;
 
-/// The most extents of a patched block, if a later DataServer is there to assemble it.
+/// The maximum number of extents in a patched block if a DataServer newer than release 0.4.0 is available to assemble
+/// it.
 pub const MAX_WIDE_EXTENTS: usize = 512;
 
-/// From state format 15 on, a write is refused if its block keeps bytes of more stored blocks. The writer merges the small ones.
+/// The maximum number of stored blocks that one patched block may refer to, from state format 15 on. A write that would
+/// exceed it is refused, and the writer then merges the smallest stored blocks.
 pub const MAX_LAYERS: usize = 64;
 
-/// The most ranges of one `Write`.
+/// The maximum number of ranges in one `Write`.
 pub const MAX_RANGES: usize = 1024;
 
-/// The most hard links of a file.
+/// The maximum number of hard links to one file.
 pub const MAX_NAMES: usize = 1024;
 
-/// The most bytes of [`Node::access`](crate::v1::Node::access).
+/// The maximum size of [`Node::access`](crate::v1::Node::access), in bytes.
 pub const MAX_ACCESS_BYTES: usize = 48 << 10;
 
-/// The longest retention, as in AWS.
+/// The longest retention period of an object lock, in years. AWS has the same limit.
 pub const MAX_RETENTION_YEARS: u32 = 100;
 
-/// The most bytes of the description of a mount.
+/// The maximum length of a mount's description, in bytes.
 pub const MAX_DESCRIPTION: usize = 256;
 
-/// Two clocks that differ by more are not both right. AWS allows signed requests the same.
+/// The largest tolerated difference between two clocks, in milliseconds. AWS allows the same skew for signed requests.
 pub const MAX_CLOCK_SKEW_MS: i64 = 15 * 60_000;
 
 /// The longest name of a user, in bytes.
 pub const MAX_USER_NAME_BYTES: usize = 64;
 
-/// The most grants of one user. Every request of the user reads them.
+/// The maximum number of grants per user. Every request of the user has to read them.
 pub const MAX_GRANTS: usize = 256;
 
-/// The most keys of one user.
+/// The maximum number of access keys per user.
 pub const MAX_KEYS: usize = 16;
 
-/// The most groups of one user.
+/// The maximum number of groups per user.
 pub const MAX_GROUPS: usize = 64;
 
 const MAX_KEY_ID_BYTES: usize = 128;
 
-/// Checks the name of a user. Names stand in certificates, headers, tokens and logs.
+/// Checks that a user name is safe to use in certificates, headers, tokens and logs.
 ///
 /// # Errors
-/// The text is part of the hashed state: never change it.
+/// Returns a message that states the rules for names. Never change its text, because it becomes part of the hashed
+/// state.
 pub fn check_user_name(name: &str) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ['.', '_', '-', '@'].contains(&c);
     let fits = (1..=MAX_USER_NAME_BYTES).contains(&name.len()) && !name.starts_with(['.', '-']);
@@ -81,7 +86,7 @@ pub fn check_user_name(name: &str) -> Result<(), String> {
 /// Checks the id of a key.
 ///
 /// # Errors
-/// The message says what is allowed.
+/// Fails unless the id consists of 1 to 128 ASCII letters and digits.
 pub fn check_key_id(id: &str) -> Result<(), String> {
     match (1..=MAX_KEY_ID_BYTES).contains(&id.len()) && id.chars().all(|c| c.is_ascii_alphanumeric()) {
         true => Ok(()),
@@ -91,22 +96,23 @@ pub fn check_key_id(id: &str) -> Result<(), String> {
     }
 }
 
-/// How the id of a hidden key begins whose secret is the record of a person of single sign-on.
+/// The id prefix of the hidden access keys whose secrets store people's single sign-on records.
 pub const MEMBERSHIP_KEY: &str = "SSR";
 
-/// Whether this is the id of such a key. It goes on with a hash of the user's name in 20 digits, and a version in 8.
+/// Returns whether `id` names a hidden key that stores a single sign-on record. After the prefix, such an id has a
+/// 20-digit hash of the user name and an 8-digit version.
 pub fn is_membership_key(id: &str) -> bool {
     id.strip_prefix(MEMBERSHIP_KEY)
         .is_some_and(|rest| rest.len() == 28 && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// The most bytes of such a record.
+/// The maximum size of a stored single sign-on record, in bytes.
 pub const MAX_MEMBERSHIP_BYTES: usize = 128 << 10;
 
 /// Checks the secret of a key.
 ///
 /// # Errors
-/// The message says what is allowed.
+/// Fails unless the secret consists of 32 to 128 printable ASCII characters.
 pub fn check_secret(secret: &str) -> Result<(), String> {
     match (32..=128).contains(&secret.len()) && secret.bytes().all(|c| c.is_ascii_graphic()) {
         true => Ok(()),

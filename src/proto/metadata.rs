@@ -3,17 +3,18 @@
 /// From a client: the request id. A change that is repeated with the same id is executed once.
 pub const REQUEST_ID: &str = "minfs-request-id";
 
-/// From a client: the name of its user. The history of a file names who changed it. From a gateway, and from a MetaServer that
-/// forwards a request: the user for whom it acts.
+/// The name of the user, which the history records as the author of changes. A client sends its own user. A gateway, or
+/// a MetaServer that forwards a request, sends the user on whose behalf it acts.
 pub const USER: &str = "minfs-user";
 
-/// From a gateway: an [`admin::User`](crate::admin::User) that has only grants. The request has no right that these do not give, too.
+/// Sent by a gateway to restrict a request: it must be allowed both by the user's rights and by these grants. The value
+/// is an encoded [`admin::User`](crate::admin::User) with only its grants set.
 pub const WITHIN: &str = "minfs-within-bin";
 
 /// From a client: a token that proves who its user is.
 pub const TOKEN: &str = "minfs-token";
 
-/// From a client that runs in the process of the server: the secret of this process.
+/// Sent by a client that runs inside the server's process. The value is a secret of that process, which proves this.
 pub const PROCESS: &str = "minfs-process";
 
 /// From a client, with any value: `Locate` and `LocateEach` may answer with the first blocks of a file. The client asks for
@@ -23,16 +24,19 @@ pub const PAGED: &str = "minfs-paged";
 /// From a client, with any value: the read sees every acknowledged change, whatever the server's setting `reads` says.
 pub const LINEARIZABLE: &str = "minfs-linearizable";
 
-/// From a mount: the number of its session. A read does not wait for the write leases of this session.
+/// Sent by a mount, with the id of its session. The read then does not wait for that session's own write leases.
 pub const SESSION: &str = "minfs-session";
 
-/// From a mount: a read waits for no write lease. So its answer may lack what other mounts have queued.
+/// Sent by a mount to make a read skip waiting for write leases. The response may then miss changes that other mounts
+/// have queued.
 pub const MAY_LAG: &str = "minfs-may-lag";
 
-/// The inode of a directory. A new snapshot is for its tree alone, so it waits only for the mounts that write there.
+/// Sent with a request for a snapshot of one tree, with the inode of the tree's top directory. Creating the snapshot
+/// then waits only for the mounts that write in that tree.
 pub const SNAPSHOT_OF: &str = "minfs-snapshot-of";
 
-/// From a DataServer: the `position` in the last answer to its heartbeats. MetaServers whose state lacks it do not answer.
+/// Sent by a DataServer, with the `position` from its latest heartbeat response. A MetaServer whose state does not
+/// include that position refuses the call.
 pub const SERVED: &str = "minfs-served";
 
 /// To a client, in a trailer: the gRPC address of the leader.
@@ -44,7 +48,8 @@ pub const REASON: &str = "minfs-reason";
 /// To a client, in a trailer: the [`Cause`](crate::causes::Cause) of a failure that its status code does not show.
 pub const CAUSE: &str = "minfs-cause";
 
-/// To a client, once for each: a [`ClockCorrection`](crate::v1::ClockCorrection) that gives the real times of stamps.
+/// Sent to a client, once per [`ClockCorrection`](crate::v1::ClockCorrection). The client needs the corrections to
+/// convert stamps to real times.
 pub const CORRECTION: &str = "minfs-clock-correction-bin";
 
 /// Between MetaServers, with calls of Raft and with votes: the sender's clock, in Unix milliseconds.
@@ -59,7 +64,8 @@ pub const PEER: &str = "minfs-peer";
 /// Between MetaServers: the id of the cluster that the call is for.
 pub const CLUSTER: &str = "minfs-cluster";
 
-/// Between MetaServers, with `Identify`: the id of the caller's cluster, if that has a member at the called address.
+/// Sent with `Identify` between MetaServers. It contains the id of the caller's cluster, if that cluster lists the
+/// called address as a member.
 pub const MEMBER_OF: &str = "minfs-member-of";
 
 /// Between MetaServers: the Raft node id of the caller.
@@ -71,24 +77,27 @@ pub const TARGET: &str = "minfs-target";
 /// Between MetaServers, with the responses to append requests: the length of the lease that each one grants, in milliseconds.
 pub const LEASE: &str = "minfs-lease-ms";
 
-/// The value of [`USER`] for what a gateway does for all buckets, such as lifecycle rules. No user can have this name.
+/// The value of [`USER`] when a gateway acts under its own identity, for example to apply lifecycle rules. No real user
+/// can have this name.
 pub const GATEWAY_ITSELF: &str = "(gateway)";
 
-/// The value of [`USER`] for a request to a gateway that nobody has signed. No user can have this name.
+/// The value of [`USER`] when a gateway passes on an unsigned request. No real user can have this name.
 pub const ANONYMOUS: &str = "(anonymous)";
 
-/// From a gateway, up to [`MAX_BY_POLICY`] times: a [`Grant`](crate::admin::Grant) that a bucket's policy or an ACL gives to this
-/// request. It does not hold behind a symbolic link.
+/// Sent by a gateway, up to [`MAX_BY_POLICY`] times, with an extra [`Grant`](crate::admin::Grant) that a bucket's
+/// policy or an ACL gives to this request. The grant does not apply to paths reached through a symbolic link.
 pub const BY_POLICY: &str = "minfs-by-policy-bin";
 
-/// A copy has a source and a target.
+/// The maximum number of [`BY_POLICY`] grants in a request. A copy needs two: one for its source and one for its
+/// destination.
 pub const MAX_BY_POLICY: usize = 2;
 
-/// From an S3 gateway: the directory of its buckets. It has judged the request by its key, so no link may lead into a bucket whose
-/// policy has a `Deny`.
+/// Sent by an S3 gateway, with the directory that contains its buckets. The gateway has checked policies against the
+/// object key alone, so the server must not follow a symbolic link into a bucket whose policy contains a `Deny`.
 pub const BY_KEY: &str = "minfs-by-key-bin";
 
-/// Between MetaServers, with a stream of append requests: it has only heartbeats, so a response says nothing about the log.
+/// Marks a stream of append requests between MetaServers that carries only heartbeats. Its responses say nothing about
+/// the follower's log.
 pub const HEARTBEATS: &str = "minfs-heartbeats";
 /// Between MetaServers, with log entries or a snapshot: the cluster requires encryption at rest.
 pub const ENCRYPTION_REQUIRED: &str = "minfs-encryption-required";

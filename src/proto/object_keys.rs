@@ -17,20 +17,22 @@ use std::borrow::Cow;
 
 use super::path::MAX_NAME_BYTES;
 
-/// The most bytes of a key.
+/// The maximum length of an object key, in bytes.
 pub const MAX_KEY_BYTES: usize = 1024;
 
-/// The object whose key is that of the directory, without the slash at the end.
+/// The file name for an object whose key is also a directory. For example, if `a/b` exists, the object `a` is stored as
+/// `a/%self`.
 pub const ITSELF: &str = "%self";
 
-/// The directory of a bucket in which the parts of unfinished uploads are.
+/// The directory inside a bucket that holds the parts of unfinished multipart uploads.
 pub const UPLOADS: &str = "%uploads";
 
 /// The extended attribute of a directory that exists only because the key of an object leads through it. Every other
 /// directory is an object itself, with a slash at the end of its key.
 pub const IMPLICIT: &str = "s3.implicit";
 
-/// The file of an object whose key ends with a slash, in the directory of this key. An empty object needs none.
+/// The file name for an object whose key ends with a slash: the content of `a/` is stored as `a/%`. If the object is
+/// empty, the directory alone represents it.
 pub const FOLDER: &str = "%";
 
 /// The extended attribute of a bucket's directory that says whether its objects have versions: `Enabled` or `Suspended`.
@@ -39,24 +41,25 @@ pub const VERSIONING: &str = "s3.versioning";
 /// The extended attribute of a bucket's directory with its lifecycle rules, as JSON.
 pub const LIFECYCLE: &str = "s3.lifecycle";
 
-/// The same for its CORS rules.
+/// The extended attribute of a bucket's directory with its CORS rules, as JSON.
 pub const CORS: &str = "s3.cors";
 
-/// The same for its tags.
+/// The extended attribute of a bucket's directory with its tags, as JSON.
 pub const BUCKET_TAGS: &str = "s3.tags";
 
-/// The same for its rules for events.
+/// The extended attribute of a bucket's directory with its event notification rules, as JSON.
 pub const NOTIFICATION: &str = "s3.notification";
 
-/// The extended attributes that configure a bucket. A copy does not have them.
+/// The extended attributes that configure a bucket. Copying a directory does not copy them.
 pub const BUCKET_SETTINGS: [&str; 5] = [VERSIONING, LIFECYCLE, CORS, BUCKET_TAGS, NOTIFICATION];
 
-/// `Node::access` of a bucket that a restore has brought back, while it may still have files of a later time. Gateways cannot read
-/// it, so they deny everything.
+/// The value of `Node::access` for an undeleted bucket whose restore has not finished, so that it may still contain
+/// newer files. Gateways cannot parse this value, and therefore deny all requests.
 pub const RESTORING: &[u8] = br#"{"restoring":true}"#;
 
-/// Whether a value of [`LIFECYCLE`] has a rule for noncurrent versions. To set, change or remove such a value needs the right
-/// to administer. Gateways apply no such rule from any other value, however its JSON is written.
+/// Returns whether a [`LIFECYCLE`] value contains a rule that expires noncurrent versions. Setting, changing or
+/// removing such a value needs the right to administer. Gateways apply such rules only if this function returns `true`,
+/// so unusual JSON spelling cannot bypass the check.
 pub fn expires_versions(lifecycle: &[u8]) -> bool {
     const FIELD: &[u8] = b"\"noncurrent_days\"";
     lifecycle.windows(FIELD.len()).any(|part| part == FIELD)
@@ -70,8 +73,9 @@ pub const ATTRIBUTES: &str = "s3";
 /// 10,000 parts of up to 5 GiB take 50,000 bytes at most, and all attributes of a file may have 65,536.
 pub const PART_SIZES: &str = "s3.parts";
 
-/// Whether a value of [`ATTRIBUTES`] is that of an object with a customer's key (SSE-C). Texts of users cannot look like this:
-/// their quotes are escaped, and the value of a tag is no JSON object.
+/// Returns whether an [`ATTRIBUTES`] value belongs to an object that is encrypted with a customer-provided key (SSE-C).
+/// User-supplied text cannot cause a false match, because its quotes are escaped and a tag's value is never a JSON
+/// object.
 pub fn is_sealed(attributes: &[u8]) -> bool {
     const FIELD: &[u8] = b"\"sealed\":{";
     attributes.windows(FIELD.len()).any(|part| part == FIELD)
@@ -97,29 +101,30 @@ pub fn stamp_of(id: &str) -> Option<u64> {
     stamp.filter(|stamp| version_id(*stamp) == id)
 }
 
-/// The moments that are no times: each names the version of an object that was stored so many stamps after the first one.
-/// So whatever reads a moment can read a version, also one that is older than the past.
+/// The range of special moments that select an object version instead of a time. The moment `VERSION_MOMENTS.start + s`
+/// selects the version that was stored at the stamp `s`. Any call that takes a moment can therefore read a version,
+/// even one that is older than the history.
 pub const VERSION_MOMENTS: std::ops::Range<u64> = 1 << 63..(1 << 63) + (1 << 61);
 
-/// What a directory with a piece of a long part is called before that piece.
+/// The name prefix of a directory that holds one piece of a key component that is too long for a file name.
 const LONG: &str = "%~";
 
-/// The most bytes of a piece.
+/// The maximum length in bytes of one piece of an overlong key component.
 const PIECE: usize = 250;
 
-/// The least bytes of a piece: a character has up to four.
+/// The minimum length of such a piece. Pieces are cut at character boundaries, and a character has up to four bytes.
 const LEAST_PIECE: usize = PIECE - 3;
 
 /// What a name in a directory means in a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meaning<'n> {
-    /// This part of the key.
+    /// The name represents this component of the key, or the end of an overlong component.
     Part(&'n str),
-    /// The beginning of a part. The names in this directory go on with it.
+    /// The name is a piece of an overlong component, which the names inside this directory continue.
     Beginning(&'n str),
-    /// See [`ITSELF`].
+    /// The name is [`ITSELF`]: the object whose key is the path of the parent directory.
     Itself,
-    /// See [`UPLOADS`].
+    /// The name is [`UPLOADS`]: the directory of unfinished multipart uploads.
     Uploads,
 }
 
@@ -138,7 +143,8 @@ impl Meaning<'_> {
     }
 }
 
-/// Whether a name begins with `%` and is written differently as a part of a key.
+/// Returns whether `name` looks like one of the special names that start with `%`, so that a key component with this
+/// text must be escaped.
 pub fn is_reserved(name: &str) -> bool {
     let rest = name.trim_start_matches('%');
     rest.len() < name.len()
@@ -148,7 +154,7 @@ pub fn is_reserved(name: &str) -> bool {
         }
 }
 
-/// Adds the names that a part of a key has in the path, each behind a slash.
+/// Appends to `path` the names that represent one component of a key, each preceded by a slash.
 pub fn push_part(path: &mut String, mut part: &str) {
     let is_quoted = |part: &str| matches!(part, "" | "." | "..") || is_reserved(part);
     while part.len() + usize::from(is_quoted(part)) > MAX_NAME_BYTES {
@@ -163,15 +169,16 @@ pub fn push_part(path: &mut String, mut part: &str) {
     path.push_str(part);
 }
 
-/// The path of a key below its bucket, with a slash at the beginning. That of `a/` is `/a/%`, which exists only if the object
-/// has content: otherwise it is the directory `/a`.
+/// Returns the path of a key relative to its bucket, with a leading slash. The key `a/` gives `/a/%`, but that file
+/// exists only if the object has content; an empty object is the directory `/a` itself.
 pub fn path_of(key: &str) -> String {
     let mut path = String::with_capacity(key.len() + 1);
     key.split('/').for_each(|part| push_part(&mut path, part));
     path
 }
 
-/// Users also create directories that AWS would not take as buckets. Programs can use them if their names can be in a URL.
+/// Returns whether a directory with this name can be used as a bucket. The rule is looser than in AWS, because users
+/// also create directories without S3; the name only has to be usable in a URL.
 pub fn is_bucket_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     (1..=255).contains(&name.len())
@@ -179,7 +186,8 @@ pub fn is_bucket_name(name: &str) -> bool {
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
 }
 
-/// The key of a path below its bucket, without a slash at the beginning. `None`: the path belongs to an upload that is not complete.
+/// Converts a path relative to its bucket to the object key, without a leading slash. Returns `None` if the path
+/// belongs to an unfinished multipart upload.
 pub fn key_of(path: &str) -> Option<String> {
     let mut key = String::new();
     for name in path.split('/').filter(|name| !name.is_empty()) {
@@ -194,7 +202,8 @@ pub fn key_of(path: &str) -> Option<String> {
     Some(key)
 }
 
-/// How the ACL of an object names the only place where it applies. `inode` is that of the bucket, unless that is older than state format 15.
+/// Returns a hash of an object's location. The object's ACL stores this hash, and applies only at that location.
+/// `inode` is the bucket's inode, or `None` for a bucket that was created before state format 15.
 pub fn acl_place(inode: Option<u64>, bucket: &str, key: &str) -> String {
     let inode = inode.map(|inode| format!("/{inode}/")).unwrap_or_default();
     format!(
@@ -203,7 +212,7 @@ pub fn acl_place(inode: Option<u64>, bucket: &str, key: &str) -> String {
     )
 }
 
-/// The names that a part of a key has in the path.
+/// Returns the file names that represent one component of a key. An overlong component needs several names.
 pub fn names_of(part: &str) -> Vec<Cow<'_, str>> {
     if part.len() < MAX_NAME_BYTES && !matches!(part, "" | "." | "..") && !is_reserved(part) {
         return vec![part.into()];

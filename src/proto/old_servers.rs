@@ -12,14 +12,14 @@ const REMEMBERED: Duration = Duration::from_secs(60);
 pub struct OldServers(Arc<Mutex<HashMap<String, Instant>>>);
 
 impl OldServers {
-    /// `addr` does not know the call.
+    /// Records that the server at `addr` does not implement the call.
     pub fn add(&self, addr: &str) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, since| since.elapsed() < REMEMBERED);
         known.insert(addr.to_owned(), Instant::now());
     }
 
-    /// `addr` may know the call.
+    /// Forgets what was recorded about `addr`, so that the next request tries the call again.
     pub fn remove(&self, addr: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(addr);
     }

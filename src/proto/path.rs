@@ -30,8 +30,8 @@ impl CleanPath {
     /// parent of the root is the root.
     ///
     /// # Errors
-    /// The path is empty or relative, contains a NUL, is longer than [`MAX_PATH_BYTES`], or has a part longer
-    /// than [`MAX_NAME_BYTES`].
+    /// Fails if the path is empty or relative, contains a NUL, is longer than [`MAX_PATH_BYTES`], or has a component
+    /// longer than [`MAX_NAME_BYTES`].
     pub fn parse(raw: &str) -> Result<Self, InvalidPath> {
         let invalid = |why: &str| Err(InvalidPath(format!("{why}: {}", abbreviated(raw))));
         let too_long = |refusal: Refusal| Err(InvalidPath(refusal.message));
@@ -68,7 +68,7 @@ impl CleanPath {
         &self.0
     }
 
-    /// Whether it is the root.
+    /// Returns whether this path is the root directory.
     pub fn is_root(&self) -> bool {
         self.0.len() == 1
     }
@@ -109,7 +109,7 @@ impl CleanPath {
         CleanPath(self.child_text(name).into())
     }
 
-    /// The same as a string.
+    /// Returns the path of the entry `name` in this directory as a `String`. `name` must be a single clean component.
     pub fn child_text(&self, name: &str) -> String {
         let parent = if self.is_root() { "" } else { self.as_str() };
         let mut path = String::with_capacity(parent.len() + 1 + name.len());

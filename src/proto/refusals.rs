@@ -1,12 +1,16 @@
-//! The refusals that programs tell apart: each with its status code, its [`Reason`] and its wording.
+//! Defines each refusal that programs need to recognize, with its status code, its [`Reason`] and its message template
+//! (*wording*).
 //!
-//! Servers build these refusals here, and [`Reason::of`] finds the reason of a message again. So a refusal that was stored
-//! with a request id, and one from a server of the release 0.3.0, have a reason although they are only a code and a text.
+//! Servers build refusals with the functions in this module, and [`Reason::of`] recovers the reason from a message.
+//! That is needed where only a code and a text are available: for a refusal that was stored under a request id, or that
+//! comes from a server of release 0.3.0.
 //!
-//! **Never change a wording.** The text of a refusal is part of the hashed state, and clients know it. Add a new one.
+//! **Never change a wording; add a new one instead.** The text of a refusal is part of the hashed state, and released
+//! clients match it.
 //!
-//! `{path}` and `{text}` stand for anything, also for what a user chose. Every other placeholder stands for one word. A
-//! message is compared only up to the first `{path}` or `{text}`, so a name cannot pass for another refusal.
+//! The placeholders `{path}` and `{text}` match any text, including text that a user chose. Every other placeholder
+//! matches one word. A message is compared only up to the first `{path}` or `{text}`, so a crafted file name cannot
+//! make it look like another refusal.
 
 use std::fmt::Display;
 
@@ -17,7 +21,7 @@ use tonic::metadata::MetadataValue;
 use crate::metadata;
 use crate::v1::{Reason, Refusal};
 
-/// Defines a function for each wording, and the table of all.
+/// Defines a constructor function for each wording, and the table `WORDINGS` that lists them all.
 macro_rules! wordings {
     ($($code:ident { $($reason:ident: $name:ident($($value:ident),*) = $wording:literal;)* })*) => {
         $($(
@@ -80,7 +84,8 @@ wordings! {
         AttributesTooLarge: attributes_too_large(most, bytes) =
             "at most {most} extended attributes of {bytes} bytes together are possible";
 
-        // Only the older service finalizes by inode. Its paths are absolute, and no other wording begins with a slash.
+        // This wording starts with a path, so it is recognized by its leading slash. That works because only the legacy
+        // protocol, whose paths are absolute, produces it, and no other wording starts with a slash.
         WriteMismatch: other_inode(path, now, inode) = "{path} is inode {now} now, not {inode}";
         WriteMismatch: staged_for_other_file(block, text, path, directory) =
             "block {block} was staged for {text}, not for {path} in directory {directory}";
@@ -152,7 +157,7 @@ wordings! {
 }
 
 impl Reason {
-    /// The reason of a refusal with this code and message. `None`: the code is not that of a refusal.
+    /// Returns the reason of the refusal with this code and message, or `None` if refusals do not use this status code.
     pub fn of(code: Code, message: &str) -> Option<Self> {
         let general = match code {
             Code::NotFound => Reason::NotFound,
@@ -175,9 +180,10 @@ impl Reason {
     }
 }
 
-/// Names the snapshots that hold space, for a user whose write was refused. `None`: there are none.
+/// Builds a hint that lists the snapshots that hold space, for a user whose write failed for lack of space. Returns
+/// `None` if `snapshots` is empty.
 pub fn held_by(snapshots: &[String]) -> Option<String> {
-    /// A status must fit into the headers of HTTP/2.
+    /// The maximum length of the list, which is limited because a gRPC status must fit into the HTTP/2 headers.
     const MAX_BYTES: usize = 1000;
     let mut bytes = 0;
     let fits = |name: &&String| {
@@ -197,7 +203,7 @@ pub fn held_by(snapshots: &[String]) -> Option<String> {
     })
 }
 
-/// `Some` if the message has the wording, up to the first placeholder that stands for anything.
+/// Returns `Some` if `message` matches the template `wording` up to its first `{path}` or `{text}`.
 fn fits(mut message: &str, mut wording: &str) -> Option<()> {
     if wording.starts_with("{path}") {
         return message.starts_with('/').then_some(());
@@ -217,7 +223,7 @@ fn fits(mut message: &str, mut wording: &str) -> Option<()> {
 }
 
 impl Refusal {
-    /// A refusal with the reason that its code and message have.
+    /// Creates a refusal, and derives its reason from `code` and `message`.
     pub fn new(code: Code, message: String) -> Self {
         Refusal {
             code: code as u32,
@@ -268,7 +274,7 @@ mod tests {
 
     #[test]
     fn no_name_makes_one_refusal_pass_for_another() {
-        // Users choose paths freely, and their own names are words.
+        // A path can be any text, even another refusal's message. A user name is always one word.
         let messages = WORDINGS.iter().map(|(_, _, wording)| filled(wording, "7", "a"));
         let messages: Vec<String> = messages.collect();
         let words = messages

@@ -1,7 +1,8 @@
-//! The call `ReportBlocks`: a heartbeat with the blocks that have changed, and a digest of all.
+//! Encodes and decodes `ReportBlocks`: a heartbeat that lists only a DataServer's changed blocks, plus a digest of all
+//! its blocks.
 //!
-//! The leader relies on its list of a DataServer's blocks only while both have the same digest. So a lost, repeated or late report
-//! costs a new list, and nothing else.
+//! The leader trusts its own list of the DataServer's blocks only while the list's digest matches the reported digest.
+//! A lost, repeated or late report therefore does no harm, except that the DataServer must list all its blocks again.
 
 use std::ops::RangeInclusive;
 
@@ -11,38 +12,38 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::admin::{BlockRange, ReportBlocksRequest, ReportBlocksResponse};
 use crate::dfs::{HeartbeatRequest, HeartbeatResponse};
 
-/// The most blocks of a page, and the most changed blocks of a report.
+/// The maximum number of blocks in one page of a full listing, and also of changed blocks in one report.
 pub const MAX_BLOCKS: usize = 65_536;
 
-/// The largest request, in bytes: a page and as many changes, with ten bytes for each.
+/// The maximum size of a request in bytes. It fits a full page and the same number of changes, at ten bytes per block.
 pub const MAX_BYTES: usize = 2 << 20;
 
-/// What a block adds to the digest of its DataServer. The sum wraps.
+/// Returns one block's contribution to a DataServer's digest, which is the wrapping sum of these values.
 pub fn digest_of(block: u64, is_corrupt: bool) -> u64 {
     xxh3_64_with_seed(&block.to_le_bytes(), is_corrupt.into())
 }
 
-/// What a DataServer says of its blocks. All lists are ascending.
+/// The decoded block lists of one report from a DataServer. All lists are sorted in ascending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlockChanges {
-    /// Grows with each report of a process.
+    /// The sequence number, which increases with each report of a DataServer process.
     pub sequence: u64,
-    /// Blocks that it has.
+    /// The ids of blocks that the DataServer stores intact.
     pub good: Vec<u64>,
-    /// Blocks that are damaged.
+    /// The ids of blocks that are damaged on the DataServer.
     pub corrupt: Vec<u64>,
-    /// Blocks that it does not have.
+    /// The ids of blocks that are gone from the DataServer.
     pub gone: Vec<u64>,
-    /// It has no other blocks in this range.
+    /// A range of block ids for which this report lists every block that the DataServer has.
     pub page: Option<RangeInclusive<u64>>,
-    /// Of all its blocks, see [`digest_of`].
+    /// The digest of all blocks on the DataServer. See [`digest_of`].
     pub digest: u64,
-    /// From its lowest block to its highest.
+    /// The range from the lowest to the highest block id on the DataServer, or `None` if it has no blocks.
     pub held: Option<RangeInclusive<u64>>,
 }
 
 impl ReportBlocksRequest {
-    /// `heartbeat` has no lists of blocks.
+    /// Encodes a report. The block lists in `heartbeat` must be empty, because `changes` replaces them.
     pub fn new(heartbeat: &HeartbeatRequest, changes: &BlockChanges) -> Self {
         let differences = |list: &[u64]| {
             let before = std::iter::once(&0).chain(list);
@@ -66,7 +67,7 @@ impl ReportBlocksRequest {
         }
     }
 
-    /// What it was made of. `None`: it is malformed.
+    /// Decodes the request into its heartbeat and its block changes. Returns `None` if it is malformed.
     pub fn into_parts(self) -> Option<(HeartbeatRequest, BlockChanges)> {
         let numbers = |mut list: Vec<u64>| {
             let mut sum = 0_u64;
@@ -95,7 +96,7 @@ impl ReportBlocksRequest {
 }
 
 impl ReportBlocksResponse {
-    /// The answer to the heartbeat. `None`: it is malformed.
+    /// Decodes the embedded heartbeat response. Returns `None` if it is malformed.
     pub fn heartbeat(&self) -> Option<HeartbeatResponse> {
         HeartbeatResponse::decode(&self.answer[..]).ok()
     }

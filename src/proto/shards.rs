@@ -1,39 +1,42 @@
-//! Erasure coding: the schemes, and the numbers and sizes of shards.
+//! The schemes of erasure coding, and the ids and sizes of shards.
 //!
-//! A shard is stored, reported and read like a block. Its number is made of its block's number, its scheme and its index, so a
-//! block report alone says in which forms a block exists. `docs/formats.md` has both formats.
+//! A shard is stored, reported and read like a block. Its id encodes the block's id, the scheme and the shard's index,
+//! so a block report alone shows which replicas and shards of a block exist. `docs/formats.md` describes the format of
+//! the ids and of the shards.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::ids::{BlockId, ID_LIMIT};
 
-/// Only blocks with lower numbers can be coded. It is also the distance between the numbers of two shards of a block.
+/// Only blocks whose ids are below this limit can be erasure-coded. It is also the difference between the ids of
+/// consecutive shards of a block.
 pub const CODED_BELOW: u64 = 1 << 55;
 
 /// The largest block that can be coded, in bytes.
 pub const MAX_CODED_BYTES: u64 = 16 << 20;
 
-/// A Reed-Solomon code: a block is split into data shards, and gets parity shards. Any [`Scheme::data`] shards give it back.
+/// A Reed-Solomon scheme, which splits a block into data shards and adds parity shards. Any [`Scheme::data`] of the
+/// shards are enough to reconstruct the block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Scheme {
     data: u8,
     parity: u8,
 }
 
-/// What the number of a shard says.
+/// The fields that are encoded in the id of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shard {
-    /// The block that it is made of.
+    /// The block that the shard belongs to.
     pub block: BlockId,
-    /// Its scheme.
+    /// The scheme with which the block was encoded.
     pub scheme: Scheme,
-    /// From 0. The data shards come first.
+    /// The shard's index, counted from 0. Data shards come before parity shards.
     pub index: usize,
 }
 
 impl Scheme {
-    /// All schemes. Their order is part of the format: it decides the numbers of shards.
+    /// Returns all supported schemes. Never change their order, because it determines the ids of stored shards.
     pub fn all() -> impl Iterator<Item = Scheme> {
         let of = |data: u8| (1..=data.min(4)).map(move |parity| Scheme { data, parity });
         [2, 3, 4, 5, 6, 7, 8, 10].into_iter().flat_map(of)
@@ -44,7 +47,7 @@ impl Scheme {
         self.data.into()
     }
 
-    /// The number of parity shards: so many shards may be lost.
+    /// Returns the number of parity shards, which is also how many shards can be lost.
     pub fn parity(self) -> usize {
         self.parity.into()
     }
@@ -59,7 +62,7 @@ impl Scheme {
         self.data() + 1
     }
 
-    /// How messages and records name it. It is never 0.
+    /// Returns the number that identifies this scheme in messages and stored records. It is never 0.
     pub fn number(self) -> u32 {
         u32::from(self.data) * 16 + u32::from(self.parity)
     }
@@ -69,17 +72,18 @@ impl Scheme {
         Scheme::all().find(|scheme| scheme.number() == number)
     }
 
-    /// How many bytes of a block of `size` bytes each data shard has. The last ones are padded with zeros.
+    /// Returns the size of each shard, without its trailer, for a block of `size` bytes. The last data shards are
+    /// padded with zeros to this size.
     pub fn part_bytes(self, size: u64) -> u64 {
         size.div_ceil(self.data.into())
     }
 
-    /// The size of each shard of such a block, with its trailer.
+    /// Returns the size of each shard, including its trailer, for a block of `size` bytes.
     pub fn shard_bytes(self, size: u64) -> u64 {
         self.part_bytes(size) + 4 * u64::from(self.data) + 8
     }
 
-    /// The number of a shard. `block` is below [`CODED_BELOW`].
+    /// Returns the id of shard `index` of `block`, whose id must be below [`CODED_BELOW`].
     pub fn shard(self, block: BlockId, index: usize) -> BlockId {
         let before = Scheme::all().take_while(|other| *other != self);
         let lane = before.map(Scheme::width).sum::<usize>() + index;
@@ -88,7 +92,7 @@ impl Scheme {
 }
 
 impl BlockId {
-    /// What it says, if it is the number of a shard.
+    /// Decodes this id as the id of a shard. Returns `None` if it does not identify a shard.
     pub fn shard(self) -> Option<Shard> {
         let mut index = (self.0.checked_sub(ID_LIMIT)? / CODED_BELOW) as usize;
         let block = BlockId(self.0 % CODED_BELOW);
@@ -101,7 +105,7 @@ impl BlockId {
         None
     }
 
-    /// The block of a shard. Of any other number, the number itself.
+    /// Returns the id of the block that this shard belongs to. Any id that is not a shard's is returned unchanged.
     pub fn whole(self) -> BlockId {
         self.shard().map_or(self, |shard| shard.block)
     }
@@ -162,7 +166,7 @@ mod tests {
             }
         }
         assert!(!BlockId(next + 1).is_valid() && !BlockId(u64::MAX).is_valid());
-        // Disks have these numbers.
+        // These ids are stored on disks, so they must never change.
         let shard = |scheme: &str, index| scheme.parse::<Scheme>().unwrap().shard(BlockId(7), index).0;
         assert_eq!(shard("4+2", 5), 0x9000_0000_0000_0007);
         assert_eq!(shard("10+4", 13), 0xf880_0000_0000_0007);

@@ -62,6 +62,30 @@ impl Client {
     ///
     /// # Errors
     /// If the servers refuse any operation, returns the first refusal, and nothing is changed.
+    ///
+    /// # Examples
+    ///
+    /// Delete a file only if nobody has changed it since it was examined:
+    ///
+    /// ```no_run
+    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use minfs_client::proto::v1::{Delete, Require};
+    /// use minfs_client::{Operation, Reason};
+    ///
+    /// let path = "/reports/june.csv";
+    /// let version = client.stat(path).await?.version;
+    /// let operations = vec![
+    ///     Operation::Require(Require { target: Some(path.into()), version }),
+    ///     Operation::Delete(Delete { target: Some(path.into()), recursive: false }),
+    /// ];
+    /// match client.change_all(operations).await {
+    ///     Ok(_) => println!("deleted"),
+    ///     Err(error) if error.reason() == Some(Reason::ConditionFailed) => println!("kept, because it has changed"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn change_all(&self, operations: Vec<Operation>) -> Result<Vec<Outcome>> {
         self.send(operations, true).await?.into_iter().collect()
     }
@@ -369,6 +393,18 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if nothing was deleted at `from` or the entry has expired from the history, and
     /// [`Error::AlreadyExists`] if the destination is taken.
+    ///
+    /// # Examples
+    ///
+    /// Undo a delete:
+    ///
+    /// ```no_run
+    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// client.delete("/reports/june.csv", false).await?;
+    /// client.restore("/reports/june.csv", None).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn restore(&self, from: impl Into<Target>, to: Option<Target>) -> Result<Restored> {
         let restore = Restore {
             from: Some(checked(from)?),
@@ -386,6 +422,20 @@ impl Client {
     /// # Errors
     /// Returns [`Error::AlreadyExists`] if the name is taken, and [`Error::FailedPrecondition`] if the moment has
     /// expired from the history.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let snapshot = client.create_snapshot("before-cleanup").await?;
+    /// client.delete("/reports", true).await?;
+    ///
+    /// // The snapshot still contains the deleted files. Copy one of them back.
+    /// client.at(snapshot).copy("/reports/june.csv", "/june.csv", false).await?;
+    /// client.delete_snapshot("before-cleanup").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn create_snapshot(&self, name: &str) -> Result<Moment> {
         let create = CreateSnapshot {
             name: name.to_owned(),

@@ -130,6 +130,22 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Address`] for an invalid address, and [`Error::Unavailable`] if etcd does not answer or lists
     /// no MetaServer.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    ///
+    /// use minfs_client::{Client, Options, Source};
+    ///
+    /// let servers = Source::servers("meta1:9090,meta2:9090,meta3:9090")?;
+    /// let options = Options { timeout: Duration::from_secs(10), ..Options::default() };
+    /// let client = Client::connect(servers, options).await?;
+    /// println!("the files have {} bytes in total", client.stat("/").await?.size);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn connect(source: Source, mut options: Options) -> Result<Self> {
         options.tls = options.tls.without_relay();
         let tls = options.tls.clone();
@@ -217,6 +233,20 @@ impl Client {
     ///
     /// The history discards short-lived versions early. If the version that a file had at `moment` was discarded, reads
     /// return a later version instead: see [`Moment::stand_in`] and [`Self::on_stand_in`].
+    ///
+    /// # Examples
+    ///
+    /// List a directory as it was on 22 December 2025 at 12:00 UTC:
+    ///
+    /// ```no_run
+    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let noon = client.moment_at(1_766_404_800_000).await?;
+    /// for entry in client.at(noon).list("/reports").await? {
+    ///     println!("{}", entry.name);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn at(&self, moment: Moment) -> Self {
         Self {
             moment,

@@ -69,7 +69,7 @@ impl Client {
     /// Sends a DataServer's heartbeat to the leader. The answer holds the commands for the DataServer.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] when the heartbeat has no id or no address.
+    /// Returns [`Error::InvalidArgument`] if the heartbeat has no id or no address.
     pub async fn heartbeat(&self, heartbeat: HeartbeatRequest) -> Result<HeartbeatResponse> {
         rpc::heartbeat(self, heartbeat).await
     }
@@ -128,7 +128,7 @@ impl Client {
     /// Asks the MetaServer at `addr` for its own status. Makes a single attempt, and waits at most `limit`.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when the server does not answer.
+    /// Returns [`Error::Unavailable`] if the server does not answer.
     pub fn node_status<'a>(
         &'a self,
         addr: &'a str,
@@ -148,7 +148,7 @@ impl Client {
     /// waits at most `limit`.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when the server does not answer.
+    /// Returns [`Error::Unavailable`] if the server does not answer.
     pub fn metrics<'a>(&'a self, addr: &'a str, limit: Duration) -> BoxFuture<'a, Result<String>> {
         Box::pin(async move {
             let mut admin = self.node(addr)?.admin();
@@ -161,7 +161,7 @@ impl Client {
     /// unless one is running. Makes a single attempt, and waits at most `limit`.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when the server does not answer.
+    /// Returns [`Error::Unavailable`] if the server does not answer.
     pub fn verify_state<'a>(
         &'a self,
         addr: &'a str,

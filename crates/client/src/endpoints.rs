@@ -30,7 +30,7 @@ impl Source {
     /// Parses `host:port[,host:port…]` as a list of MetaServers.
     ///
     /// # Errors
-    /// [`Error::Address`] with the first invalid address.
+    /// Returns [`Error::Address`] with the first invalid address.
     pub fn servers(list: &str) -> Result<Self, Error> {
         Ok(Source::Servers(address::parse_list(list)?))
     }
@@ -38,7 +38,7 @@ impl Source {
     /// Parses `host:port[,host:port…]` as the endpoints of an etcd cluster.
     ///
     /// # Errors
-    /// [`Error::Address`] with the first invalid address.
+    /// Returns [`Error::Address`] with the first invalid address.
     pub fn etcd(list: &str) -> Result<Self, Error> {
         Ok(Source::Etcd(address::parse_list(list)?))
     }
@@ -57,7 +57,7 @@ struct Registration {
 /// The addresses of the registered MetaServers, the leader first.
 ///
 /// # Errors
-/// [`Error::Unavailable`] when etcd does not answer or has no MetaServer.
+/// Returns [`Error::Unavailable`] if etcd does not answer or has no MetaServer.
 pub(super) fn discover<'a>(etcd: &'a [String], tls: &'a Tls) -> BoxFuture<'a, Result<Vec<String>, Error>> {
     Box::pin(async move {
         let asked = tokio::time::timeout(ETCD_TIMEOUT, read_nodes(etcd, tls)).await;

@@ -13,6 +13,22 @@ use minfs_proto::causes::Cause;
 use minfs_proto::v1::{Reason, Refusal};
 
 /// Why an operation failed. See the [crate documentation](crate#errors) for what to do.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+/// use minfs_client::{Error, Kind};
+///
+/// match client.create("/reports", Kind::Directory).await {
+///     Ok(()) | Err(Error::AlreadyExists(_)) => println!("the name exists"),
+///     Err(Error::Unavailable(_)) => println!("nothing happened, so it is safe to try again"),
+///     Err(Error::OutcomeUnknown(_)) => println!("exists so far: {}", client.find("/reports").await?.is_some()),
+///     Err(error) => return Err(error.into()),
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The path, or the parent of a new path, does not exist.
@@ -91,10 +107,10 @@ impl Error {
         }
     }
 
-    /// Why the request was refused. `None` if it was not refused: see [`Self::is_user_mistake`].
+    /// Returns why the servers refused the request, or `None` if this error is not a refusal. See [`Self::is_user_mistake`].
     ///
-    /// Servers of earlier releases give the same reasons. Later releases add reasons; this client gives the general one
-    /// of the variant for them, and [`Reason::Other`] for [`Error::FailedPrecondition`].
+    /// Servers of earlier releases give the same reasons. If a later release adds a reason, this client returns the
+    /// general reason of the error's variant instead, which is [`Reason::Other`] for [`Error::FailedPrecondition`].
     ///
     /// ```
     /// # use minfs_client::{Client, Reason};

@@ -232,7 +232,7 @@ mod tests {
         bytes: 100,
     };
 
-    /// Doubles numbers. Reports each call and waits until the test lets it go on.
+    /// A mock server that doubles numbers. It reports each call, and waits until the test lets it continue.
     struct Server {
         gather: Arc<Gather<u32, u32>>,
         calls: mpsc::UnboundedSender<Vec<u32>>,
@@ -250,7 +250,7 @@ mod tests {
             (server, called)
         }
 
-        /// Asks in a task. The question waits when this returns.
+        /// Submits a question from a new task. The question is in the queue when this function returns.
         async fn ask(&self, question: u32, bytes: usize) -> tokio::task::JoinHandle<Option<u32>> {
             let (gather, calls, permits) = (self.gather.clone(), self.calls.clone(), self.permits.clone());
             let asked = tokio::spawn(async move {
@@ -334,7 +334,7 @@ mod tests {
         let first = server.ask(1, 1).await;
         assert_eq!(called.recv().await.unwrap(), [1]);
         let (second, third) = (server.ask(2, 1).await, server.ask(3, 1).await);
-        // The call ends with the first caller, and the next one begins.
+        // Cancelling the first caller cancels its call, so the next call starts.
         for ended in [second, first] {
             ended.abort();
             assert!(ended.await.unwrap_err().is_cancelled());

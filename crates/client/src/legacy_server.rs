@@ -1,5 +1,5 @@
-//! Reads from the servers of the old contract: the first MinFS server (Go), which `migrate` copies from. Their
-//! faults are corrected as their own clients do.
+//! Reads files from the earlier MinFS server (written in Go), which `minfs migrate` copies from. This module works
+//! around that server's quirks in the same way as its own clients do.
 
 use futures::future::BoxFuture;
 use minfs_proto::address::HostPort;

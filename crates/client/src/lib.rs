@@ -26,7 +26,7 @@
 //!     println!("{} {} bytes", node.name, node.size);
 //! }
 //!
-//! // The past can be read, and what was deleted comes back in one step.
+//! // Earlier states can be read, and a deleted directory can be restored in one step.
 //! client.delete("/reports", true).await?;
 //! let noon = client.at(Moment::time(1_766_404_800_000));
 //! println!("{} entries at noon", noon.list("/reports").await?.len());
@@ -167,7 +167,7 @@ pub use self::watch::Watch;
 /// The result of every operation of the client.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The frozen program of the last release compiles against this crate with an addition:
+/// Tests the API compatibility check. A program written for the last release still compiles if an item is added:
 ///
 /// ```no_run
 /// mod program {
@@ -179,7 +179,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// }
 /// ```
 ///
-/// It does not compile if a function is private:
+/// The program does not compile if a function becomes private:
 ///
 /// ```compile_fail,E0603
 /// mod program {
@@ -191,7 +191,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// }
 /// ```
 ///
-/// Or if something has another type:
+/// The program does not compile if an item changes its type:
 ///
 /// ```compile_fail,E0308
 /// mod program {

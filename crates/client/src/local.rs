@@ -1,20 +1,21 @@
-//! A DataServer in the client's own process. Content then needs no socket.
+//! The interface to a DataServer that runs in the client's own process, so that content need not pass through a socket.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-/// A shortcut to a DataServer. Whatever it does not do is asked of the same DataServer through its port, which also says why
-/// something fails. It checks no ticket.
+/// Direct access to a DataServer in the same process, without ticket checks. When a method declines or fails, the
+/// client repeats the request over the network, which also yields a precise error.
 pub trait LocalDataServer: std::fmt::Debug + Send + Sync {
-    /// Its address, as the MetaServers name it.
+    /// Returns the DataServer's address, in the form in which the MetaServers list it.
     fn address(&self) -> &str;
 
-    /// The length of a block and these bytes of it, verified, if that needs no disk.
+    /// Returns the length of a block and its verified bytes in `range`, or `None` if they cannot be read without disk
+    /// I/O.
     fn read_cached(&self, block: u64, range: &Range<u64>) -> Option<(u64, Vec<Bytes>)>;
 
-    /// Opens a block of `length` bytes for several reads, if that needs no disk.
+    /// Opens a block of `length` bytes for repeated reads, or returns `None` if that would need disk I/O.
     fn open(&self, _block: u64, _length: u64) -> Option<Box<dyn LocalBlock>> {
         None
     }
@@ -25,6 +26,7 @@ pub trait LocalDataServer: std::fmt::Debug + Send + Sync {
 
 /// A block that a [`LocalDataServer`] has opened.
 pub trait LocalBlock: std::fmt::Debug + Send + Sync {
-    /// The chunks of 64 KiB that cover `range`, and the CRC-32C that each must have, if that needs no disk. The caller verifies them.
+    /// Returns the 64 KiB chunks that cover `range` and their expected CRC-32C values, or `None` if that would need
+    /// disk I/O. The caller must verify the checksums.
     fn read_cached(&self, range: &Range<u64>) -> Option<(Bytes, &[u32])>;
 }

@@ -1,4 +1,4 @@
-//! Moments in the history of the files.
+//! Defines [`Moment`], a point in the history of the file system, and converts between moments and wall-clock times.
 
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
@@ -14,8 +14,9 @@ use tonic::metadata::MetadataMap;
 
 use crate::{Client, Result};
 
-/// The corrections of the clock that servers have sent with their answers, by their first stamps. A moment does not know its
-/// client, so they belong to the process. They only decide which time is shown for a stamp, and never what is read.
+/// The clock corrections that servers have sent in response headers, keyed by the first stamp that each covers. They
+/// are global because a `Moment` has no reference to its client. They affect only the time that is displayed for a
+/// stamp, and never which data is read.
 static CORRECTIONS: RwLock<BTreeMap<u64, ClockCorrection>> = RwLock::new(BTreeMap::new());
 
 /// Records the corrections in the metadata of an answer.
@@ -50,11 +51,11 @@ fn time_of(stamp: u64) -> i64 {
 }
 
 impl Client {
-    /// The moment of a time in Unix milliseconds. It includes all changes of that millisecond. Unlike [`Moment::time`], it
-    /// also finds the changes that were made after a server's clock was ahead.
+    /// Converts a time in Unix milliseconds to a moment that includes all changes up to the end of that millisecond.
+    /// Unlike [`Moment::time`], it asks the servers, and so is also correct after a server's clock has run ahead.
     ///
     /// # Errors
-    /// The errors of [`Client::snapshots`].
+    /// Returns [`Error::Unavailable`](crate::Error::Unavailable) if no MetaServer answers in time.
     pub async fn moment_at(&self, unix_ms: i64) -> Result<Moment> {
         Ok(Moment::corrected(unix_ms, &self.snapshots().await?))
     }
@@ -68,51 +69,58 @@ impl Client {
 pub struct Moment(u64);
 
 impl Moment {
-    /// Now.
+    /// The current state of the file system.
     pub const PRESENT: Moment = Moment(0);
 
-    /// A time by the servers' clocks, in Unix milliseconds. It includes all changes of that millisecond.
+    /// Returns the moment at the end of the millisecond `unix_ms`, according to the servers' clocks.
     ///
-    /// After a server's clock was ahead, the numbers of changes are ahead of their times. Only [`Client::moment_at`] finds those changes.
+    /// After a server's clock has run ahead, changes get numbers that are later than their real times, and this moment
+    /// misses them. [`Client::moment_at`] corrects for that.
     pub fn time(unix_ms: i64) -> Self {
         let ms = u64::try_from(unix_ms).unwrap_or(0);
         Moment(ms.saturating_add(1).saturating_mul(PER_MS) - 1)
     }
 
-    /// What [`Client::moment_at`] returns, for a caller that has the answer of [`Client::snapshots`] already.
+    /// Converts a time to a moment like [`Client::moment_at`], but uses a response of [`Client::snapshots`] that the
+    /// caller already has.
     pub fn corrected(unix_ms: i64, history: &ListSnapshotsResponse) -> Self {
         let corrected = corrected_stamp(&history.corrections, unix_ms, now_ms());
         Moment(Self::time(unix_ms).0.max(corrected.unwrap_or(0)))
     }
 
-    /// The moment of a change, as messages have it: `Node::version`, `Version::until`, `Snapshot::at`.
+    /// Returns the moment of the change with this `number`, as found in `Node::version`, `Version::until` and
+    /// `Snapshot::at`.
     pub fn of_change(number: u64) -> Self {
         Moment(number)
     }
 
-    /// Not a time: to stat or read a file at this moment gives the version of an object that has this
-    /// `ObjectVersion::stored`, however old it is. The number before a `Version::until` names that version of a file, whatever
-    /// its folders were called then.
+    /// Returns a special moment that selects one version of a file instead of a time. Reading a path at this moment
+    /// gives the version whose `ObjectVersion::stored` equals `stored`, however old it is.
+    ///
+    /// To select a version from a file's history, pass `Version::until - 1`. That works even if the file's parent
+    /// directories have been renamed since.
     pub fn of_version(stored: u64) -> Self {
         Moment(VERSION_MOMENTS.start.saturating_add(stored))
     }
 
-    /// What [`Self::of_version`] was given, if it has made this moment.
+    /// If this moment was created by [`Self::of_version`], returns the number that was passed to it.
     pub fn version(self) -> Option<u64> {
         VERSION_MOMENTS
             .contains(&self.0)
             .then(|| self.0 - VERSION_MOMENTS.start)
     }
 
-    /// Directly before this moment: before the change, if it is that of a change.
+    /// Returns the moment immediately before this one. For the moment of a change, that is the state without the
+    /// change.
     pub fn before(self) -> Self {
         Moment(self.0.saturating_sub(1))
     }
 
-    /// Whether `node`, which was read at this moment, is a stand-in. If so, returns the moment of the version that it is.
+    /// Checks whether `node`, which was read at this moment, is a *stand-in*, and if so returns the moment of the
+    /// version that was actually read.
     ///
-    /// The past thins out versions of a file that stood for less than a minute. A read at a moment of such a version
-    /// gives a later version instead. Whole minutes and snapshots have no stand-ins.
+    /// The history discards file versions that existed for less than a minute. A read that would need such a version
+    /// returns a later version, the stand-in. Reads at whole minutes and at snapshots never return stand-ins.
     pub fn stand_in(self, node: &Node) -> Option<Moment> {
         (self != Self::PRESENT && node.version > self.0).then_some(Moment(node.version))
     }
@@ -122,7 +130,7 @@ impl Moment {
         time_of(self.version().unwrap_or(self.0))
     }
 
-    /// The number in messages.
+    /// Returns the number that represents this moment in protocol messages.
     pub fn number(self) -> u64 {
         self.0
     }

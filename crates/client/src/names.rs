@@ -13,7 +13,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use minfs_proto::path::MAX_NAME_BYTES;
 use sha2::{Digest, Sha256};
 
-/// The character for a byte is this plus its value. Only bytes from 0x80 on are escaped.
+/// An escaped byte becomes the code point `BASE` plus its value. Only bytes from 0x80 upwards are escaped.
 const BASE: u32 = 0xEF00;
 
 /// The name in the cluster for a local name. A path, such as the target of a link, is escaped part by part.
@@ -46,13 +46,13 @@ pub fn unescape(name: &str) -> OsString {
     OsString::from_vec(parts.collect::<Vec<_>>().join(&b'/'))
 }
 
-/// The hexadecimal digits of the digest in a shortened name.
+/// The number of hexadecimal digits of the digest in a shortened name.
 const DIGITS: usize = 32;
 
-/// The name in the cluster that a mount gives a local name, and whether it is shortened.
+/// Returns the name under which a mount stores the local name `local`, and whether that name was shortened.
 ///
-/// A name of up to 255 bytes can be too long for the cluster when it is escaped. The cluster gets its beginning and a digest, and
-/// the extended attribute [`whole_name_attribute`] has all of it.
+/// A valid local name can exceed the limit of 255 bytes once it is escaped. The stored name then consists of a prefix
+/// and a digest, and the mount keeps the full name in the extended attribute [`whole_name_attribute`].
 pub fn shorten(local: &OsStr) -> (String, bool) {
     let name = escape(local);
     if name.len() <= MAX_NAME_BYTES || local.len() > MAX_NAME_BYTES {
@@ -63,7 +63,8 @@ pub fn shorten(local: &OsStr) -> (String, bool) {
     (format!("{beginning}~{digest}"), true)
 }
 
-/// The extended attribute for a shortened name. A file with hard links can have several.
+/// Returns the name of the extended attribute that holds the full form of the shortened `name`, or `None` if `name`
+/// does not look shortened. A file with hard links can have several such attributes.
 pub fn whole_name_attribute(name: &str) -> Option<String> {
     let (_, digest) = name.rsplit_once('~')?;
     (digest.len() == DIGITS).then(|| format!("mount.name.{digest}"))
@@ -79,20 +80,22 @@ pub fn local_name<'a>(name: &str, attribute: impl FnOnce(&str) -> Option<&'a [u8
         .map_or_else(|| unescape(name), OsStr::to_owned)
 }
 
-/// A cluster path that a user typed. A part in UTF-8 is a name as listings show it, and stays. Other parts are escaped.
+/// Converts a cluster path that a user typed. Components that are valid UTF-8 stay unchanged, because they are names as
+/// listings show them. Other components are escaped.
 pub fn escape_typed(path: &OsStr) -> String {
     let parts = path.as_bytes().split(|byte| *byte == b'/');
     let parts = parts.map(|part| str::from_utf8(part).map_or_else(|_| encode(part), str::to_owned));
     parts.collect::<Vec<_>>().join("/")
 }
 
-/// The bytes that `name` stands for, if it is a name that is not UTF-8 after one or more escapes.
+/// Undoes one level of escaping. Returns `None` unless `name` is the result of escaping a non-UTF-8 name one or more
+/// times.
 fn original(name: &str) -> Option<Vec<u8>> {
     if !name.chars().any(|c| byte_of(c).is_some()) {
         return None;
     }
     let bytes = decode(name);
-    // `bytes` is shorter than `name`, so this ends.
+    // The recursion ends, because `bytes` is shorter than `name`.
     let needs_escape = str::from_utf8(&bytes).map_or(true, |text| original(text).is_some());
     (needs_escape && encode(&bytes) == name).then_some(bytes)
 }
@@ -142,7 +145,7 @@ mod tests {
             (b"caf\xe9", "caf\u{efe9}"),
             (b"/../\xff\x80/a", "/../\u{efff}\u{ef80}/a"),
             ("\u{efe9}".as_bytes(), "\u{efee}\u{efbf}\u{efa9}"),
-            // No escape gives this: its bytes would be "é".
+            // Escaping never produces this name, because its bytes would be the valid UTF-8 "é".
             ("\u{efc3}\u{efa9}".as_bytes(), "\u{efc3}\u{efa9}"),
         ] {
             let local = OsStr::from_bytes(local);

@@ -1,7 +1,7 @@
-//! Reads of files and directories: attributes, listings, blocks, and what was there earlier.
+//! Reads the metadata of files and directories: attributes, listings, block locations and history.
 //!
-//! Attributes, listings and blocks are those of the client's moment, see [`Client::at`]. The servers of the old contract
-//! are read by `legacy_server`.
+//! Attributes, listings and blocks are read at the client's moment (see [`Client::at`]). Requests to the earlier Go
+//! server are passed to `legacy_server`.
 
 use futures::future::{BoxFuture, join_all};
 use minfs_proto::v1::{
@@ -20,23 +20,25 @@ use super::retry::OperationKind;
 use super::rpc;
 use super::{Error, MAX_OPERATIONS, Reason, Result, legacy_server};
 
-/// The name of the call among those that a MetaServer may not know.
+/// The key under which the client remembers that a MetaServer does not implement `LocateEach`.
 const LOCATE_EACH: &str = "LocateEach";
 
 /// A file to locate.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Wanted {
     pub(crate) target: Target,
-    /// Not 0: with the target, it is a [`Handle`].
+    /// The file's inode, or 0 to find the file by `target` alone. Together with `target`, a non-zero inode forms a
+    /// [`Handle`].
     pub(crate) inode: u64,
-    /// The bytes whose blocks are wanted, if not all are.
+    /// The byte range whose blocks are wanted, or `None` for the whole file.
     pub(crate) range: Option<ByteRange>,
-    /// Patched blocks come with their extents, not with DataServers that assemble them.
+    /// Whether the client assembles patched blocks itself, and so wants their extents instead of the addresses of
+    /// DataServers that assemble them.
     pub(crate) extents: bool,
 }
 
 impl Wanted {
-    /// For the reader of this crate.
+    /// Builds the request for this crate's reader, which assembles patched blocks itself.
     pub(crate) fn to_read(file: Handle, range: Option<ByteRange>) -> Self {
         Self {
             target: file.target.unwrap_or_default(),
@@ -46,7 +48,8 @@ impl Wanted {
         }
     }
 
-    /// For a program that reads the blocks itself.
+    /// Builds the request for a program that reads blocks on its own, and so needs DataServer addresses for every
+    /// block.
     fn with_locations(target: Target) -> Self {
         Self {
             target,
@@ -66,7 +69,7 @@ impl Wanted {
     }
 }
 
-/// Whichever file has this name.
+/// Returns a handle without an inode, which refers to whichever file is at `target`.
 pub(crate) fn by_name(target: impl Into<Target>) -> Handle {
     Handle {
         target: Some(target.into()),
@@ -84,7 +87,7 @@ pub(crate) fn has_tickets(block: &Block) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extent {
     All,
-    /// Servers that know no pages answer with all.
+    /// Only the first page of blocks. Servers that do not support paging return all blocks.
     FirstPage,
 }
 
@@ -100,28 +103,32 @@ impl Extent {
 }
 
 impl Client {
-    /// The attributes of a file or directory. The size of a directory is the sum of all files below it; an
-    /// earlier moment has none. A symbolic link is followed.
+    /// Returns the attributes of a file or directory, following symbolic links. The size of a directory is the total
+    /// size of all files below it; this size is not available for moments in the past.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (the moment has expired).
+    /// Returns [`Error::NotFound`] if `target` does not exist, and [`Error::FailedPrecondition`] if the client's moment
+    /// has expired from the history.
     pub async fn stat(&self, target: impl Into<Target>) -> Result<Node> {
         self.stat_node(checked(target)?, 0, false).await
     }
 
-    /// The same, but a symbolic link at the end of the path is not followed.
+    /// Returns the attributes of an entry without following a symbolic link at the end of the path, like `lstat`.
     ///
     /// # Errors
-    /// Those of [`Self::stat`].
+    /// Returns [`Error::NotFound`] if `target` does not exist, and [`Error::FailedPrecondition`] if the client's moment
+    /// has expired from the history.
     pub async fn stat_link(&self, target: impl Into<Target>) -> Result<Node> {
         self.stat_node(checked(target)?, 0, true).await
     }
 
-    /// The directory at `path`, if no symbolic link is on the way to it from `top`. A link could lead anywhere in the cluster.
-    /// Both paths are clean, and `top` is above `path`, or the same.
+    /// Returns the attributes of the directory `path`, after checking that no component below `top` is a symbolic link,
+    /// which could lead anywhere in the cluster. Both paths must be normalized, and `top` must be `path` or one of its
+    /// ancestors.
     ///
     /// # Errors
-    /// Those of [`Self::stat`], and [`Reason::NotADirectory`].
+    /// Returns [`Error::NotFound`] if a component is missing, and an error with [`Reason::NotADirectory`] if a
+    /// component is a link or a file.
     pub fn directory_below<'a>(&'a self, top: &'a str, path: &'a str) -> BoxFuture<'a, Result<Node>> {
         Box::pin(async move {
             let ends = path.match_indices('/').map(|(end, _)| end).chain([path.len()]);
@@ -136,10 +143,11 @@ impl Client {
         })
     }
 
-    /// The same as [`Self::stat_link`], but `None` if nothing is there.
+    /// Returns the attributes of an entry, or `None` if it does not exist. Like [`Self::stat_link`], it does not follow
+    /// a symbolic link at the end of the path.
     ///
     /// # Errors
-    /// The other errors of [`Self::stat`].
+    /// Returns [`Error::FailedPrecondition`] if the client's moment has expired from the history.
     pub async fn find(&self, target: impl Into<Target>) -> Result<Option<Node>> {
         match self.stat_link(target).await {
             Err(error)
@@ -151,13 +159,16 @@ impl Client {
         }
     }
 
-    /// The same for the file, link or directory with the inode of `handle`, whatever its name is by now. Servers of
-    /// the release 0.3.0 answer with whatever has the name: compare the inode.
+    /// Returns the attributes of the file, link or directory with the inode in `handle`, even if it has been renamed.
+    ///
+    /// Servers of release 0.3.0 ignore the inode and return the entry at the handle's path, so check the inode of the
+    /// result.
     ///
     /// # Errors
-    /// Those of [`Self::stat`], and [`Reason::StaleHandle`].
+    /// Fails with [`Reason::StaleHandle`] if the inode is gone, and with [`Error::FailedPrecondition`] if the client's
+    /// moment has expired from the history.
     pub async fn stat_handle(&self, handle: Handle) -> Result<Node> {
-        // A directory needs no target.
+        // The servers find a directory by its inode alone, so its handle may have no target.
         let target = checked(handle.target.unwrap_or_else(|| "/".into()))?;
         self.stat_node(target, handle.inode, true).await
     }
@@ -179,11 +190,29 @@ impl Client {
         })
     }
 
-    /// The content of a directory in byte order of the names. Use [`Self::pages`] for a directory that may not
+    /// Returns the entries of a directory, sorted bytewise by name. Use [`Self::pages`] for a directory that may not
     /// fit into memory.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (not a directory, or the moment has expired).
+    /// Returns [`Error::NotFound`] if `target` does not exist, and [`Error::FailedPrecondition`] if it is not a
+    /// directory or the client's moment has expired from the history.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use minfs_client::Kind;
+    ///
+    /// for entry in client.list("/reports").await? {
+    ///     match entry.kind() {
+    ///         Kind::File => println!("{} ({} bytes)", entry.name, entry.size),
+    ///         Kind::Directory => println!("{}/", entry.name),
+    ///         Kind::Symlink => println!("{} -> {}", entry.name, entry.link_to),
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn list(&self, target: impl Into<Target>) -> Result<Vec<Node>> {
         let mut pages = self.pages(target, "")?;
         let mut nodes = Vec::new();
@@ -193,18 +222,21 @@ impl Client {
         Ok(nodes)
     }
 
-    /// The blocks of a file in order, each with the addresses of its DataServers, or with its content if a MetaServer has it.
-    /// The DataServers of a patched block are those that assemble it.
+    /// Returns the blocks of a file in order. Each block comes with the addresses of its DataServers, or with its
+    /// content if that is stored inline in the MetaServers. For a patched block, the addresses are DataServers that
+    /// assemble the block on request.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (a directory, or the moment has expired), [`Error::Unavailable`]
-    /// (also: it has too many blocks for one answer; [`Files`](crate::files::Files) reads such a file).
+    /// - [`Error::NotFound`] if `target` does not exist.
+    /// - [`Error::FailedPrecondition`] if it is a directory, or the client's moment has expired from the history.
+    /// - [`Error::Unavailable`] if no server answers, or the file has too many blocks for one response.
+    ///   [`Files`](crate::files::Files) can read such a file.
     pub async fn locate(&self, target: impl Into<Target>) -> Result<LocateResponse> {
         self.locate_one(Wanted::with_locations(target.into()), Extent::All)
             .await
     }
 
-    /// The same with the extents of patched blocks.
+    /// Locates all blocks of a file, and asks for the extents of patched blocks so that the client can assemble them.
     pub(crate) async fn locate_to_read(&self, file: Handle) -> Result<LocateResponse> {
         self.locate_one(Wanted::to_read(file, None), Extent::All).await
     }
@@ -227,7 +259,8 @@ impl Client {
         })
     }
 
-    /// Reports a stand-in, and notes in blocks with tickets which file they are of. A new ticket needs that.
+    /// Records in each block with a ticket which file it belongs to, because renewing the ticket requires that. Also
+    /// notifies the observer if the located version is a stand-in for an expired version.
     fn with_file(&self, mut located: LocateResponse, file: &Wanted) -> LocateResponse {
         if let Some(node) = &located.node {
             self.check_for_stand_in(node, || file.target.clone());
@@ -242,7 +275,8 @@ impl Client {
         }
     }
 
-    /// The blocks of the file that was located as `node`, from that with the byte `offset` on, or from an earlier one.
+    /// Fetches a further page of blocks of the file version `node`. The page starts at or before the block that
+    /// contains the byte `offset`.
     pub(crate) async fn locate_page(
         &self,
         file: &Handle,
@@ -286,10 +320,10 @@ impl Client {
         }
     }
 
-    /// The same block with a new ticket, for a transfer that takes longer than a ticket is valid.
+    /// Returns `block` with a fresh ticket, for a transfer that outlasts the ticket that authorizes it.
     ///
     /// # Errors
-    /// [`Error::Server`]: the old ticket has expired for long, or is for something else.
+    /// Returns [`Error::Server`] if the old ticket expired long ago, or was not issued for this block.
     pub async fn renew_ticket(&self, block: &Block) -> Result<Block> {
         let request = Block {
             id: block.id,
@@ -302,10 +336,12 @@ impl Client {
         rpc::renew_ticket(self, request).await
     }
 
-    /// The extents of the patched block `id`, or the place of a stored one, for a DataServer that assembles it. `ticket`: that of the reader.
+    /// Returns the extents of the patched block `id`, or the locations if it is a stored block. A DataServer calls this
+    /// to assemble the block for a reader, and passes on that reader's `ticket`.
     ///
     /// # Errors
-    /// [`Error::NotFound`]: no file has this block. [`Error::Denied`], [`Error::Server`]: the ticket is not valid for it.
+    /// Returns [`Error::NotFound`] if no file uses the block, and [`Error::Denied`] or [`Error::Server`] if the ticket
+    /// is not valid for it.
     pub async fn locate_patched(&self, id: u64, ticket: bytes::Bytes) -> Result<Block> {
         let request = Block {
             id,
@@ -315,10 +351,12 @@ impl Client {
         rpc::locate_patched(self, request).await
     }
 
-    /// [`Self::locate`] for several files, with few requests. Returns a result for each.
+    /// Locates the blocks of several files in as few requests as possible. Returns, for each file, the result that
+    /// [`Self::locate`] would give.
     ///
     /// # Errors
-    /// A request as a whole failed, see [the crate documentation](crate#errors).
+    /// Returns an error only if a whole request fails, for example because the cluster is unavailable. See [the crate
+    /// documentation](crate#errors).
     pub async fn locate_each(&self, targets: Vec<Target>) -> Result<Vec<Result<LocateResponse>>> {
         let wanted = targets.into_iter().map(Wanted::with_locations);
         self.locate_all(wanted.collect(), Extent::All).await
@@ -354,7 +392,7 @@ impl Client {
         Ok(located)
     }
 
-    /// Locates the first of these files, as many as fit into an answer.
+    /// Locates as many files from the start of `targets` as fit into one response.
     fn locate_some<'a>(
         &'a self,
         targets: &'a [Wanted],
@@ -388,29 +426,48 @@ impl Client {
         })
     }
 
-    /// Every version that a name had, as far as the past is kept: the oldest first, the present one last.
+    /// Returns all versions of the entry at `target` that the history still keeps, from the oldest to the current
+    /// version.
     ///
     /// # Errors
-    /// [`Error::NotFound`] (there never was anything with this name, or all of it has expired).
+    /// Returns [`Error::NotFound`] if the name never existed, or all its versions have expired.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use minfs_client::Moment;
+    ///
+    /// for version in client.history("/reports/june.csv").await? {
+    ///     if let Some(file) = version.node {
+    ///         let since = Moment::of_change(file.version).unix_ms();
+    ///         println!("{} bytes, from Unix millisecond {since} on", file.size);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn history(&self, target: impl Into<Target>) -> Result<Vec<Version>> {
         self.versions(target, false, 0).await
     }
 
-    /// The last `count` versions of [`Self::history`]. 0: all.
+    /// Returns the newest `count` versions of the entry at `target`, oldest first. A `count` of 0 returns the whole
+    /// [`Self::history`].
     ///
     /// # Errors
-    /// Those of [`Self::history`].
+    /// Returns [`Error::NotFound`] if the name never existed, or all its versions have expired.
     pub async fn newest_versions(&self, target: impl Into<Target>, count: u32) -> Result<Vec<Version>> {
         let mut versions = self.versions(target, false, count).await?;
-        // A server of release 0.4.0 sends all.
+        // A server of release 0.4.0 ignores `count`, and sends all versions.
         let older = versions.len().saturating_sub(count as usize);
         Ok(versions.split_off(if count == 0 { 0 } else { older }))
     }
 
-    /// The end of [`Self::history`]: `count` versions or more, and so many that they are all or `is_enough` accepts them.
+    /// Returns the newest versions of the entry at `target`, oldest first. Starts with `count` versions, and fetches
+    /// more until `is_enough` accepts them or the [`Self::history`] is complete.
     ///
     /// # Errors
-    /// Those of [`Self::history`].
+    /// Returns [`Error::NotFound`] if the name never existed, or all its versions have expired.
     pub fn recent_history<'a>(
         &'a self,
         target: Target,
@@ -423,7 +480,8 @@ impl Client {
                 if count == 0 || versions.len() < count as usize || is_enough(&versions) {
                     return Ok(versions);
                 }
-                // From what came, so a server of release 0.4.0, which sends all, is asked twice at most.
+                // Base the next count on the number received. A server of release 0.4.0, which always sends all
+                // versions, is then asked at most twice.
                 count = u32::try_from(versions.len().saturating_mul(8)).unwrap_or(0);
             }
         })
@@ -432,15 +490,17 @@ impl Client {
     /// The names in a directory that were deleted, each with its last version.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (not a directory).
+    /// Returns [`Error::NotFound`] if `target` does not exist, and [`Error::FailedPrecondition`] if it is not a
+    /// directory.
     pub async fn deleted(&self, target: impl Into<Target>) -> Result<Vec<Version>> {
         self.versions(target, true, 0).await
     }
 
-    /// A page of what is below a directory, in the byte order of whole keys, as an object store lists it.
+    /// Lists one page of everything below a directory as S3 objects, sorted bytewise by their full keys.
     ///
     /// # Errors
-    /// [`Error::NotFound`], [`Error::FailedPrecondition`] (not a directory), [`Error::InvalidArgument`] (a limit over 1,000).
+    /// Returns [`Error::NotFound`] if the directory does not exist, [`Error::FailedPrecondition`] if it is not a
+    /// directory, and [`Error::InvalidArgument`] if the limit exceeds 1,000.
     pub async fn list_objects(&self, request: ListObjectsRequest) -> Result<ListObjectsResponse> {
         let request = ListObjectsRequest {
             target: Some(checked(request.target.unwrap_or_default())?),
@@ -449,10 +509,12 @@ impl Client {
         rpc::list_objects(self, request).await
     }
 
-    /// A page of the versions and delete markers in a bucket, by key and the newest first.
+    /// Lists one page of the object versions and delete markers in a bucket, sorted by key and then from newest to
+    /// oldest.
     ///
     /// # Errors
-    /// Those of [`Client::list_objects`].
+    /// Returns [`Error::NotFound`] if the bucket does not exist, [`Error::FailedPrecondition`] if it is not a
+    /// directory, and [`Error::InvalidArgument`] if the limit exceeds 1,000.
     pub async fn list_versions(&self, request: ListObjectsRequest) -> Result<ListVersionsResponse> {
         let request = ListObjectsRequest {
             target: Some(checked(request.target.unwrap_or_default())?),
@@ -465,7 +527,7 @@ impl Client {
     /// [`Moment::of_version`](crate::Moment::of_version).
     ///
     /// # Errors
-    /// [`Error::NotFound`]: there is no such bucket or version.
+    /// Returns [`Error::NotFound`] if the bucket or the version does not exist.
     pub async fn stat_version(
         &self,
         bucket: impl Into<Target>,
@@ -480,10 +542,11 @@ impl Client {
         rpc::stat_version(self, request).await
     }
 
-    /// All snapshots, and since when every moment is readable.
+    /// Lists all snapshots. The response also contains the horizon: the earliest moment from which the whole history is
+    /// readable.
     ///
     /// # Errors
-    /// [`Error::Unavailable`].
+    /// Returns [`Error::Unavailable`] if no MetaServer answers in time.
     pub async fn snapshots(&self) -> Result<ListSnapshotsResponse> {
         rpc::list_snapshots(self, ListSnapshotsRequest {}).await
     }

@@ -1,4 +1,5 @@
-//! Answers that arrive as a stream of pages: listings and versions. If a server fails, another one goes on.
+//! Reads responses that arrive as a stream of pages: directory listings and version histories. If a server fails during
+//! a stream, the client continues with another server.
 
 use futures::future::BoxFuture;
 use minfs_proto::v1::{HistoryPage, HistoryRequest, ListPage, ListRequest, Node, Target, Version};
@@ -11,14 +12,29 @@ use super::retry::OperationKind;
 use super::servers::Server;
 use super::{Error, Result, legacy_server};
 
-/// How often a stream may break without progress.
+/// How many times in a row a stream may break without making progress before the client gives up.
 const MAX_BREAKS: u32 = 3;
 
 impl Client {
-    /// The names in a directory that begin with `prefix`, page by page. Sends nothing yet.
+    /// Returns a paged listing of the entries in a directory whose names start with `prefix`. No request is sent until
+    /// the first page is read.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for a relative path.
+    /// Returns [`Error::InvalidArgument`] for a relative path.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut pages = client.pages("/logs", "2025-")?;
+    /// while let Some(entries) = pages.next().await? {
+    ///     for entry in entries {
+    ///         println!("{}", entry.name);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn pages(&self, target: impl Into<Target>, prefix: &str) -> Result<Pages> {
         let request = ListRequest {
             target: Some(checked(target)?),
@@ -54,15 +70,15 @@ impl Client {
             match answers.next().await? {
                 Answer::Page(page) => versions.extend(page.versions),
                 Answer::End => return Ok(versions),
-                // The request has no position to go on from.
+                // A history request cannot resume in the middle, so start again from the beginning.
                 Answer::Broken => versions.clear(),
             }
         }
     }
 }
 
-/// A listing that arrives page by page, see [`Client::pages`]. If a server fails, another one goes on behind the
-/// last name.
+/// A directory listing that arrives page by page, created by [`Client::pages`]. If a server fails, the listing resumes
+/// at another server after the last name received.
 #[derive(Debug)]
 pub struct Pages {
     answers: Answers<ListRequest, ListPage>,
@@ -70,16 +86,18 @@ pub struct Pages {
 }
 
 impl Pages {
-    /// Only the names behind `name`, and `limit` of them at most. 0: all. More may come if a server fails meanwhile.
+    /// Restricts the listing to at most `limit` names that sort after `name`. A `limit` of 0 means no limit. More names
+    /// may be returned if a server fails during the listing.
     pub fn after(mut self, name: &str, limit: u32) -> Self {
         (self.answers.request.after, self.answers.request.limit) = (name.to_owned(), limit);
         self
     }
 
-    /// The next names. `None`: there are no more.
+    /// Returns the next non-empty page of entries, or `None` at the end of the listing.
     ///
     /// # Errors
-    /// Those of [`Client::list`].
+    /// Returns [`Error::NotFound`] if the directory does not exist, and [`Error::FailedPrecondition`] if it is not a
+    /// directory or the client's moment has expired from the history.
     pub async fn next(&mut self) -> Result<Option<Vec<Node>>> {
         while let Some(page) = self.next_page().await? {
             if !page.nodes.is_empty() {
@@ -89,10 +107,12 @@ impl Pages {
         Ok(None)
     }
 
-    /// The same, but each page as it comes. In the past, a page may have no names: then [`ListPage::next`] shows the progress.
+    /// Returns the next page exactly as the server sent it, or `None` at the end of the listing. When a past moment is
+    /// listed, a page may be empty; [`ListPage::next`] then shows how far the listing has got.
     ///
     /// # Errors
-    /// Those of [`Client::list`].
+    /// Returns [`Error::NotFound`] if the directory does not exist, and [`Error::FailedPrecondition`] if it is not a
+    /// directory or the client's moment has expired from the history.
     pub fn next_page(&mut self) -> BoxFuture<'_, Result<Option<ListPage>>> {
         Box::pin(async move {
             while !self.ended {
@@ -137,7 +157,7 @@ impl Pages {
 /// The answer to a request that gets a stream of messages.
 enum Answer<A> {
     Page(A),
-    /// The stream broke. The next call sends the request again, as it is then.
+    /// The stream broke. The next call sends the request again, with any changes that the caller has made to it.
     Broken,
     End,
 }
@@ -150,7 +170,7 @@ struct Answers<Q, A> {
     request: Q,
     send: Ask<Q, A>,
     stream: Option<Streaming<A>>,
-    /// How often it broke without progress.
+    /// How many times the stream has broken since it last made progress.
     breaks: u32,
 }
 

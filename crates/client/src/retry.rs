@@ -1,12 +1,35 @@
-//! Retries: sends one operation to one server after the other until one answers or the time is up.
+//! Retries an operation on one MetaServer after another, until a server answers or the time is up.
+//!
+//! Servers crash and leaders change, so a failed attempt is normal. The difficulty is a write that gets no answer: it
+//! may have been executed. Repeating it must not execute it twice, and giving up must not claim that nothing happened.
+//! So each failure is sorted into one of three classes:
+//!
+//! | failure | examples | reaction |
+//! |---|---|---|
+//! | final | `NOT_FOUND`, `ALREADY_EXISTS` | return the error, since every server would answer alike |
+//! | not executed | connection refused, `UNAVAILABLE` | try another server |
+//! | unknown | a timeout, a broken connection | try another server, and remember the doubt |
+//!
+//! For example, the leader A crashes while it creates a directory:
+//!
+//! ```text
+//! attempt 1 to A, request id 7f3a   A commits the change and crashes     unknown
+//! attempt 2 to B, request id 7f3a   UNAVAILABLE, the leader is C         not executed
+//! attempt 3 to C, request id 7f3a   C returns the stored result          success, and not "already exists"
+//! ```
+//!
+//! If the time had run out after attempt 2, the caller would get `OutcomeUnknown`, because of attempt 1.
 //!
 //! Invariants:
 //!
 //! - [`Error::Unavailable`] means that nothing happened.
-//! - A write carries the same request id in every attempt. If an earlier attempt succeeded, the servers
-//!   return its answer and do not execute the write again.
+//! - A write carries the same request id in every attempt. If an earlier attempt succeeded, the servers return its
+//!   result and do not execute the write again.
 //!
-//! The decisions ([`classify`], [`ServerRotation`], [`backoff`]) are pure functions. [`run`] waits and sends.
+//! A write that certainly has not happened gives up somewhat before its deadline. That costs one last chance, but an
+//! attempt that the deadline cut off would turn a clear `Unavailable` into `OutcomeUnknown`.
+//!
+//! The decisions ([`classify`], [`ServerRotation`], [`backoff`]) do no I/O. [`run`] sends and waits.
 
 use std::collections::HashSet;
 use std::error::Error as _;
@@ -54,8 +77,8 @@ pub(super) enum Decision {
     },
 }
 
-/// Decides by a status. A status with a source comes from the local transport (a broken connection); a status
-/// without one comes from the server.
+/// Decides whether a failed attempt should be retried. A status with an error source comes from the local transport,
+/// such as a broken connection. A status without a source comes from the server.
 pub(super) fn classify(status: &Status, legacy_server: bool) -> Decision {
     if status.source().is_some() {
         let outcome = if never_connected(status) || is_http_port(status) {
@@ -174,7 +197,8 @@ pub(super) fn backoff(rounds: u32, new_round: bool, jitter: f64) -> Duration {
     Duration::from_millis(longest).mul_f64(0.5 + jitter / 2.0)
 }
 
-/// Sends the operation to one server, and keeps the answer. It has no type parameter, so that all calls share one loop.
+/// A function that sends the operation to one server, and stores the response for the caller. It is not generic, so
+/// that the retry loop is compiled only once.
 pub(super) type Attempt<'a> = &'a (dyn Fn(Server) -> BoxFuture<'a, Result<(), Status>> + Sync);
 
 /// Runs `attempt` on one server after the other until one answers or the client's timeout passes.
@@ -200,7 +224,8 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
     loop {
         let server = servers.get(rotation.current);
         let limit = attempt_limit.min(deadline.saturating_duration_since(Instant::now()));
-        // A large request or answer may need longer on a slow link. To repeat it would not help.
+        // Time out an attempt only while no bytes are flowing. A large message may just need longer on a slow link, and
+        // retrying would not help.
         let signs = [&server.link.sent, &server.link.received];
         let answer = tokio::time::timeout_at(deadline, unless_silent(limit, &signs, attempt(server.clone())));
         let answer = answer.await.ok().flatten().ok_or(());
@@ -221,7 +246,8 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
                         "it may have happened: an earlier attempt got no answer, the last one failed with {code:?}: {message}"
                     )));
                 }
-                // The first attempt may have come before a key was deleted or a token expired.
+                // The denial does not prove that nothing happened: the earlier attempt may have run before the key was
+                // deleted or the token expired.
                 Decision::Final(Error::Denied(message)) if outcome_unknown => {
                     return Err(Error::OutcomeUnknown(format!(
                         "it may have happened: an earlier attempt got no answer, the last one was not allowed: {message}"
@@ -244,7 +270,8 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
             }
         };
         log::debug!("{}: {message} ({outcome:?}, leader: {leader:?})", server.addr);
-        // The result does not show it: another server may answer, or fail later.
+        // Log a server with an outdated state here. The caller would not learn of it, because the result comes from a
+        // later attempt.
         if is_outdated {
             client.log_denial(&Error::Denied(format!("{}: {message}", server.addr)));
         }
@@ -253,7 +280,7 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
         if client.fails_when_full && !outcome_unknown && is_full {
             return Err(refusals::no_room_for_metadata(message).into());
         }
-        // Waiting does not mend an address.
+        // If every address turns out to be an HTTP port, fail immediately: retrying cannot fix wrong addresses.
         if is_wrong_port
             && http_ports.insert(rotation.current)
             && http_ports.len() == servers.count()

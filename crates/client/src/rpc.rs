@@ -1,7 +1,7 @@
-//! The MetaServers' calls with one answer, each with the client's retries.
+//! The MetaServers' unary gRPC calls, each wrapped in the client's retry loop.
 //!
-//! The body of an `async fn` is compiled again in each crate that polls it. These functions return boxed futures, so gRPC and
-//! protobuf are compiled once, here, and the methods of [`Client`] that call them stay small.
+//! The body of an `async fn` is compiled again in each crate that polls it. These functions return boxed futures, so
+//! gRPC and protobuf are compiled once, here, and the methods of [`Client`] that call them stay small.
 
 use futures::future::BoxFuture;
 use minfs_proto::{admin, dfs, v1};

@@ -24,7 +24,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::Options;
 use super::error::Error;
 
-/// The largest answer in bytes: the blocks of a file of about 8 TiB.
+/// The maximum size of a response in bytes. It is enough for the block list of a file of about 8 TiB.
 const MAX_ANSWER: usize = 256 << 20;
 /// Limit for opening a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,8 +56,8 @@ pub(super) struct Server {
 impl Server {
     pub(super) fn new(addr: &str, options: &Options) -> Result<Self, InvalidAddress> {
         let (tls, keep_alive) = (&options.tls, !options.legacy_server);
-        // A short attempt notices a dead server by itself, as that of a DataServer does. Its connection can then outlast the queue of
-        // a full link.
+        // A client with a short attempt timeout, such as a DataServer, detects a dead server through that timeout. Its
+        // connection can therefore have longer timeouts, and survive the delays of a congested link.
         let patience = if options.attempt_timeout <= SHORT_ATTEMPT {
             5
         } else {
@@ -202,8 +202,9 @@ impl Servers {
         self.preferred.store(index, Ordering::Relaxed);
     }
 
-    /// Prefers the server at `index`, which has answered a request. `before` was the preferred one when the request began. If
-    /// both are the same, nothing changes: the client may have found the leader meanwhile.
+    /// Makes the server at `index`, which has just answered, the preferred server. Does nothing if that server was
+    /// already preferred when the request started (`before`), because the client may have switched to the leader in the
+    /// meantime.
     pub(super) fn prefer_instead(&self, before: usize, index: usize) {
         if index != before {
             self.prefer(index);

@@ -1,4 +1,4 @@
-//! What a door other than S3 must know of objects that are encrypted with a customer's key (SSE-C).
+//! Lets interfaces other than S3 copy objects that are encrypted with a customer-provided key (SSE-C).
 
 use minfs_proto::object_keys::{ATTRIBUTES, PART_SIZES};
 use serde_json::{Map, Value};
@@ -11,12 +11,12 @@ fn fields(node: &Node) -> Option<Map<String, Value>> {
     serde_json::from_slice(node.extended.get(ATTRIBUTES)?).ok()
 }
 
-/// The change that makes `copy`, which has got all bytes of `original`, such an object, too. Without it, S3 would list the copy with
-/// the size of its ciphertext. `None`: the original is no such object.
+/// Returns the attribute change that marks `copy`, a byte-for-byte copy of `original`, as an SSE-C object, too. Without
+/// it, S3 would list the copy with the size of its ciphertext. Returns `None` if `original` is not an SSE-C object.
 pub fn of_copy(original: &Node, copy: &Node) -> Option<AttributeChange> {
     let mut content = fields(original)?.remove("content")?;
     content.get("sealed")?;
-    // It was made by no upload.
+    // Drop the reference to the original's upload, because that upload did not create the copy.
     content.as_object_mut()?.remove("upload");
     let (mut own, mut change) = (fields(copy).unwrap_or_default(), AttributeChange::default());
     own.insert("content".to_owned(), content);

@@ -1,6 +1,7 @@
-//! Tells a program when a read of the past gives a stand-in: a later version in place of one that was thinned out.
+//! Notifies a program when a point-in-time read returns a *stand-in*: a later version of a file, in place of a
+//! short-lived version that the history has discarded.
 //!
-//! Every read of a node goes through [`Client::check_for_stand_in`], so no reader can miss one.
+//! Every read of a node goes through [`Client::check_for_stand_in`], so no stand-in goes unreported.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use super::Client;
 
 type Callback = dyn Fn(&Target, &Node) + Send + Sync;
 
-/// See [`Client::on_stand_in`].
+/// The callback that [`Client::on_stand_in`] installs.
 #[derive(Clone)]
 pub(super) struct Observer(Arc<Callback>);
 
@@ -22,10 +23,13 @@ impl fmt::Debug for Observer {
 }
 
 impl Client {
-    /// The same client, which calls `observer` whenever a read of the past gives a stand-in, see
-    /// [`Moment::stand_in`](crate::Moment::stand_in). That covers attributes, listings and contents, also those that
-    /// [`Files`](crate::files::Files) reads, and clients that are made from this one. A file that is read twice is reported
-    /// twice. [`Self::copy`] reads nothing: call [`Self::stat_link`] before it. An earlier observer is replaced.
+    /// Returns a client that calls `observer` whenever a point-in-time read returns a later version of a file, because
+    /// the history has discarded the exact version. See [`Moment::stand_in`](crate::Moment::stand_in).
+    ///
+    /// The observer sees reads of attributes, listings and content, including reads through
+    /// [`Files`](crate::files::Files) and through clients derived from the returned client. A file that is read twice
+    /// is reported twice. [`Self::copy`] does not read its source, so call [`Self::stat_link`] first to check it. The
+    /// observer replaces any earlier observer.
     ///
     /// ```
     /// # use minfs_client::{Client, Moment};

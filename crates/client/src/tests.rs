@@ -14,7 +14,7 @@ use super::retry::{AttemptOutcome, Decision, ServerRotation, backoff, classify};
 use super::testing::{Cluster, DeadAddress, Fault, Server, SilentAddress};
 use super::*;
 
-/// For tests in which attempts must time out.
+/// Returns options for tests in which attempts must time out.
 fn short_timeouts() -> Options {
     Options {
         timeout: Duration::from_millis(600),
@@ -23,7 +23,7 @@ fn short_timeouts() -> Options {
     }
 }
 
-/// Long enough that no attempt times out on a slow machine.
+/// Returns timeouts that are long enough that no attempt times out on a slow machine.
 fn two_seconds() -> Options {
     Options {
         timeout: Duration::from_secs(2),
@@ -31,7 +31,7 @@ fn two_seconds() -> Options {
     }
 }
 
-/// For operations that must succeed.
+/// Returns options for operations that must succeed.
 fn default_timeouts() -> Options {
     Options::default()
 }

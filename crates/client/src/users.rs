@@ -15,21 +15,21 @@ use super::rpc;
 /// A new key of a user. S3 clients call the two parts access key id and secret access key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NewKey {
-    /// Its public name.
+    /// The access key id, which is not secret.
     pub id: String,
-    /// Whoever knows it is the user.
+    /// The secret access key. Anyone who knows it can act as the user.
     pub secret: String,
 }
 
 impl fmt::Debug for NewKey {
-    /// Without the secret.
+    /// Prints only the id, to keep the secret out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "NewKey({})", self.id)
     }
 }
 
 impl NewKey {
-    /// Draws a key.
+    /// Generates a key with a random id and secret.
     pub(crate) fn draw() -> Self {
         const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
         let id = rand::random::<[u8; 18]>().map(|byte| char::from(LETTERS[usize::from(byte % 32)]));
@@ -44,9 +44,29 @@ impl Client {
     /// Adds, changes or deletes a user.
     ///
     /// # Errors
-    /// [`Error::Denied`](super::Error::Denied), [`Error::NotFound`](super::Error::NotFound),
-    /// [`Error::AlreadyExists`](super::Error::AlreadyExists), and
-    /// [`Error::FailedPrecondition`](super::Error::FailedPrecondition) if nobody could administer the cluster afterwards.
+    /// - [`Error::Denied`](super::Error::Denied) if the caller lacks the right for this change.
+    /// - [`Error::NotFound`](super::Error::NotFound) if the user to change does not exist.
+    /// - [`Error::AlreadyExists`](super::Error::AlreadyExists) if the user to add exists.
+    /// - [`Error::FailedPrecondition`](super::Error::FailedPrecondition) if nobody could administer the cluster
+    ///   afterwards.
+    ///
+    /// # Examples
+    ///
+    /// Add a user who may write below `/photos`, and create an access key for S3:
+    ///
+    /// ```no_run
+    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use minfs_client::proto::admin::user_change::Change;
+    /// use minfs_client::proto::admin::{Grant, NewUser, Right};
+    ///
+    /// client.change_user("alice", Change::Add(NewUser::default())).await?;
+    /// let grant = Grant { path: "/photos".to_owned(), right: Right::Write.into() };
+    /// client.change_user("alice", Change::Grant(grant)).await?;
+    /// let key = client.add_key("alice").await?;
+    /// println!("the access key id is {}", key.id);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn change_user(&self, name: &str, change: Change) -> Result<()> {
         let request = ChangeUserRequest {
             change: Some(UserChange {
@@ -57,20 +77,21 @@ impl Client {
         rpc::change_user(self, request).await.map(drop)
     }
 
-    /// All users. Whoever does not administer the cluster gets only itself.
+    /// Lists all users. A caller who is not an administrator of the cluster sees only its own user.
     ///
     /// # Errors
-    /// [`Error::Denied`](super::Error::Denied).
+    /// Returns [`Error::Denied`](super::Error::Denied) if the servers do not accept the caller's credentials.
     pub async fn users(&self) -> Result<Vec<User>> {
         rpc::list_users(self, ListUsersRequest {})
             .await
             .map(|answer| answer.users)
     }
 
-    /// Gives a user a new key. Nobody can read its secret later.
+    /// Creates a random access key for `user`, and returns it. Save the secret, because users cannot read it again
+    /// later.
     ///
     /// # Errors
-    /// Those of [`Self::change_user`].
+    /// Fails if `user` does not exist or has too many keys, or if the caller may not manage that user's keys.
     pub async fn add_key(&self, user: &str) -> Result<NewKey> {
         let key = NewKey::draw();
         self.import_key(user, &key).await.map(|()| key)
@@ -79,7 +100,8 @@ impl Client {
     /// Gives a user a key that the caller has chosen.
     ///
     /// # Errors
-    /// Those of [`Self::change_user`].
+    /// Fails if the key's id is already in use, if `user` does not exist or has too many keys, or if the caller may not
+    /// manage that user's keys.
     pub async fn import_key(&self, user: &str, key: &NewKey) -> Result<()> {
         let request = AddKeyRequest {
             user: user.to_owned(),
@@ -89,20 +111,22 @@ impl Client {
         rpc::add_key(self, request).await.map(drop)
     }
 
-    /// A token with all rights of `user`, and the id of the new key behind it: who deletes the key ends the token, and
-    /// all that were made from it.
+    /// Creates a new access key for `user`, and returns a token with all the user's rights, together with the key's id.
+    /// Deleting the key revokes this token and all tokens derived from it.
     ///
     /// # Errors
-    /// Those of [`Self::change_user`].
+    /// Fails if `user` does not exist or has too many keys, or if the caller may not manage that user's keys.
     pub async fn add_token(&self, user: &str) -> Result<(Token, String)> {
         let NewKey { id, secret } = self.add_key(user).await?;
         Ok((Token::new(user, &id, &secret), id))
     }
 
-    /// The user and the secret of a key. Only for gateways: they verify the signatures of their clients with it.
+    /// Returns the user and the secret of an access key. Only gateways may call this; they need the secret to verify
+    /// request signatures.
     ///
     /// # Errors
-    /// [`Error::NotFound`](super::Error::NotFound), and [`Error::Denied`](super::Error::Denied) for everybody else.
+    /// Returns [`Error::NotFound`](super::Error::NotFound) for an unknown key, and
+    /// [`Error::Denied`](super::Error::Denied) if the caller is not a gateway.
     pub async fn key(&self, id: &str) -> Result<GetKeyResponse> {
         let request = GetKeyRequest { id: id.to_owned() };
         rpc::get_key(self, request).await

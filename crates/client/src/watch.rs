@@ -1,9 +1,9 @@
 //! Follows the changes below a directory, across failovers.
 //!
-//! Each page of the servers has a stamp, and stamps are the same on all of them. When the stream of one server ends, another one
-//! goes on behind the last stamp.
+//! Each page of changes carries a stamp, a position in the order of all changes that is the same on every MetaServer.
+//! When one server's stream ends, the watch resumes at another server after the last stamp.
 //!
-//! Invariant: no change is left out. If no server can promise that, the watch ends with an error.
+//! Invariant: no change is missed. If no server can guarantee that, the watch ends with an error.
 
 use std::collections::HashSet;
 use std::pin::Pin;
@@ -21,27 +21,29 @@ use super::changes::checked;
 use super::retry::OperationKind;
 use super::{Client, Error, Kind, Moment, Reason, Result};
 
-/// After this time without a page the watch begins again. A server that is cut off from the others is silent, too, but it refuses
-/// a new watch.
+/// A watch subscribes again after this time without a page. A server that is cut off from the cluster looks like an
+/// idle server, but it refuses the new subscription, so the client moves on to another server.
 const SILENCE: Duration = Duration::from_secs(10);
 
 /// The pause before a watch begins again, so that a server that ends each stream at once is not flooded.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A stream of the changes below a directory, see [`Client::watch`].
+/// A stream of the changes below a directory, created by [`Client::watch`].
 ///
-/// An item names paths that stand for something new, or for nothing, each with what is there now. Several changes of a path may
-/// come as one, and after a failover a path may come twice. A directory that is moved or deleted comes without its content.
+/// Each item lists paths that were created, changed or deleted, with the entry that is now at each path. Several
+/// changes of a path may be merged into one, and after a failover a path may be reported twice. When a directory is
+/// moved or deleted, the entries inside it are not reported.
 ///
-/// The stream ends after its first error. After [`Error::Unavailable`], go on with [`Client::watch_after`] and [`Self::moment`].
-/// After [`Reason::ChangesExpired`], watch anew and list the directory again.
+/// The stream ends after its first error. After [`Error::Unavailable`], resume by passing [`Self::moment`] to
+/// [`Client::watch_after`]. After [`Reason::ChangesExpired`], start a new watch and list the directory again.
 pub struct Watch {
     moment: Moment,
     pages: BoxStream<'static, Result<WatchPage>>,
 }
 
 impl Watch {
-    /// All changes up to this moment were delivered, or happened before the watch began.
+    /// Returns the position of the watch. Every change up to this moment has been delivered, or happened before the
+    /// watch began.
     pub fn moment(&self) -> Moment {
         self.moment
     }
@@ -68,19 +70,41 @@ impl Stream for Watch {
 }
 
 impl Client {
-    /// Follows all changes below a directory from now on, also if the directory is renamed or a server fails. To mirror a
-    /// directory, watch it first and list it then.
+    /// Returns a stream of all future changes below a directory. The stream continues if the directory is renamed or a
+    /// server fails. To mirror a directory without missing a change, start the watch first and then list the directory.
     ///
     /// # Errors
-    /// Those of [`Self::list`].
+    /// Returns [`Error::NotFound`] if `directory` does not exist, and [`Error::FailedPrecondition`] if it is not a
+    /// directory.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use futures::TryStreamExt;
+    ///
+    /// let mut watch = client.watch("/inbox").await?;
+    /// while let Some(changes) = watch.try_next().await? {
+    ///     for change in changes {
+    ///         match change.node {
+    ///             Some(entry) => println!("{} has {} bytes", change.path, entry.size),
+    ///             None => println!("{} is gone", change.path),
+    ///         }
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn watch(&self, directory: impl Into<Target>) -> Result<Watch> {
         self.watch_after(directory, Moment::PRESENT).await
     }
 
-    /// The same for the changes after a moment, usually the [`Watch::moment`] of an earlier watch.
+    /// Returns a stream of the changes below a directory that happened after the moment `after`. Pass the
+    /// [`Watch::moment`] of an earlier watch to resume it.
     ///
     /// # Errors
-    /// Those of [`Self::list`], and [`Reason::ChangesExpired`]: no server remembers all changes since then.
+    /// Fails if `directory` is missing or is not a directory. Fails with [`Reason::ChangesExpired`] if no server
+    /// remembers all changes since `after`.
     pub async fn watch_after(&self, directory: impl Into<Target>, after: Moment) -> Result<Watch> {
         watch(self.at(Moment::PRESENT), checked(directory)?, after).await
     }
@@ -89,16 +113,17 @@ impl Client {
     /// the right to read `directory`.
     ///
     /// # Errors
-    /// Those of [`Self::list`].
+    /// Fails if `directory` is missing or is not a directory, or if the user may not read it.
     pub async fn last_change(&self, directory: impl Into<Target>) -> Result<Moment> {
         let (first, _) = subscribe(self, checked(directory)?, 0).await?;
         Ok(Moment::of_change(first.stamp))
     }
 
-    /// A readable moment that shows the present, and no later change. The user needs the right to read `path`, or its directory.
+    /// Returns a fixed moment for the current state: reads at that moment do not see later changes. The user needs the
+    /// right to read `path` or its parent directory.
     ///
     /// # Errors
-    /// Those of [`Self::last_change`].
+    /// Fails if neither `path` nor its parent is a directory that the user may read.
     pub async fn present_moment(&self, path: &str) -> Result<Moment> {
         let above = path.rfind('/').map_or(path, |end| &path[..end.max(1)]);
         let last = match self.last_change(path).await {
@@ -113,7 +138,8 @@ impl Client {
 
 fn watch(client: Client, target: Target, after: Moment) -> BoxFuture<'static, Result<Watch>> {
     Box::pin(async move {
-        // Its inode finds the directory after a rename. For anything else, the server's refusal names the path.
+        // Watch a directory by inode, so that it is still found after a rename. For a non-directory, keep the path, so
+        // that it appears in the server's error.
         let node = client.stat(target.clone()).await?;
         let target = match node.kind() {
             Kind::Directory => Target {
@@ -143,7 +169,7 @@ fn watch(client: Client, target: Target, after: Moment) -> BoxFuture<'static, Re
     })
 }
 
-/// The stream of one server, and where it is.
+/// The watch stream from one server, and the stamp of the last page received.
 struct Follower {
     client: Client,
     target: Target,
@@ -155,7 +181,7 @@ impl Follower {
     async fn next(&mut self) -> Result<WatchPage> {
         let page = match timeout(SILENCE, self.answers.message()).await {
             Ok(Ok(Some(page))) => page,
-            // If the reason lasts, the new request is refused for it.
+            // Subscribe again, whatever ended the stream. If the cause persists, the new request returns the error.
             ended => {
                 log::debug!("a watch begins again: {ended:?}");
                 sleep(PAUSE).await;
@@ -180,7 +206,8 @@ fn subscribe(
         after,
         progress: true,
     };
-    // A server forgets the changes when it restarts. So its refusal counts only after the others were asked.
+    // A server forgets past changes when it restarts, but other servers may still have them. So treat each server's
+    // first "expired" as a reason to retry.
     let forgetful = Arc::new(Mutex::new(HashSet::new()));
     let subscribed = client.call(OperationKind::Read, request, move |server, request| {
         let forgetful = forgetful.clone();

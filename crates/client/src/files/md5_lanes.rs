@@ -110,7 +110,7 @@ mod tests {
 
     use super::*;
 
-    /// The other crate has no code in common with this one.
+    /// Compares the digests with the crate `md-5`, which is an independent implementation.
     #[tokio::test]
     async fn any_number_of_streams_of_any_lengths_get_their_true_digests() {
         for streams in [1, 2, 3, 7, 8, 9, 40] {

@@ -215,7 +215,7 @@ mod tests {
 
     const AT_LAST: Duration = Duration::from_secs(30);
 
-    /// Writes a file. Returns its round: each has a task of its own.
+    /// Writes a file, and returns the id of the task that ran it, which identifies its round.
     async fn write(rounds: &Rounds) -> task::Id {
         let work = async {
             task::yield_now().await;

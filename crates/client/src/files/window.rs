@@ -127,7 +127,7 @@ mod tests {
 
     use super::*;
 
-    /// The most transfers at once among the last ones of 40, on a link that carries a block in so many milliseconds.
+    /// Runs 40 transfers on a link that needs `block_ms` per block. Returns the peak concurrency near the end.
     async fn most_at_once(block_ms: u64) -> usize {
         let (window, link) = (Window::new(TWO_BLOCKS), tokio::sync::Mutex::new(()));
         let transfers = (0..40).map(async |_| {

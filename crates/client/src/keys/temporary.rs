@@ -1,8 +1,11 @@
-//! Temporary keys. None is stored: its id is that of a user's key, its *origin*, a letter for its holder, and its expiry. Its secret is an HMAC of this id
-//! under the secret of the origin, which nobody sees. So each gateway knows it, and it ends when the origin is deleted.
+//! Temporary access keys, which are derived from a stored key and never stored themselves.
 //!
-//! The id of a person's key goes on with the [`Rules`] that have admitted it. Such a key can also be *lasting*: it has no expiry, and
-//! works as long as the person keeps signing in.
+//! The id of a temporary key consists of the id of a stored key of the user (the *origin*), a letter for its
+//! [`Holder`], and its expiry time. Its secret is an HMAC of this id, keyed with the origin's secret, which users never
+//! see. Every gateway can therefore compute the secret, and deleting the origin revokes the temporary key.
+//!
+//! For a person who signed in through single sign-on, the id ends with the [`Rules`] that admitted the person. Such a
+//! key can also be *lasting*: it has no expiry time, and works as long as the person keeps signing in.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -11,14 +14,15 @@ use minfs_proto::limits::is_membership_key;
 use super::membership::VERSION_DIGITS;
 use crate::NewKey;
 
-/// How the id of an origin begins: the one of a user's sessions, and that of one lasting key.
+/// The id prefix of the origin key from which a user's session keys are derived. `OF_LASTING` is the prefix for the
+/// origin of a single lasting key.
 const PREFIX: &str = "SSO";
 const OF_LASTING: &str = "SSK";
 
-/// The characters of the tag of a rule.
+/// The number of characters in the tag that identifies a single sign-on rule.
 pub const TAG_LENGTH: usize = 8;
 
-/// The length of the id of an origin, and the digits of the expiry.
+/// The length of an origin key's id. `EXPIRY` is the number of digits in the expiry time.
 const ORIGIN: usize = 21;
 const EXPIRY: usize = 10;
 
@@ -31,33 +35,33 @@ pub enum Holder {
     Console,
 }
 
-/// What the id of a temporary key says.
+/// The fields that are encoded in the id of a temporary key.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct TemporaryId<'i> {
-    /// The id of its origin.
+    /// The id of the stored key from which this key is derived.
     pub origin: &'i str,
-    /// See [`Holder`].
+    /// Who holds the key's secret.
     pub holder: Holder,
-    /// By the clock of this machine.
+    /// Whether the key has expired according to this machine's clock.
     pub has_expired: bool,
-    /// Whether it has no expiry.
+    /// Whether this is a lasting key, which has no expiry time.
     pub is_lasting: bool,
-    /// The end of the id, with its [`Rules`]. Empty: the key has all rights of its user.
+    /// The suffix of the id that encodes the [`Rules`]. It is empty if the key has all rights of its user.
     rules: &'i str,
 }
 
 /// The rules of single sign-on that have admitted a session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// The first version of the person's [`Membership`](super::Membership) that is known to have them.
+    /// The oldest version of the person's [`Membership`](super::Membership) that is known to contain these rules.
     pub version: u32,
-    /// One for each rule.
+    /// The tag that identifies each rule.
     pub tags: Vec<String>,
 }
 
 impl TemporaryId<'_> {
-    /// `None`: the key has all rights of its user.
+    /// Returns the rules that restrict this key, or `None` if the key has all rights of its user.
     pub fn rules(&self) -> Option<Rules> {
         let (version, tags) = self.rules.split_at_checked(VERSION_DIGITS)?;
         let tags = tags
@@ -70,7 +74,7 @@ impl TemporaryId<'_> {
         })
     }
 
-    /// The id of the lasting key with the same origin and rules. `None`: it has no rules.
+    /// Returns the id of the non-expiring key with the same origin and rules, or `None` if this key has no rules.
     pub fn lasting(&self) -> Option<String> {
         (!self.rules.is_empty()).then(|| format!("{}K{:0EXPIRY$}{}", self.origin, 0, self.rules))
     }
@@ -79,13 +83,13 @@ impl TemporaryId<'_> {
 /// A key that expires. It is derived from a key of its user, and not stored.
 #[derive(Debug, Clone)]
 pub struct TemporaryKey {
-    /// Its id and its secret.
+    /// The key's id and secret.
     pub key: NewKey,
-    /// The first time at which it does not work.
+    /// The time at which the key stops working.
     pub expires: SystemTime,
 }
 
-/// Whether this is the id of a key that exists only for temporary ones.
+/// Returns whether `id` names an origin key, which exists only to derive temporary keys from.
 pub fn is_origin(id: &str) -> bool {
     id.len() == ORIGIN && id.starts_with(PREFIX)
 }
@@ -96,8 +100,8 @@ pub fn is_of_sign_on(id: &str) -> bool {
 }
 
 impl TemporaryKey {
-    /// Draws a lasting key with the rules of `session`. Returns the origin that must be stored for it, and the key itself. `None`: the
-    /// session has no rules.
+    /// Generates a non-expiring key with the rules of `session`. Returns the new origin key, which the caller must
+    /// store, and the derived key. Returns `None` if `session` has no rules.
     pub fn new_lasting(session: TemporaryId<'_>) -> Option<(NewKey, NewKey)> {
         let mut origin = Self::new_origin();
         origin.id.replace_range(..PREFIX.len(), OF_LASTING);
@@ -110,7 +114,7 @@ impl TemporaryKey {
         Some((origin, NewKey { id, secret }))
     }
 
-    /// Draws a key for which [`is_origin`] holds.
+    /// Generates a random origin key, from which temporary keys can be derived. See [`is_origin`].
     pub fn new_origin() -> NewKey {
         let NewKey { id, secret } = NewKey::draw();
         NewKey {
@@ -119,12 +123,13 @@ impl TemporaryKey {
         }
     }
 
-    /// One that works from now on for `lifetime`.
+    /// Derives a key from `origin` that expires after `lifetime`, and has all rights of its user.
     pub fn new(origin: &NewKey, holder: Holder, lifetime: Duration) -> Self {
         Self::with_rules(origin, holder, lifetime, None)
     }
 
-    /// One that works from now on for `lifetime`, with the grants of `rules` alone.
+    /// Derives a key from `origin` that expires after `lifetime`. If `rules` is given, the key has only the grants of
+    /// those rules.
     pub fn with_rules(origin: &NewKey, holder: Holder, lifetime: Duration, rules: Option<&Rules>) -> Self {
         let seconds = (SystemTime::now() + lifetime)
             .duration_since(UNIX_EPOCH)
@@ -147,7 +152,7 @@ impl TemporaryKey {
         }
     }
 
-    /// `None`: it is the id of no temporary key.
+    /// Decodes the id of a temporary key. Returns `None` if `id` is not such an id.
     pub fn parse(id: &str) -> Option<TemporaryId<'_>> {
         let (origin, rest) = id
             .split_at_checked(ORIGIN)

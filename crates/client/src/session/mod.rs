@@ -1,8 +1,16 @@
-//! A session: changes that happen exactly once and in order, however long the servers are away. It also owns locks and pins.
+//! Sessions, through which a mount applies changes exactly once and in order, however long the servers are unavailable.
+//! A session also owns the mount's file locks, and its pins, which keep deleted files readable while they are open.
 //!
-//! Under a write lease, a change may return before it is sent. The caller keeps the leases, with a [`minfs_leases::Holder`].
+//! Begin with [`Session::change`], which queues a change and waits for its result. While a mount holds a write lease on
+//! a directory, it may instead tell the program at once that the change has succeeded, and queue it with
+//! [`Session::write_behind`]. The code says that such a change "has returned". The caller manages the leases, with a
+//! [`minfs_leases::Holder`].
 //!
-//! Invariant: no step is sent in another session than the one that took it.
+//! - `sender`: sends the queued changes in batches
+//! - `waiting`: one queued change
+//! - `renewals`: keeps the session alive, and receives lease recalls
+//!
+//! Invariant: a change is only ever sent in the session that queued it.
 
 mod renewals;
 mod sender;
@@ -28,11 +36,12 @@ use crate::{Client, Error, Operation, Outcome, Reason, Result, rpc};
 /// The time between two renewals, and between two tries while no server answers.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// A session of the client's user. Clones share it. It is renewed until it ends, or until all clones are dropped.
+/// A session with the MetaServers, in which changes are applied exactly once and in order. Clones share the session. A
+/// background task renews it until it ends or all clones are dropped.
 #[derive(Debug, Clone)]
 pub struct Session {
     state: Arc<State>,
-    /// Wakes the task that sends.
+    /// Wakes the sender task when a change is queued.
     added: mpsc::Sender<()>,
 }
 
@@ -40,11 +49,11 @@ pub struct Session {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct ClusterSettings {
-    /// In bytes.
+    /// The size of new blocks, in bytes.
     pub block_size: u64,
-    /// The replicas of each block.
+    /// The number of replicas of each new block.
     pub replication: u32,
-    /// In bytes.
+    /// The maximum size of a file, in bytes.
     pub max_file_size: u64,
 }
 
@@ -55,11 +64,11 @@ struct State {
     settings: ClusterSettings,
     queue: Mutex<Queue<Waiting>>,
     progress: watch::Sender<Progress>,
-    /// The highest number that a barrier waits for.
+    /// The highest sequence number of a write-behind change that a barrier is waiting for.
     wanted: AtomicU64,
-    /// Somebody waits for the queue.
+    /// Notified when a caller is waiting for a queued change, so that the sender stops collecting and sends at once.
     hurry: Notify,
-    /// A change of [`Session::tell`] is answered.
+    /// Notified when the servers have answered a change that was queued by [`Session::tell`].
     told: Notify,
     stamps: Mutex<Stamps>,
     renewals: watch::Sender<Option<(Duration, Renewal)>>,
@@ -77,12 +86,15 @@ impl Session {
     /// Opens a session.
     ///
     /// # Errors
-    /// [`Reason::FormatNotRaised`], also from servers that know no sessions; [`Reason::LimitReached`]; [`Error::Unavailable`].
+    /// Fails with [`Reason::FormatNotRaised`] if the cluster does not support sessions yet, with
+    /// [`Reason::LimitReached`] if too many sessions are open, and with [`Error::Unavailable`] if no MetaServer answers
+    /// in time.
     pub async fn open(client: &Client) -> Result<Session> {
         let id = match client.change(Operation::OpenSession(OpenSession {})).await {
             Ok(Outcome::Created(created)) => created.inode,
             Ok(_) => return Err(missing_content("OpenSession")),
-            // The request has no argument, so the server does not know the operation.
+            // `OpenSession` has no arguments, so "invalid argument" can only mean that the server does not know the
+            // operation.
             Err(
                 Error::InvalidArgument(_)
                 | Error::Server {
@@ -133,7 +145,7 @@ impl Session {
         Session { state, added }
     }
 
-    /// The clock of leases. It runs while the machine sleeps.
+    /// Reads the monotonic clock by which leases expire. This clock keeps running while the machine is suspended.
     pub fn clock() -> Duration {
         #[cfg(target_os = "linux")]
         let now = clock_gettime(ClockId::Boottime);
@@ -142,43 +154,47 @@ impl Session {
         Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
     }
 
-    /// The last answer about its leases, and when its request was sent. `None`: the cluster has no leases yet.
+    /// Subscribes to the session's latest lease renewal, together with the [`Self::clock`] time at which its request
+    /// was sent. The value is `None` while the cluster does not support leases.
     pub fn renewals(&self) -> watch::Receiver<Option<(Duration, Renewal)>> {
         self.state.renewals.subscribe()
     }
 
-    /// Its number in the cluster.
+    /// Returns the id of the session in the cluster.
     pub fn id(&self) -> u64 {
         self.state.id
     }
 
-    /// What held for new content when it was opened.
+    /// Returns the cluster's settings for new content, as they were when the session was opened.
     pub fn settings(&self) -> ClusterSettings {
         self.state.settings
     }
 
-    /// Whether it is known to have ended.
+    /// Returns whether the client knows that the session has ended.
     pub fn has_ended(&self) -> bool {
         self.state.progress.borrow().has_ended
     }
 
-    /// Waits until it has ended.
+    /// Waits until the session has ended.
     pub async fn ended(&self) {
         let _ = self.state.progress.subscribe().wait_for(|it| it.has_ended).await;
     }
 
-    /// Queues a change at once. The future waits for the servers without a limit. If it is dropped, the change is withdrawn, unless
-    /// it has happened by then. `time` becomes the times of what is changed. A change that meets another session's lease
-    /// lets later ones pass.
+    /// Queues a change immediately, and returns a future that waits for its result without a time limit. Dropping the
+    /// future withdraws the change, unless it has already been applied.
+    ///
+    /// `time` is used for the timestamps of the changed entries. A change that conflicts with another session's lease
+    /// is retried, and later changes may overtake it.
     ///
     /// # Errors
-    /// The refusal of the change. If the session ends: [`Reason::SessionEnded`] for a change that has not happened, otherwise
-    /// [`Error::OutcomeUnknown`].
+    /// Fails if the servers refuse the change. If the session ends first, fails with [`Reason::SessionEnded`] when the
+    /// change was certainly not applied, and with [`Error::OutcomeUnknown`] otherwise.
     pub fn change(&self, operation: Operation, time: Time) -> BoxFuture<'static, Result<Outcome>> {
         self.change_if(Expected::default(), operation, time)
     }
 
-    /// The same, but it is refused unless `expected` holds. Clusters of an older format ignore that.
+    /// Queues a change like [`Self::change`], but the servers refuse it unless the conditions in `expected` hold.
+    /// Clusters with an older state format ignore the conditions.
     pub fn change_if(
         &self,
         expected: Expected,
@@ -198,7 +214,8 @@ impl Session {
         })
     }
 
-    /// As [`Self::change`], but it fails with [`Reason::Leased`].
+    /// Queues a change like [`Self::change`], but fails with [`Reason::Leased`] instead of retrying if another
+    /// session's lease conflicts with it.
     pub fn change_once(&self, operation: Operation, time: Time) -> BoxFuture<'static, Result<Outcome>> {
         self.attempt(Expected::default(), operation, time)
     }
@@ -219,7 +236,8 @@ impl Session {
         })
     }
 
-    /// The pause before the next try of a change that meets leases since it `began`. Each try is a log entry.
+    /// Sleeps before retrying a change that leases have blocked since `began`. The pause grows with the time waited,
+    /// because each attempt costs a Raft log entry.
     pub async fn pause(began: Instant) {
         tokio::time::sleep((began.elapsed() / 4).clamp(Duration::from_millis(2), INTERVAL / 5)).await;
     }
@@ -238,13 +256,15 @@ impl Session {
         self.state.hurry.notify_waiters();
     }
 
-    /// Whether [`Self::write_behind`] may be called now.
+    /// Returns whether the session is open and its queue has room for a call of [`Self::write_behind`].
     pub fn has_room(&self) -> bool {
         !self.has_ended() && locked(&self.state.queue).has_room(Self::clock())
     }
 
-    /// Queues a change that has returned under a write lease. If it is refused, the session ends. A `Write` gets the ranges of
-    /// `content`. Returns its number, for [`Self::barrier`].
+    /// Queues a change that the caller, under a write lease, has already reported to its program as done. If the
+    /// servers refuse the change, the session ends. For a `Write`, `content` supplies the bytes.
+    ///
+    /// Returns the change's sequence number, which [`Self::barrier`] can wait for.
     pub fn write_behind(&self, operation: Operation, time: Time, content: Option<(Files, Patch)>) -> u64 {
         let mut queue = locked(&self.state.queue);
         let last = queue.steps().next_back();
@@ -262,7 +282,8 @@ impl Session {
         self.push_returned(&mut queue, waiting)
     }
 
-    /// The same for a patch. With `staged`, its content is on DataServers already.
+    /// Queues `patch` as a change that was already reported as done (see [`Self::write_behind`]), and returns its
+    /// sequence number. Pass `staged` if the content is already on DataServers.
     pub fn write_content_behind(&self, files: Files, patch: Patch, staged: Option<Staged>) -> u64 {
         let mut waiting = Waiting::new(Operation::Write(patch.write.clone()), patch.time);
         (waiting.content, waiting.staged) = (Some(Arc::new((files, patch))), staged);
@@ -277,21 +298,24 @@ impl Session {
         queue.returned()
     }
 
-    /// The changes of [`Self::write_behind`] up to this number are committed.
+    /// Returns the sequence number up to which all changes from [`Self::write_behind`] are committed.
     pub fn committed(&self) -> u64 {
         self.state.progress.borrow().committed
     }
 
-    /// Waits until that holds for `number`. `false`: the session has ended first.
+    /// Waits until all write-behind changes up to the sequence number `number` are committed. Returns `false` if the
+    /// session ends first.
     pub async fn barrier(&self, number: u64) -> bool {
         self.wait_for(number, |_| false).await;
         self.committed() >= number
     }
 
-    /// The same, but it does not wait while the MetaServers are full. The changes stay in the queue then.
+    /// Waits until all write-behind changes up to `number` are committed, but fails instead of waiting if the
+    /// MetaServers are out of space. The changes then stay in the queue.
     ///
     /// # Errors
-    /// [`Reason::SessionEnded`], [`Reason::NoSpace`].
+    /// Fails with [`Reason::SessionEnded`] if the session ends first, and with [`Reason::NoSpace`] if the MetaServers
+    /// are out of space.
     pub async fn barrier_unless_full(&self, number: u64) -> Result<()> {
         self.wait_for(number, |it| it.is_full).await;
         match *self.state.progress.borrow() {
@@ -301,7 +325,8 @@ impl Session {
         }
     }
 
-    /// Waits until [`Self::has_room`], unless that is hopeless. An awaited change would wait for the whole queue, and leave it empty.
+    /// Waits until [`Self::has_room`] is true, the session ends, or the MetaServers run out of space. This is better
+    /// than falling back to [`Self::change`], which would wait until the whole queue has drained.
     pub async fn wait_for_room(&self) {
         loop {
             let next = self.committed() + 1;
@@ -324,8 +349,8 @@ impl Session {
         }
     }
 
-    /// Says that each file that the caller has found before `time` is pinned, or not needed any more. Until then the servers keep
-    /// what was deleted since the session began.
+    /// Declares that the caller has pinned every file that it looked up before `time` and still needs. Without this
+    /// acknowledgement, the servers must keep every file that was deleted since the session began.
     pub fn acknowledge(&self, time: Instant) {
         locked(&self.state.stamps).acknowledge(time);
     }
@@ -354,7 +379,8 @@ impl State {
     }
 }
 
-/// Makes one change of two, if it can. `tar` sets times, owner and mode with a call each.
+/// Merges the attribute change `later` into `earlier`, and returns whether that was possible. This helps programs such
+/// as `tar`, which set the times, owner and mode in separate calls.
 fn merge(earlier: &mut SetInode, later: &SetInode) -> bool {
     let (Some(all), Some(new)) = (&mut earlier.attributes, &later.attributes) else {
         return false;

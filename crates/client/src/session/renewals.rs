@@ -1,4 +1,5 @@
-//! Keeps a session alive, and publishes what the servers say about its leases. A renewal waits at the leader for the next recall.
+//! Keeps a session alive, and publishes the state of its leases. A renewal is a long poll: the leader holds the request
+//! until it has a lease to recall, or for half a second.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,13 +12,14 @@ use tokio::time::sleep;
 use super::{INTERVAL, Session, State, locked, says_ended};
 use crate::rpc;
 
-/// A renewal leaves a server that hangs after this time. The leader may end a session that is silent for 10 s.
+/// How long a renewal waits for a hanging server before it tries another. This must be short, because the leader may
+/// end a session that is silent for 10 s.
 const ATTEMPT: Duration = Duration::from_millis(1500);
 
-/// While a recall stands, the next renewal follows when something is given back, or after this time.
+/// The longest pause between renewals while a lease is being recalled. Giving a lease back ends the pause early.
 const WHILE_RECALLED: Duration = Duration::from_millis(50);
 
-/// The most stamps that wait for [`Session::acknowledge`].
+/// The maximum number of renewal stamps that are kept until [`Session::acknowledge`] is called.
 const MAX_STAMPS: usize = 64;
 
 #[derive(Debug, Default)]
@@ -37,8 +39,8 @@ impl Stamps {
 }
 
 impl Session {
-    /// Waits until it is worth asking for the write lease on `directory` [in turn](minfs_leases::turns), for half a second at most.
-    /// Servers of the release 0.5.0 answer at once.
+    /// Waits up to half a second until this session has a good chance to get the write lease on `directory`, which
+    /// mounts hold [in turn](minfs_leases::turns). Servers of release 0.5.0 answer immediately.
     pub async fn await_turn(&self, directory: u64, awaits_visitors: bool) {
         let request = RenewSessionRequest {
             session: self.id(),
@@ -46,7 +48,7 @@ impl Session {
             awaits_visitors,
             ..RenewSessionRequest::default()
         };
-        // The request for the lease meets the same error.
+        // Ignore errors, because the lease request that follows will report them.
         let _ = rpc::renew_session(&self.state.client, request).await;
     }
 }
@@ -70,7 +72,8 @@ impl State {
                     None
                 }
             };
-            // Else little of the term is left.
+            // Use a long poll next time only if this renewal was granted promptly. Otherwise too little of the lease
+            // period is left to wait.
             waits = leases.as_ref().is_some_and(|it| it.is_granted) && Session::clock() < sent + 2 * INTERVAL;
             match leases {
                 Some(it) if it.give_back.is_empty() && it.downgrade.is_empty() => (),

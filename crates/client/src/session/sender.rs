@@ -1,7 +1,8 @@
-//! Sends the queue of a session, one request at a time. Each request carries a batch of the waiting steps.
+//! Sends the queued changes of a session, one request at a time. Each request has a sequence number, and carries a
+//! batch of operations, which the protocol calls *steps*.
 //!
-//! After an error the same number is sent without steps. That *fence* tells what has happened, and keeps the failed request from
-//! happening later.
+//! After an error, the sender repeats the request's number without any steps. The response to this *fence* tells which
+//! steps were applied, and guarantees that the failed request cannot be applied later.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -23,28 +24,32 @@ use crate::files::Staged;
 use crate::retry::OperationKind;
 use crate::{Client, Error, MAX_OPERATIONS, Operation, Outcome, Reason, Result};
 
-/// The most bytes of a request with several steps. A field has two bytes at least, and a request may have 65,536 fields. Renewals wait
-/// behind a request, also when the link has just become slow.
+/// The maximum size in bytes of a request with several steps. This keeps a request below the servers' limit of 65,536
+/// fields, since each field takes at least two bytes. It also limits how long a renewal is stuck behind a request when
+/// the link suddenly slows down.
 const MAX_BYTES: usize = 120 << 10;
 
-/// Requests begin small. They grow while they take less than this, and shrink otherwise: a slow link must carry each in time.
+/// The target duration of a request. Requests start small, grow while they finish within this time, and shrink
+/// otherwise, so that they do not time out on a slow link.
 const QUICK: Duration = Duration::from_millis(500);
 const MIN_BYTES: usize = MAX_BYTES / 32;
 
-/// When DataServers have not taken contents within [`QUICK`], contents travel in the log for the first of these times. It doubles
-/// with each further failure, up to the second: on a slow link, each try wastes what it has sent.
+/// The shortest and the longest time for which file content bypasses the DataServers and is sent through the Raft log,
+/// after DataServers failed to store it within [`QUICK`]. The time doubles with each further failure, because every
+/// failed try wastes bandwidth on a slow link.
 const WITHOUT_DATA_SERVERS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(32));
 
-/// A session waits so long for a new token. The servers keep a silent session no longer.
+/// How long a session waits for an expired token to be replaced. The servers end a silent session after this time
+/// anyway.
 const RENEWED_WITHIN: Duration = Duration::from_secs(10 * 60);
 
-/// The client has found a new token in its file after this time.
+/// The longest time that the client needs to notice a new token in its token file.
 const REREAD_WITHIN: Duration = Duration::from_secs(1);
 
-/// Steps that nobody waits for are collected for so long.
+/// How long the sender collects changes into a batch while no caller is waiting for them.
 const LINGER: Duration = Duration::from_millis(80);
 
-/// When DataServers were too slow last, and for how long they are left out.
+/// When the DataServers were last too slow, and for how long content bypasses them from then on.
 #[derive(Default)]
 struct Detour(Option<(Instant, Duration)>);
 
@@ -65,7 +70,7 @@ impl Detour {
 }
 
 impl State {
-    /// Returns when the session has ended, or when nobody can add a step any more.
+    /// Sends queued changes until the session ends, or until all `Session` handles are dropped and the queue is empty.
     pub(super) async fn send_all(&self, mut added: mpsc::Receiver<()>) {
         let (mut number, mut most, mut detour) = (0, MIN_BYTES, Detour::default());
         while !self.progress.borrow().has_ended {
@@ -109,7 +114,7 @@ impl State {
         };
         left.for_each(|waiting| waiting.tell(Err(refusals::session_ended(self.id).into())));
         if is_refused {
-            // Otherwise its locks would stay until it counts as silent.
+            // Close the session explicitly. Otherwise its locks would remain until the servers time it out.
             let close = Waiting::new(Operation::CloseSession(CloseSession {}), Time::default()).steps(false);
             let close = close.into_iter().map(|(step, _)| step).collect();
             let _ = self
@@ -127,7 +132,8 @@ impl State {
                 .any(|(waiting, has_returned)| !has_returned || waiting.is_due)
     }
 
-    /// Stores the contents of all steps at once, when the next request would otherwise end early for one.
+    /// Uploads the content of all queued changes in parallel. Does so only when the next request would otherwise have
+    /// to stop at a change whose content is not uploaded yet.
     async fn stage(&self, detour: &mut Detour) {
         let stages = {
             let mut queue = locked(&self.queue);
@@ -143,7 +149,8 @@ impl State {
             )
         };
         let is_taken = detour.is_taken();
-        // Each gives where its content is stored, or nothing for the log. If it has tried DataServers: whether they were slow.
+        // Each future returns two values: the staged content (`None` to send it through the Raft log), and, if it made
+        // a timed attempt at the DataServers, whether they were too slow.
         let stages = stages.into_iter().map(|(content, was_refused)| async move {
             let (files, patch) = &*content;
             match (was_refused, has_parts(patch)) {
@@ -173,14 +180,14 @@ impl State {
                 Ok(staged) => {
                     (waiting.is_in_parts, waiting.staged, waiting.is_due) = (staged.is_none(), staged, true)
                 }
-                // The steps before it can still be committed.
+                // Only record the failure for now, so that the changes ahead of this one can still be committed.
                 Err(error) => (waiting.content, waiting.failure) = (None, Some(error.to_string())),
             }
         }
     }
 
-    /// The steps of the next request, up to `most` bytes; how many changes they belong to; and the bytes that it would have liked.
-    /// An error: the first one cannot be sent.
+    /// Builds the next request, of up to `most` bytes. Returns its steps, the number of queued changes that they belong
+    /// to, and its size including the first step that did not fit. Fails if the first queued change cannot be sent.
     fn next_steps(&self, most: usize) -> Result<(Vec<Step>, usize, usize)> {
         let mut queue = locked(&self.queue);
         queue.withdraw(|waiting| waiting.answer.as_ref().is_some_and(oneshot::Sender::is_closed));
@@ -202,7 +209,8 @@ impl State {
         Ok((steps, changes, bytes))
     }
 
-    /// Sends steps of the first `count` changes. Answers and removes those whose outcome is known.
+    /// Sends `steps`, which belong to the first `count` queued changes. Each change whose outcome becomes known is
+    /// reported to its caller and removed from the queue.
     async fn send_next(&self, number: u64, steps: Vec<Step>, count: usize) {
         let (sent, attempts, token) = (steps.len(), AtomicU32::new(0), self.token());
         let may_fail = steps.iter().all(|step| !step.has_returned);
@@ -220,13 +228,14 @@ impl State {
             {
                 return;
             }
-            // What has returned to its program must not fail, so it waits for space. The programs that wait behind it do not.
+            // A change that was already reported to its program as done must not fail, so it waits for free space.
+            // Programs that are still waiting for their changes get the error.
             Err(error) if error.reason() == Some(Reason::NoSpace) && !may_fail => {
                 self.progress.send_modify(|it| it.is_full = true);
                 self.refuse_awaited(&error);
                 return sleep(INTERVAL).await;
             }
-            // Nothing has happened, and a fence would find no space either.
+            // Skip the fence: the request was certainly not applied, and the fence would also fail for lack of space.
             Err(error) if error.reason() == Some(Reason::NoSpace) => (Vec::new(), Some(error)),
             Err(error) => match self.fence(number).await {
                 Ok(results) => (results, Some(error)),
@@ -252,7 +261,7 @@ impl State {
         }
     }
 
-    /// Takes the results of the first steps.
+    /// Applies `results` to the changes at the front of the queue, and notifies their callers.
     fn answer(&self, results: impl IntoIterator<Item = Result<Outcome>>) {
         let mut queue = locked(&self.queue);
         for result in results {
@@ -303,7 +312,7 @@ impl State {
         });
     }
 
-    /// Waits until the caller of one of the first steps has gone.
+    /// Completes when the caller of any of the first `count` queued changes stops waiting.
     async fn withdrawn(&self, count: usize) {
         poll_fn(|context| {
             let mut queue = locked(&self.queue);
@@ -317,7 +326,8 @@ impl State {
         .await;
     }
 
-    /// What has happened of the request `number`. An error: nobody can tell any more.
+    /// Repeats the request `number` without steps, and returns the results of the steps that were applied. An error
+    /// means that the outcome can never be determined.
     async fn fence(&self, number: u64) -> Result<Vec<Result<Outcome>>> {
         loop {
             let token = self.token();
@@ -341,8 +351,9 @@ impl State {
         self.client.options().token.as_ref().map(|token| token.latest())
     }
 
-    /// Waits for another token than `refused`, which got the `denial`. Returns whether there is one. `is_idle`: no
-    /// step can have happened, so the callers who wait get the refusal meanwhile.
+    /// Waits for the client to get a new token after the token `refused` caused `denial`, and returns whether one
+    /// arrived. If `is_idle` says that no step can have been applied, waiting callers receive the denial in the
+    /// meantime.
     async fn is_renewed(&self, refused: Option<&str>, denial: &Error, is_idle: bool) -> bool {
         let began = Instant::now();
         let within = if denial.refusal_cause() == Some(Cause::TokenExpired) {
@@ -362,7 +373,8 @@ impl State {
         false
     }
 
-    /// What gives something up stays in the queue: nobody would ask for it again.
+    /// Fails the queued changes whose callers are waiting, with the error `why`. Unlocks and unpins stay in the queue,
+    /// because no caller would retry them.
     fn refuse_awaited(&self, why: &Error) {
         for (waiting, _) in locked(&self.queue).steps() {
             let gives_up = match &waiting.operation {
@@ -371,7 +383,7 @@ impl State {
             };
             if !gives_up && let Some(answer) = waiting.answer.take() {
                 let _ = answer.send(Err(why.clone()));
-                // A step whose caller has gone is withdrawn.
+                // Leave a closed channel in its place, which makes the sender remove the change from the queue.
                 waiting.answer = Some(oneshot::channel().0);
             }
         }
@@ -391,7 +403,8 @@ impl State {
         };
         let answer = client.call(OperationKind::Write, request, |server, mut request| {
             attempts.fetch_add(1, Ordering::Relaxed);
-            // The number does its work. A request id would take one of the places for stored answers.
+            // The sequence number already makes the request idempotent. A request id would only use up a slot in the
+            // servers' table of stored results.
             request.metadata_mut().remove(minfs_proto::metadata::REQUEST_ID);
             Box::pin(async move { server.files().change_in_session(request).await })
         });

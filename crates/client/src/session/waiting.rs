@@ -1,7 +1,8 @@
-//! One change in the queue of a session, and the steps that carry it.
+//! One change in the queue of a session, and its conversion to the steps of a request.
 //!
-//! The content of a closed file is staged on DataServers. If they are slow or away, it travels in the log instead, in one `Write` for
-//! each [`MAX_INLINE_BYTES`]. So a change that has returned needs only the MetaServers.
+//! The content of a closed file is normally uploaded to DataServers. If they are slow or unavailable, the content is
+//! sent through the Raft log instead, as one `Write` per [`MAX_INLINE_BYTES`]. A change that was already reported to
+//! its program as done therefore depends only on the MetaServers.
 
 use std::sync::Arc;
 
@@ -22,14 +23,17 @@ pub(super) struct Waiting {
     /// The bytes of a `Write` whose caller does not wait for the commit. `staged` says where they are stored.
     pub content: Option<Arc<(Files, Patch)>>,
     pub staged: Option<Staged>,
-    /// They travel in parts instead. `content` has those that are not committed.
+    /// Whether the content is sent inline in several parts instead of being uploaded to DataServers. `content` then
+    /// holds the parts that are not committed yet.
     pub is_in_parts: bool,
-    /// It was staged for a request, which may have had no room for it.
+    /// Whether the content has already been prepared for a request. If the change did not fit into that request, the
+    /// next request is sent without delay.
     pub is_due: bool,
-    /// Why its content cannot be stored.
+    /// The error message if the change's content could not be stored.
     pub failure: Option<String>,
     pub was_sent: bool,
-    /// It was in a request that was refused as a whole, and may be the cause.
+    /// Whether this change must be sent in a request of its own, because it may have caused a whole batch to be
+    /// refused.
     pub goes_alone: bool,
 }
 
@@ -38,7 +42,8 @@ pub(super) fn has_parts(patch: &Patch) -> bool {
     patch.ahead_in.is_some() && matches!(&patch.content[..], [(_, data)] if data.len() > MAX_INLINE_BYTES)
 }
 
-/// What is left of such a patch behind its first part. It appends, because only then does a booking cover it.
+/// Returns what remains of a multi-part patch after its first inline part. The remainder is sent as an append, because
+/// the quota that the session has booked covers it only in that form.
 fn rest_of(patch: &Patch) -> Option<Patch> {
     let (offset, data) = patch.content.first().filter(|_| has_parts(patch))?;
     let mut rest = Patch {
@@ -88,7 +93,7 @@ impl Waiting {
         self.content.is_some() && self.staged.is_none() && !self.is_in_parts
     }
 
-    /// The steps, each with about its bytes.
+    /// Returns the request steps for this change, each with its approximate size in bytes.
     pub fn steps(&self, has_returned: bool) -> Vec<(Step, usize)> {
         let step = |mut operation: Operation| {
             if let (Operation::Write(write), Some(staged)) = (&mut operation, &self.staged) {
@@ -111,7 +116,7 @@ impl Waiting {
         }
     }
 
-    /// Its first step is committed. Returns whether it has more.
+    /// Records that the first remaining step of this change is committed. Returns whether more steps remain.
     pub fn advance(&mut self) -> bool {
         let content = self.content.as_deref().filter(|_| self.is_in_parts);
         let Some((files, rest)) = content.and_then(|(files, patch)| Some((files.clone(), rest_of(patch)?)))
@@ -123,7 +128,8 @@ impl Waiting {
         true
     }
 
-    /// The servers have refused the way by which its content came. It takes the other one.
+    /// Switches between uploading the content to DataServers and sending it inline, after the servers have refused the
+    /// current method.
     pub fn change_way(&mut self) {
         self.is_in_parts =
             self.staged.take().is_some() && self.content.as_ref().is_some_and(|it| has_parts(&it.1));

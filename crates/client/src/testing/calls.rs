@@ -20,12 +20,12 @@ use super::state::State;
 /// The largest request in bytes, as at the real servers.
 const MAX_REQUEST: usize = 4 << 20;
 
-/// The names in one page of a listing, and the files in one answer of `LocateEach`.
+/// The number of names in one page of a listing. `LOCATED` is the number of files in one `LocateEach` response.
 const PAGE: usize = 1000;
 const LOCATED: usize = 10;
 
-/// Answers a request. Each arm has the name of a call, its request, what it is about, and its answer. An arm without a
-/// subject is neither recorded nor made to fail.
+/// Dispatches a request. Each arm gives the name of a call, its request type, optionally the path to record for it, and
+/// its response. Calls without such a path are not recorded, and get no injected faults.
 macro_rules! calls {
     ($handler:ident, $request:ident, $state:ident; $($rpc:literal, $it:tt: $Q:ty $(, $about:expr)? => $answer:expr;)*) => {
         match $request.uri().path().rsplit('/').next().unwrap_or_default() {
@@ -51,7 +51,7 @@ impl Handler {
             "Locate", it: LocateRequest, self.path(&it.target) => locate(state, it)?;
             "LocateEach", it: LocateEachRequest, "" => locate_each(state, it);
 
-            // As the first MinFS server (Go) answers: without MD5, and with DataServers at `0.0.0.0`.
+            // These calls imitate the earlier Go server, which returns no MD5 and lists DataServers at `0.0.0.0`.
             "GetNodeInfo", it: GetNodeInfoRequest, it.path => GetNodeInfoResponse {
                 stat_info: Some(stat_info(it.path.clone(), &state.find(&it.path)?.0)),
             };
@@ -102,7 +102,8 @@ impl Handler {
         self.cluster.state().path(target)
     }
 
-    /// Recorded under the name of its first operation. A repeated request gets the first answer.
+    /// Handles a `Change` request, and records it under the name of its first operation. A repeated request id gets the
+    /// stored response.
     async fn change(&self, request: Request<ChangeRequest>) -> Answers<ChangeResponse> {
         let ChangeRequest {
             operations, atomic, ..
@@ -142,7 +143,7 @@ impl Handler {
         self.enter("List", &path, request.metadata()).await?;
         let mut nodes = self.cluster.state().list(&path)?;
         nodes.retain(|node| node.name.starts_with(&asked.prefix) && node.name > asked.after);
-        // The past has pages without names.
+        // Start with an empty page, as real servers may send when they list a past moment.
         let mut pages = vec![Ok(ListPage::default())];
         pages.extend(nodes.chunks(PAGE).map(|it| {
             Ok(ListPage {
@@ -157,7 +158,8 @@ impl Handler {
     }
 }
 
-/// On the wire, a single answer is a stream of one.
+/// The messages of a response. Unary calls use this type, too, because on the wire they equal a stream with one
+/// message.
 type Answers<A> = Result<Vec<Result<A, Status>>, Status>;
 
 async fn serve<Q, A, F>(
@@ -175,7 +177,7 @@ where
     grpc.server_streaming(service, request).await
 }
 
-/// The name of an operation, and what it is about.
+/// Returns the name and the target of an operation.
 fn described(operation: &Operation) -> (&'static str, &Option<Target>) {
     match operation {
         Operation::Create(it) => ("Create", &it.target),

@@ -46,17 +46,17 @@ struct Held {
     writes: VecDeque<DataFault>,
     reads: VecDeque<DataFault>,
     always: Option<DataFault>,
-    /// The blocks that clients wrote here (with the number of addresses) and read here.
+    /// The ids of the blocks that clients wrote here, each with the number of replica addresses in its request.
     written: Vec<(u64, usize)>,
     read: Vec<u64>,
-    /// Requests wait until this many wait together.
+    /// Requests are held until this many of them are waiting.
     gate: usize,
     waiting: usize,
     running: usize,
     max_running: usize,
-    /// It has an older release, which takes one block a call.
+    /// Whether the server imitates an older release, which supports only one block per call.
     is_old: bool,
-    /// How many blocks each call had that can have several.
+    /// The number of blocks in each batched call that the server has received.
     calls: Vec<usize>,
 }
 
@@ -137,12 +137,12 @@ impl DataServer {
         self.handler.held().read.clone()
     }
 
-    /// From now on it takes one block a call, like an older release.
+    /// Makes the server reject batched calls, like an older release.
     pub fn becomes_old(&self) {
         self.handler.held().is_old = true;
     }
 
-    /// How many blocks each call had that can have several.
+    /// Returns the number of blocks in each batched call that the server has received.
     pub fn calls(&self) -> Vec<usize> {
         self.handler.held().calls.clone()
     }

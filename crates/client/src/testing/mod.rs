@@ -1,8 +1,9 @@
-//! Servers in memory that fail, stall or give prepared answers as a test tells them. Each listens on its own port.
+//! In-memory mock servers that tests can tell to fail, stall or return prepared responses. Each listens on its own
+//! port. Begin with [`Cluster::serve`].
 //!
-//! Several [`Server`]s can share one [`Cluster`], as real nodes share their state. They do not know the rules of the
-//! namespace: a test that needs no fault runs against real servers, such as `minfs server`. This module may change in any
-//! release.
+//! Several [`Server`]s can share one [`Cluster`], as real MetaServers share their state. The mocks do not implement the
+//! rules of the namespace, so a test that injects no fault should run against real servers, such as `minfs server`.
+//! This module may change in any release.
 
 mod calls;
 mod data_server;
@@ -39,13 +40,13 @@ pub enum Fault {
     Lost,
     /// No answer, ever.
     Hang,
-    /// INTERNAL.
+    /// The response is the status INTERNAL.
     Broken,
     /// UNIMPLEMENTED: the server has an older release.
     UnknownCall,
 }
 
-/// A request that a server received: the RPC, the path, the request id. A change has the name of its first operation.
+/// A request that a server received. For a `Change` request, `rpc` is the name of its first operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReceivedRequest {
     pub rpc: &'static str,
@@ -57,14 +58,14 @@ pub struct ReceivedRequest {
 struct Behaviour {
     /// Failures of the next requests, in order.
     next: VecDeque<Fault>,
-    /// The failure of every request after those.
+    /// The fault for every request once `next` is empty.
     always: Option<Fault>,
     /// The failure of every request of one RPC.
     of_rpc: Option<(&'static str, Fault)>,
     asked: Vec<ReceivedRequest>,
     status: Option<GetNodeStatusResponse>,
     verification: Option<VerifyStateResponse>,
-    /// Requests below this path wait until this many wait together.
+    /// A path prefix and a count: requests for matching paths are held until that many of them are waiting.
     gate: Option<(String, usize)>,
     waiting: usize,
     breaks_listings: bool,
@@ -79,7 +80,7 @@ struct ServerThread {
 }
 
 impl ServerThread {
-    /// Binds a port, and runs what `serve` makes of its address and its connections.
+    /// Binds a free port, and runs the server that `serve` builds from the address and the incoming connections.
     fn start<F>(serve: impl FnOnce(&str, TcpListenerStream) -> F) -> Self
     where
         F: Future<Output = Result<(), transport::Error>> + Send + 'static,
@@ -156,7 +157,7 @@ impl Server {
         self.handler.behaviour().of_rpc = Some((rpc, fault));
     }
 
-    /// Ends each listing after its first names.
+    /// Makes every listing fail after its first page of names.
     pub fn break_listings(&self) {
         self.handler.behaviour().breaks_listings = true;
     }
@@ -165,7 +166,7 @@ impl Server {
         self.handler.behaviour().asked.clone()
     }
 
-    /// The requests of this server, for use in another thread.
+    /// Returns a handle with which another thread can wait for requests to this server.
     pub fn watch(&self) -> Watch {
         Watch {
             handler: self.handler.clone(),
@@ -191,7 +192,7 @@ impl Server {
     }
 }
 
-/// See [`Server::watch`].
+/// A handle for waiting until a server has received certain requests. [`Server::watch`] creates it.
 pub struct Watch {
     handler: Handler,
 }
@@ -252,8 +253,8 @@ impl Handler {
         self.behaviour.lock().unwrap()
     }
 
-    /// Records the request, waits at the gate, and applies the configured failure. Returns the status that replaces the
-    /// answer of a request that is executed.
+    /// Records the request, waits at the gate, and applies the configured fault. `Ok(Some(status))` tells the caller to
+    /// execute the request, but to respond with `status`.
     async fn enter(
         &self,
         rpc: &'static str,

@@ -22,20 +22,21 @@ pub struct State {
     pub(super) entries: BTreeMap<String, (Node, Vec<Block>)>,
     /// The first answer to each request id.
     pub(super) answers: HashMap<String, Result<ChangeResponse, Status>>,
-    /// The blocks of open writes, by the first one.
+    /// The blocks of each open write, keyed by the id of its first block.
     writes: HashMap<u64, Vec<Block>>,
-    /// The last number of a block, inode or version.
+    /// The last id that was handed out. Blocks, inodes and versions share this counter.
     last_id: u64,
     /// The DataServers that receive blocks, in rotation.
     pub data_servers: Vec<String>,
     pub replication: usize,
     pub min_write_replicas: usize,
     pub block_size: i64,
-    /// The largest file. Allocations for more are refused.
+    /// The maximum file size in bytes. Larger allocations are refused.
     pub max_file_size: u64,
     /// Whether the MetaServers take small files with their content. Servers of the release 0.2.0 do not.
     pub takes_contents: bool,
-    /// Prepared answers. The pages of `CheckFiles` are found by `after`.
+    /// The prepared responses to `CheckFiles`, keyed by the request's `after`. The following fields are prepared
+    /// responses, too.
     pub pages: HashMap<String, CheckFilesResponse>,
     pub replication_info: GetReplicationInfoResponse,
     pub upkeep: GetUpkeepResponse,
@@ -282,7 +283,7 @@ fn set(node: &mut Node, change: &Option<AttributeChange>) {
     node.mtime_ms = change.mtime_ms.unwrap_or(node.mtime_ms);
 }
 
-/// The directory and the name.
+/// Splits a path into its parent directory and its last name.
 fn split(path: &str) -> (&str, &str) {
     let (directory, name) = path.rsplit_once('/').unwrap_or_default();
     (if directory.is_empty() { "/" } else { directory }, name)

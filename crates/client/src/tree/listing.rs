@@ -1,6 +1,6 @@
-//! Lists a folder at two moments side by side, and says how each name differs.
+//! Lists a directory at two moments side by side, and reports how each name differs.
 //!
-//! Invariant: it holds one page of each moment, however many names the folder has.
+//! Invariant: only one page per moment is in memory, however large the directory is.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -20,20 +20,20 @@ pub enum Since {
     Deleted,
 }
 
-/// What a name stood for, and what it stands for.
+/// The entries that one name refers to at an earlier moment ("then") and at a later moment ("now").
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most names are on both sides")]
 pub enum Pair {
-    /// It exists only at the first moment.
+    /// The name exists only at the earlier moment.
     Then(Node),
-    /// It exists only at the second one.
+    /// The name exists only at the later moment.
     Now(Node),
-    /// At the first one, and at the second one.
+    /// The name exists at both moments. The earlier entry comes first.
     Both(Node, Node),
 }
 
 impl Pair {
-    /// `None`: it exists at neither moment.
+    /// Combines the entries of both moments. Returns `None` if the name exists at neither.
     pub fn of(then: Option<Node>, now: Option<Node>) -> Option<Pair> {
         match (then, now) {
             (Some(then), Some(now)) => Some(Pair::Both(then, now)),
@@ -41,7 +41,7 @@ impl Pair {
         }
     }
 
-    /// What it stood for at the first moment.
+    /// Returns the entry at the earlier moment, if there is one.
     pub fn then(&self) -> Option<&Node> {
         match self {
             Pair::Then(then) | Pair::Both(then, _) => Some(then),
@@ -49,7 +49,7 @@ impl Pair {
         }
     }
 
-    /// What it stands for at the second one.
+    /// Returns the entry at the later moment, if there is one.
     pub fn now(&self) -> Option<&Node> {
         match self {
             Pair::Now(now) | Pair::Both(_, now) => Some(now),
@@ -57,13 +57,14 @@ impl Pair {
         }
     }
 
-    /// The earlier one.
+    /// Returns the earlier entry if it exists, and otherwise the later entry.
     pub fn node(&self) -> &Node {
         let (Pair::Then(node) | Pair::Now(node) | Pair::Both(node, _)) = self;
         node
     }
 
-    /// A folder counts without its content.
+    /// Returns how the entry changed between the two moments. For a directory, only its own attributes are compared,
+    /// and not its content.
     pub fn since(&self) -> Since {
         match self {
             Pair::Then(_) => Since::Deleted,
@@ -74,18 +75,20 @@ impl Pair {
     }
 }
 
-/// Whether it is a directory.
+/// Returns whether `node` is a directory.
 pub fn is_folder(node: &Node) -> bool {
     node.kind() == Kind::Directory
 }
 
-/// The extended attributes that a restore gives to a folder that exists. A bucket keeps its present settings.
+/// Returns the extended attributes that a restore applies to an existing directory. Bucket settings are left out,
+/// because an existing bucket keeps its current settings.
 pub(super) fn own_attributes(folder: &Node) -> impl Iterator<Item = (&String, &Vec<u8>)> {
     let all = folder.extended.iter();
     all.filter(|(name, _)| *name != IMPLICIT && !BUCKET_SETTINGS.contains(&name.as_str()))
 }
 
-/// Whether a folder was an object of S3, and is none any more.
+/// Returns whether a directory was an S3 object itself at the earlier moment, but has since become only an implicit
+/// prefix of other keys.
 pub(super) fn has_lost_object(then: &Node, now: &Node) -> bool {
     !then.extended.contains_key(IMPLICIT) && now.extended.contains_key(IMPLICIT)
 }
@@ -108,13 +111,13 @@ fn is_same(then: &Node, now: &Node) -> bool {
 
 /// The names of a folder at one moment.
 struct Side {
-    /// `None`: all names are read.
+    /// The client and the directory to list, or `None` once all names have been read.
     folder: Option<(Client, Target)>,
-    /// An open request, and how many names it has given.
+    /// The open listing request, and how many names it has returned.
     request: Option<(Pages, usize)>,
     after: String,
     nodes: VecDeque<Node>,
-    /// All names before this one are read. Empty: the server did not say.
+    /// The server has sent all names that sort before this name. It is empty if the server did not report its position.
     next: String,
 }
 
@@ -123,7 +126,7 @@ impl Side {
         !self.nodes.is_empty() || self.folder.is_none()
     }
 
-    /// Whether it is known if this side has `name`.
+    /// Returns whether this side has been read far enough to tell if it contains `name`.
     fn has_reached(&self, name: &str) -> bool {
         self.is_ready() || name < self.next.as_str()
     }
@@ -153,24 +156,25 @@ impl Side {
 
 /// The next name of a [`Listing`].
 pub enum Next {
-    /// What it stood for, and stands for.
+    /// The entries of the next name at both moments.
     Pair(Box<Pair>),
-    /// The time is up. Another listing can go on behind this name.
+    /// The deadline has passed. A new listing can resume after the given name.
     Late(String),
     /// There are no more names.
     End,
 }
 
-/// The names of two folders, in byte order.
+/// A merged listing of two directories, sorted bytewise by name.
 pub struct Listing {
     then: Side,
     now: Side,
-    /// The names that one request asks for.
+    /// The number of names that one request asks for.
     batch: u32,
 }
 
 impl Listing {
-    /// The names behind `after` in two folders, each at the moment of its client. `None` is a folder that does not exist.
+    /// Creates a listing of the names that sort after `after` in two directories, each read at the moment of its
+    /// client. Pass `None` for a directory that does not exist.
     pub fn new([then, now]: [Option<(Client, Target)>; 2], after: &str, batch: u32) -> Self {
         let side = |folder| Side {
             folder,
@@ -183,15 +187,18 @@ impl Listing {
         Listing { then, now, batch }
     }
 
-    /// Ends its requests until they are needed again. A deep walk would have more of them than a connection allows.
+    /// Closes the open requests; the listing reopens them when it needs more names. Otherwise a walk of a deep tree
+    /// would keep more streams open than a connection allows.
     pub fn pause(&mut self) {
         (self.then.request, self.now.request) = (None, None);
     }
 
-    /// The past of a folder may have a million names, none of which stood at the moment. So this ends at `deadline`.
+    /// Returns the next name, or [`Next::Late`] if `deadline` passes first. Finding one name can take long, because a
+    /// directory's history may contain a million names that did not exist at the listed moment.
     ///
     /// # Errors
-    /// Those of [`Client::list`].
+    /// Fails if either directory cannot be listed, for example because it is missing or its moment has expired from the
+    /// history.
     pub async fn next(&mut self, deadline: Option<Instant>) -> Result<Next, Error> {
         loop {
             let Listing { then, now, batch } = self;

@@ -1,22 +1,53 @@
-//! Copies and restores trees inside the cluster. No content moves: both files have the same blocks.
+//! Copies and restores directory trees inside the cluster. No file content is transferred, because a copy shares the
+//! blocks of its source. The command line and the console use this module; begin with [`Plan`].
 //!
-//! A [`Plan`] walks the source at one moment, and gives each name an [`Action`]. [`Plan::preview`] and [`Plan::apply`] make the
-//! same walk and the same decisions.
+//! A tree can be too large to change in one atomic request. So a [`Plan`] walks the source at one fixed moment, and
+//! chooses an [`Action`] for each name. [`Plan::preview`] and [`Plan::apply`] make the same walk and the same
+//! decisions.
 //!
-//! Invariants of a restore:
-//! - It creates first. It deletes last, only if asked, and only if nothing has failed.
-//! - A directory that was deleted comes back itself if it can, with its versions and its quota. What it got after the moment goes
-//!   again at once. A bucket with access settings is closed until then, and a folder in one comes back as a copy.
-//! - What it replaces or deletes stays in the past, so it can be undone. A second run changes nothing.
+//! # How a restore works
+//!
+//! A restore lists each directory at the chosen moment and in the present, side by side, and changes only the names
+//! that differ. For example, restoring `/reports` to noon:
+//!
+//! | name | at noon | now | action |
+//! |---|---|---|---|
+//! | `a.txt` | version 1 | version 1 | keep |
+//! | `b.txt` | version 1 | version 2 | replace with version 1 |
+//! | `c.txt` | version 1 | missing | create |
+//! | `d.txt` | missing | version 1 | delete if `deletes` is set, otherwise keep |
+//!
+//! A deleted directory is undeleted if possible, instead of being copied, so that it keeps its versions and its quota.
+//! It comes back as it was when it was deleted, and entries that were added to it after the chosen moment are then
+//! removed again. Those entries must not be exposed through S3 in the meantime. A bucket with access settings therefore
+//! denies all requests until the restore ends, and a directory inside such a bucket is copied instead.
+//!
+//! A restore is not atomic: other clients can see it half done, and it can fail midway. These invariants make that
+//! safe:
+//!
+//! - It creates and replaces first. It deletes added names last, only if asked to, and only if nothing has failed.
+//! - Running it again changes only what still differs.
+//! - Everything that it replaces or deletes stays in the history.
+//!
+//! To undo a restore, restore the same path to a moment just before the first restore. In the example, that brings back
+//! version 2 of `b.txt` and `d.txt`, and deletes `c.txt`.
+//!
+//! # Examples
 //!
 //! ```no_run
 //! # use minfs_client::{Client, Moment};
 //! use minfs_client::tree::{Mode, Plan};
 //! # async fn example(client: Client, noon: Moment) -> minfs_client::Result<()> {
+//! let before = client.present_moment("/reports").await?;
+//!
 //! let mode = Mode::Restore { deletes: true, stand_ins: false };
 //! let plan = Plan::new(&client.at(noon), "/reports", "/reports", mode);
 //! plan.preview(|step| println!("{:?} {}", step.effect(), step.to.path)).await?;
 //! plan.apply(|_| ()).await?.into_result()?;
+//!
+//! // Undo the restore.
+//! let undo = Plan::new(&client.at(before), "/reports", "/reports", mode);
+//! undo.apply(|_| ()).await?.into_result()?;
 //! # Ok(())
 //! # }
 //! ```
@@ -34,15 +65,16 @@ pub use self::listing::{Listing, Next, Pair, Since, is_folder};
 use self::listing::{has_lost_object, own_attributes};
 use crate::{AttributeChange, Client, Error, Kind, Moment, Operation, Result, Target};
 
-/// The beginning of the name of a snapshot that only keeps the moment of a running plan.
+/// The name prefix of temporary snapshots, which keep the source moment readable while a plan runs.
 pub const TEMPORARY_SNAPSHOT: &str = "copying-";
 
-/// Where something is in the cluster.
+/// The location of an entry in the cluster, both as a target for requests and as a full path.
 #[derive(Debug, Clone)]
 pub struct Place {
-    /// For changes. Below a directory that was entered, it follows no link.
+    /// The target for changes. After [`Self::entered`], it is relative to a directory's inode, so that no symbolic link
+    /// above it is followed.
     pub target: Target,
-    /// A clean path: for messages, and to read a source.
+    /// The normalized absolute path, which is used in messages and for reading the source.
     pub path: String,
 }
 
@@ -54,7 +86,7 @@ impl From<&str> for Place {
 }
 
 impl Place {
-    /// The directory with this inode, which is at this place now.
+    /// Returns this location addressed by inode. `directory` must be the inode of the directory that is at this path.
     pub fn entered(&self, directory: u64) -> Self {
         let path = String::new();
         Place {
@@ -63,7 +95,7 @@ impl Place {
         }
     }
 
-    /// The place of `name` in this directory.
+    /// Returns the location of the entry `name` in this directory.
     pub fn child(&self, name: &str) -> Self {
         let join = |above: &str| match above {
             "" => name.to_owned(),
@@ -76,51 +108,53 @@ impl Place {
         }
     }
 
-    /// A message of the servers, with the path in place of the directory's inode.
+    /// Makes a server's error message readable, by replacing its reference to a directory inode with the full path.
     pub fn explain(&self, message: &str) -> String {
         let Target { directory, path } = &self.target;
         message.replace(&format!("{path} in directory {directory}"), &self.path)
     }
 }
 
-/// What a [`Plan`] is for.
+/// The kind of work that a [`Plan`] does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// A copy. It has no policy, no ACL and no bucket settings.
+    /// Copies a tree. Bucket policies, ACLs and bucket settings are not copied.
     Copy {
-        /// An existing file is replaced. Otherwise it stays.
+        /// Whether existing files at the destination are replaced. Otherwise they are kept.
         replaces: bool,
-        /// An existing directory gets the mode, the owner and the time of its source.
+        /// Whether existing directories at the destination get the mode, owner and modification time of their source.
         merges: bool,
     },
-    /// A place becomes what it was.
+    /// Returns a tree to the state that it had at an earlier moment.
     Restore {
-        /// What was added since is deleted.
+        /// Whether entries that were added after that moment are deleted.
         deletes: bool,
-        /// A file may be replaced by a [stand-in](Moment::stand_in).
+        /// Whether a file is restored even if the history has discarded its exact version, by using a later version (a
+        /// [stand-in](Moment::stand_in)).
         stand_ins: bool,
     },
-    /// Takes a delete back. The moment is that directly before it.
+    /// Undoes a delete. The plan's moment must be the moment immediately before that delete.
     Undelete,
 }
 
-/// What happens to a name.
+/// What a [`Plan`] does with one entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Nothing.
+    /// The entry is left as it is.
     Keep,
-    /// It is copied, or brought back.
+    /// The entry is missing at the destination, and is copied or undeleted.
     Create,
-    /// It gets the content or the attributes of its source.
+    /// The existing entry gets the content or the attributes of its source.
     Replace,
-    /// It is deleted, with all that is below it.
+    /// The entry is deleted, with everything below it.
     Delete,
-    /// It differs, but stays: its source is a stand-in, or something that was added has its name.
+    /// The entry differs from its source, but is left as it is. Either the exact source version has expired, or
+    /// replacing the entry would delete something that was added later.
     Skip,
 }
 
 impl Action {
-    /// What people call it in a restore.
+    /// Returns the words that describe this action to the user of a restore.
     pub fn word(self) -> &'static str {
         match self {
             Action::Keep => "keep",
@@ -132,26 +166,28 @@ impl Action {
     }
 }
 
-/// One name of a [`Plan`].
+/// One entry that a [`Plan`] visits, and the action that was chosen for it.
 #[derive(Debug)]
 pub struct Step {
-    /// Its source.
+    /// The location of the source entry.
     pub from: Place,
-    /// Its destination.
+    /// The location of the destination entry.
     pub to: Place,
-    /// What is at both. A copy does not look at its destination, unless a directory is there.
+    /// The entries at the source and at the destination. A copy includes the destination only if a directory already
+    /// exists there.
     pub pair: Pair,
-    /// The step of its directory. A restore has those up to the root.
+    /// The step for the parent directory. In a restore, this chain continues above the restored tree, up to the root.
     pub above: Option<Arc<Step>>,
     action: Action,
-    /// It has come back with a deleted directory, as it was at this moment.
+    /// Set if the entry came back as part of an undeleted directory. It is the last moment before that directory was
+    /// deleted.
     undeleted: Option<Moment>,
-    /// It is a directory above the source. It comes back without its content.
+    /// Whether this is an ancestor of the restored tree. A missing ancestor is recreated without its other content.
     is_parent: bool,
 }
 
 impl Step {
-    /// What happens to it, compared with the time before the plan.
+    /// Returns the net effect on this entry, compared with the state before the plan ran.
     pub fn effect(&self) -> Action {
         match (self.undeleted.is_some(), self.pair.then()) {
             (false, _) => self.action,
@@ -160,38 +196,39 @@ impl Step {
         }
     }
 
-    /// This step, and those of the directories above it.
+    /// Returns this step, followed by the steps of its ancestor directories.
     pub fn and_above(&self) -> impl Iterator<Item = &Step> {
         std::iter::successors(Some(self), |step| step.above.as_deref())
     }
 
-    /// Whether a directory and something else change places.
+    /// Returns whether a directory replaces a non-directory, or the other way round.
     fn changes_kind(&self) -> bool {
         matches!(&self.pair, Pair::Both(then, now) if is_folder(then) != is_folder(now))
     }
 }
 
-/// What a [`Plan`] has done, or would do. The numbers count names, also those below a directory that goes.
+/// What a [`Plan`] has done, or would do. The numbers count entries, including the entries below a deleted directory.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Summary {
-    /// See [`Action::Create`].
+    /// The number of entries that were copied or undeleted ([`Action::Create`]).
     pub created: u64,
-    /// See [`Action::Replace`].
+    /// The number of entries whose content or attributes were replaced ([`Action::Replace`]).
     pub replaced: u64,
-    /// See [`Action::Delete`].
+    /// The number of entries that were deleted ([`Action::Delete`]).
     pub deleted: u64,
-    /// See [`Action::Skip`].
+    /// The number of entries that differ but were left unchanged ([`Action::Skip`]).
     pub skipped: u64,
-    /// The sources that are [stand-ins](Moment::stand_in).
+    /// The number of source files for which only a later version, a [stand-in](Moment::stand_in), was available.
     pub stand_ins: u64,
-    /// The buckets that come back without the versions of their objects.
+    /// The paths of the buckets that are restored without the older versions of their objects.
     pub without_versions: Vec<String>,
-    /// The deleted buckets that get other access settings than they had at last. These also hold for their later versions.
+    /// The paths of deleted buckets that are restored with different access settings than they had when they were
+    /// deleted. The restored settings also apply to object versions that were written after the restored moment.
     pub with_other_access: Vec<String>,
-    /// What could not be done, each with its path.
+    /// The path and the error of each failure.
     pub failed: Vec<(String, Error)>,
-    /// [`Plan::time_limit`] has ended the walk.
+    /// Whether the preview stopped early because it reached [`Plan::time_limit`].
     pub is_cut: bool,
 }
 
@@ -199,7 +236,7 @@ impl Summary {
     /// The summary, if nothing has failed.
     ///
     /// # Errors
-    /// The first failure.
+    /// Returns the first error in [`Self::failed`].
     pub fn into_result(self) -> Result<Self> {
         match self.failed.first() {
             Some((_, error)) => Err(error.clone()),
@@ -208,16 +245,35 @@ impl Summary {
     }
 }
 
-/// A copy or a restore. See the [module](self).
+/// A copy or restore of a directory tree, which can be previewed or applied. The [module documentation](self) explains
+/// how a restore works.
+///
+/// # Examples
+///
+/// Copy a directory tree:
+///
+/// ```no_run
+/// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+/// use minfs_client::tree::{Mode, Plan};
+///
+/// let mode = Mode::Copy { replaces: false, merges: false };
+/// let plan = Plan::new(&client, "/reports", "/reports-copy", mode);
+/// let summary = plan.apply(|step| println!("{}", step.to.path)).await?.into_result()?;
+/// println!("copied {} entries", summary.created);
+/// # Ok(())
+/// # }
+/// ```
 #[non_exhaustive]
 pub struct Plan<'a> {
-    /// The moment of the source. For the present, a snapshot may be given here. Otherwise the plan takes the last change.
+    /// The moment at which the source is read. With [`Moment::PRESENT`], the plan uses the latest change at the time
+    /// that it starts. A caller that copies the present may instead set the moment of a fresh snapshot.
     pub at: Moment,
-    /// Leaves out the steps that it refuses, with all that is below them.
+    /// A filter for entries. If it returns `false`, the entry and everything below it is left out.
     pub includes: &'a (dyn Fn(&Step) -> bool + Sync),
-    /// For a preview.
+    /// The longest time that a preview may run. [`Self::apply`] ignores it.
     pub time_limit: Option<Duration>,
-    /// A preview asks the servers whether they allow its first changes. They take these back in the same step.
+    /// Whether a preview checks rights and quotas by sending its first changes in a request that the servers always
+    /// roll back.
     pub tries: bool,
     client: Client,
     from: Place,
@@ -226,7 +282,8 @@ pub struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// Makes `to` like `from`, as `source` reads it. Both are clean paths; those of a restore are the same. Sends nothing yet.
+    /// Creates a plan that makes `to` match `from`, read at the moment of the client `source`. Both paths must be
+    /// normalized, and for a restore they must be equal. No request is sent yet.
     pub fn new(source: &Client, from: &str, to: impl Into<Place>, mode: Mode) -> Self {
         Plan {
             at: source.moment(),
@@ -240,18 +297,22 @@ impl Plan<'_> {
         }
     }
 
-    /// Shows each step to `observe`, a directory before its content, and changes nothing.
+    /// Walks the tree without changing anything, and calls `observe` for each step. A directory is reported before its
+    /// content.
     ///
     /// # Errors
-    /// The source cannot be read, or a directory above it has become something else.
+    /// Fails if the source cannot be read, or if an ancestor of a restored path has been replaced, for example by a
+    /// symbolic link.
     pub async fn preview(&self, observe: impl FnMut(&Step)) -> Result<Summary> {
         run::run(self, true, observe).await
     }
 
-    /// Carries it out, and shows each step that is done to `observe`. After a failure it goes on with other names.
+    /// Carries out the plan, and calls `observe` for each completed step. If an entry fails, the plan continues with
+    /// the other entries.
     ///
     /// # Errors
-    /// Those of [`Self::preview`]. Later failures are in the summary.
+    /// Fails if the source cannot be read, or if an ancestor of a restored path has been replaced. Failures of
+    /// individual entries are not returned as errors, but listed in [`Summary::failed`].
     pub async fn apply(&self, observe: impl FnMut(&Step)) -> Result<Summary> {
         run::run(self, false, observe).await
     }
@@ -281,7 +342,8 @@ impl Plan<'_> {
         }
     }
 
-    /// The changes of a step. Two belong together: if a link stayed, the content would go where that leads.
+    /// Returns the operations that carry out `step`. If there are two, a delete and a copy, they must be sent
+    /// atomically: if a symbolic link were not deleted, the content would be written to its target.
     fn operations(&self, at: Moment, step: &Step, may_undelete: bool) -> Vec<Operation> {
         let target = Some(step.to.target.clone());
         let delete = Operation::Delete(Delete {
@@ -317,7 +379,8 @@ impl Plan<'_> {
                         .map(|(name, value)| (name.clone(), value.clone()))
                         .collect();
                 }
-                // By its inode: the servers would follow a link that has taken its place.
+                // Address the directory by inode. By name, the servers would follow a symbolic link that has replaced
+                // it.
                 let (target, attributes) = (Some(step.to.entered(now.inode).target), Some(change));
                 vec![Operation::SetAttributes(SetAttributes { target, attributes })]
             }

@@ -1,6 +1,7 @@
-//! Walks a [`Plan`] with many requests at once.
+//! Executes or previews a [`Plan`], with many concurrent requests. `Plan::apply` and `Plan::preview` both call `run`.
 //!
-//! Each request changes many names, and names them by their directories' inodes, so no server walks whole paths.
+//! Each request changes many entries, and addresses them by the inode of their directory, so that the servers need not
+//! resolve full paths. `finish` contains the last steps of a real run, and `preview` the checks that a preview makes.
 
 mod finish;
 mod preview;
@@ -20,20 +21,20 @@ use crate::{
     AttributeChange, Client, Error, Kind, MAX_OPERATIONS, Moment, Operation, Outcome, Reason, Result, Target,
 };
 
-/// The most directories that are listed, and requests with changes that are sent, at once.
+/// The maximum number of concurrent directory listings. `REQUESTS` is the maximum number of concurrent change requests.
 const LISTS: usize = 16;
 const REQUESTS: usize = 8;
-/// The most directories whose times are read at once.
+/// The maximum number of directories whose modification times are read at once.
 const TIMES: usize = 128;
-/// No directory is listed while so many changes wait.
+/// Listing pauses while at least this many changes are waiting to be sent.
 const MOST_WAITING: usize = 10 * MAX_OPERATIONS;
 
-/// A directory that exists at its destination, and the names in it that were not read yet.
+/// A directory that already exists at the destination, with the listing of its remaining entries.
 struct Folder {
     step: Arc<Step>,
     from: Place,
     to: Place,
-    /// It has come back itself, as it was at this moment.
+    /// Set if the directory was undeleted instead of copied. It is the moment whose state came back.
     undeleted: Option<Moment>,
     listing: Listing,
 }
@@ -48,22 +49,26 @@ struct Run<'p, O> {
     source: Client,
     present: Client,
     observe: O,
-    /// Of a preview: the first changes, which it tries and takes back. Each has its rank in the order of a real run.
+    /// Set only in a preview: the first changes, which are tried in a request that is rolled back. Each has a rank that
+    /// sorts it into the order of a real run.
     trial: Option<Vec<(u8, Operation)>>,
     folders: Vec<Folder>,
-    /// Their directories exist.
+    /// The steps that are ready to be sent, because their parent directories exist.
     waiting: Vec<Step>,
-    /// These remove something, so they wait for all others: changes of the kind, then deletes.
+    /// The destructive steps, which wait until all other steps are done. The first list has the replacements of a
+    /// directory by a non-directory or vice versa, and the second list has the deletes.
     later: [Vec<Step>; 2],
-    /// The directories that get the time of their source: each with the inode and the time of that. It is set at the end,
-    /// because each new file changes it.
+    /// The destination directories that need their modification time set, each with the inode and the time of its
+    /// source. This happens at the end, because every new entry changes the time.
     times: Vec<(Place, u64, i64)>,
-    /// The buckets that are closed, each with what opens it. `None`: an earlier run has closed it, and later files may stay.
+    /// The buckets that deny all access during the restore, each with the access settings to apply at the end. `None`
+    /// means that the bucket must stay closed: an earlier run closed it, and this run may leave newer files in it.
     closed: Vec<(Place, Option<Vec<u8>>)>,
-    /// The files that have given way to a directory, each with its version.
+    /// The files that were replaced by a directory, each with the version to put back if restoring that directory
+    /// fails.
     displaced: Vec<(Place, Moment)>,
     summary: Summary,
-    /// The cluster does not answer.
+    /// Whether the run has stopped sending requests because the cluster is unavailable.
     is_stopped: bool,
 }
 
@@ -115,8 +120,9 @@ pub(super) async fn run(plan: &Plan<'_>, is_preview: bool, observe: impl FnMut(&
     Ok(run.summary)
 }
 
-/// Refuses to restore a time whose changes have stamps of the future, because a clock was ahead. The restore would take all of
-/// them back. That happens before state format 16, and with a moment that does not come from [`Client::moment_at`].
+/// Refuses to restore to a wall-clock time if recent changes carry stamps in the future, because a server's clock ran
+/// ahead. The restore would undo all those changes, even the ones made before that time. This can happen before state
+/// format 16, or with a moment that does not come from [`Client::moment_at`].
 async fn check_times(present: &Client, path: &str, at: Moment) -> Result<()> {
     let latest = crate::moment::now_ms().saturating_add(MAX_CLOCK_SKEW_MS);
     if at != Moment::time(at.unix_ms()) || at.unix_ms() >= latest {
@@ -154,10 +160,11 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         }
     }
 
-    /// Brings back the missing directories above a restore. Returns the step of the nearest one.
+    /// Recreates the missing ancestor directories of the restored path. Returns the step for its direct parent.
     async fn parents(&mut self) -> Result<Option<Arc<Step>>> {
         let (path, mut above) = (self.plan.to.path.as_str(), None);
-        // The lookup of the whole path has made mounts commit what concerns it. These need not wait for their other files.
+        // Looking up the full path has already made mounts commit the changes that affect it. So these lookups need not
+        // wait for the mounts' other queued changes.
         let (source, present) = (self.source.lagging(), self.present.lagging());
         for path in path.match_indices('/').skip(1).map(|(end, _)| &path[..end]) {
             let pair = match try_join(source.find(path), present.find(path)).await {
@@ -173,7 +180,8 @@ impl<O: FnMut(&Step)> Run<'_, O> {
                     (then.kind, &then.link_to) != (now.kind, &now.link_to),
                 ),
             };
-            // The content would go to another place, which may be public.
+            // If an ancestor has changed, for example into a link, the restored content could end up in another
+            // location, which may be public.
             if is_changed {
                 let why = format!(
                     "{path} is something else than it was: restore it first, or choose another place"
@@ -220,7 +228,8 @@ impl<O: FnMut(&Step)> Run<'_, O> {
                     None => self.waiting.append(&mut self.later[1]),
                 }
             }
-            // Small directories share requests: send less than a full one only if no more names can come now.
+            // Batch small directories together: send a partly filled request only when no running listing can add more
+            // entries.
             while !self.is_stopped
                 && requests < REQUESTS
                 && (self.waiting.len() >= MAX_OPERATIONS || lists == 0 && !self.waiting.is_empty())
@@ -271,7 +280,8 @@ impl<O: FnMut(&Step)> Run<'_, O> {
     }
 
     async fn add(&mut self, step: Step) {
-        // Once a bucket is back, nothing shows the settings that it had at last.
+        // Look up a deleted bucket's last access settings first, because they cannot be read once the bucket is
+        // undeleted.
         let restored = match self.trial.is_some() || !step.pair.node().access.is_empty() {
             true => self.would_come_back(&step).await,
             false => None,
@@ -289,7 +299,8 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         let mut steps = self
             .waiting
             .split_off(self.waiting.len().saturating_sub(MAX_OPERATIONS));
-        // What has come back with a directory makes room in its quota.
+        // Send deletes first. Removing unwanted entries that came back with an undeleted directory frees quota for the
+        // other steps.
         steps.sort_by_key(|step| step.action != Action::Delete);
         let operations = steps
             .iter()
@@ -298,7 +309,8 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         async move {
             let results = match operations.len() == steps.len() {
                 true => client.change_each(operations).await,
-                // One change of the kind. The result of its copy counts.
+                // This is a single step with two operations, a delete and a copy. Send them atomically, and report the
+                // result of the copy.
                 false => client
                     .change_all(operations)
                     .await
@@ -313,7 +325,7 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         match (result, step.pair) {
             (Ok(outcome), pair) => self.done(Step { pair, ..step }, Some(outcome)),
             (Err(Error::NotFound(_)), Pair::Now(_)) => {}
-            // A copy learns here what is at its destination.
+            // A copy does not check its destination in advance, so it learns only here that the name exists.
             (Err(taken @ Error::AlreadyExists(_)), Pair::Then(then)) if is_folder(&then) => {
                 match self.present.stat_link(step.to.target.clone()).await {
                     Ok(now) if is_folder(&now) => {
@@ -338,7 +350,7 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         self.summary.failed.push((place.path.clone(), error));
     }
 
-    /// Reports a step, and goes on with the content of a directory.
+    /// Reports a completed step. For a directory, also queues the listing of its content.
     fn done(&mut self, step: Step, outcome: Option<Outcome>) {
         let undeleted_at = match &outcome {
             Some(Outcome::Restored(restored)) => Some(Moment::of_change(restored.at)),
@@ -388,7 +400,8 @@ impl<O: FnMut(&Step)> Run<'_, O> {
             let stored = if now.stored == 0 { now.version } else { now.stored };
             self.displaced.push((step.to.clone(), Moment::of_version(stored)));
         }
-        // By its path: in the past, a directory that was renamed since is not found by its inode.
+        // List the source by path: at a past moment, the servers cannot find a directory by inode if it has been
+        // renamed since.
         let old = (self.source.clone(), step.from.path.as_str().into());
         let undeleted = undeleted_at.or(step.undeleted);
         let now = self
@@ -406,7 +419,7 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         });
     }
 
-    /// Counts a step that is done, or would be.
+    /// Adds a completed or previewed step to the summary, and passes it to the observer.
     fn note(&mut self, step: &Step, has_come_back: bool) {
         let (at, summary) = (self.source.moment(), &mut self.summary);
         let below = step.pair.now().map_or(0, |now| now.files);
@@ -444,7 +457,7 @@ impl<O: FnMut(&Step)> Run<'_, O> {
     }
 }
 
-/// The next names of a folder, as many as one request can change.
+/// Reads the next entries of a directory, as many as fit into one change request.
 async fn list(mut folder: Box<Folder>) -> Event {
     let mut pairs = Vec::new();
     while pairs.len() < MAX_OPERATIONS {

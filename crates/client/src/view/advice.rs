@@ -1,4 +1,4 @@
-//! What an operator must know or do.
+//! Derives warnings and recommended actions for operators from the status of the servers.
 
 use std::fmt;
 
@@ -31,9 +31,9 @@ pub enum Advice {
     },
     /// The key file of a server does not open its data directory any more.
     KeyLost { server: String, why: String },
-    /// A DataServer breaks the rule of encryption.
+    /// A DataServer is not encrypted, although the cluster requires encryption at rest.
     NotEncrypted { id: String },
-    /// These MetaServers let everybody do everything.
+    /// These MetaServers do not authenticate clients, so anyone who reaches them has all rights.
     Open { meta_servers: Vec<String> },
     /// Everybody in these networks has the rights of `user`.
     OldClients { networks: Vec<String>, user: String },
@@ -41,16 +41,17 @@ pub enum Advice {
     OldDataServers { ids: Vec<String> },
     /// The leader is new, and not all DataServers have reported.
     WaitingForReports,
-    /// So many blocks belong to another cluster.
+    /// DataServers hold `blocks` blocks that belong to another cluster.
     ForeignBlocks { blocks: u64 },
-    /// So many deletes wait for [`Client::allow_mass_delete`](crate::Client::allow_mass_delete).
+    /// The leader holds back `deletes` block deletions until an operator calls
+    /// [`Client::allow_mass_delete`](crate::Client::allow_mass_delete).
     HeldBack { deletes: u64, data_servers: usize },
-    /// A server could not do something, such as use a disk or apply a file, and tries again.
+    /// A server keeps failing at a task, such as using a disk or applying a configuration file, and is retrying it.
     Problem { what: String },
 }
 
 impl Advice {
-    /// What `fsck` advises: about DataServers, repairs and deletes.
+    /// Returns the advice that `fsck` shows about DataServers, repairs and deletes.
     pub fn for_upkeep(upkeep: &GetUpkeepResponse) -> Vec<Advice> {
         let servers = || upkeep.data_servers.iter();
         let blocks = servers().map(|server| server.foreign_blocks).sum();
@@ -66,7 +67,7 @@ impl Advice {
         advice
     }
 
-    /// DataServers that were refused, and those that wait for an operator.
+    /// Returns the advice about DataServers that the leader has rejected or that need an operator's action.
     pub(super) fn for_data_servers(upkeep: &GetUpkeepResponse) -> Vec<Advice> {
         let conflicts = upkeep.conflicts.iter().cloned();
         let mut advice = Vec::from_iter(conflicts.map(|description| Advice::Conflict { description }));
@@ -100,7 +101,8 @@ impl Advice {
         (!why.is_empty()).then_some(Advice::KeyLost { server, why })
     }
 
-    /// What is open to everybody, and keys that are lost. MetaServers with the same settings share one advice.
+    /// Returns the advice about unauthenticated access and lost encryption keys. Identical advice from several
+    /// MetaServers appears once.
     pub(super) fn for_security(statuses: &Statuses) -> Vec<Advice> {
         let mut advice = Vec::from_iter(
             statuses

@@ -7,60 +7,62 @@ use serde::Serialize;
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct DataServer {
-    /// Its id in the cluster.
+    /// The DataServer's id in the cluster.
     pub id: String,
-    /// Where clients reach it.
+    /// The address at which clients reach the DataServer.
     pub address: String,
-    /// Empty: it names none.
+    /// The DataServer's zone, or an empty string if it has none.
     pub zone: String,
-    /// What matters most about it now.
+    /// The most important of the states that currently apply to the DataServer.
     pub state: DataServerState,
-    /// Whether it sends heartbeats.
+    /// Whether the DataServer is sending heartbeats.
     pub alive: bool,
-    /// Why its disk takes no blocks.
+    /// The reason why the DataServer's disk accepts no blocks, or `None` if the disk works.
     pub disk_failure: Option<String>,
-    /// The number of its blocks.
+    /// The number of blocks that the DataServer stores.
     pub blocks: u64,
-    /// Their size.
+    /// The total size of the stored blocks, in bytes.
     pub block_bytes: u64,
-    /// The space for more.
+    /// The free space for further blocks, in bytes.
     pub free_bytes: u64,
-    /// The share of `block_bytes` in both sizes.
+    /// `block_bytes` as a percentage of `block_bytes + free_bytes`.
     pub used_percent: f64,
-    /// What it has reported last. `None`: it is not encrypted.
+    /// The encryption at rest that the DataServer last reported, or `None` if it is not encrypted.
     pub encryption: Option<Encryption>,
-    /// Its data directory. It is known for the disks of `minfs server`, and for a disk that has failed or is empty.
+    /// The path of the data directory. It is known only for the disks of `minfs server`, and for a disk that has failed
+    /// or is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
 }
 
-/// The state of a DataServer. If several hold, it is the first of them.
+/// The state of a DataServer. If several variants apply, the one that is listed first is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum DataServerState {
-    /// It has started with an empty data directory, and waits for its disk or an operator.
+    /// The DataServer started with an empty data directory, and waits until its disk is mounted or an operator admits
+    /// it.
     EmptyDirectory,
-    /// It runs, but its disk takes no blocks.
+    /// The DataServer is running, but its disk accepts no blocks.
     DiskFailed,
-    /// Nothing needs it any more.
+    /// Draining has finished, so the cluster does not need this DataServer any more.
     Drained,
-    /// Its blocks move to others.
+    /// The DataServer's blocks are being moved to other DataServers.
     Draining,
-    /// It may be stopped: its blocks are not copied to others meanwhile.
+    /// The DataServer is in maintenance: it may be stopped without its blocks being copied elsewhere.
     Maintenance {
-        /// How long this still holds.
+        /// The remaining maintenance time, in milliseconds.
         left_ms: u64,
     },
-    /// It works.
+    /// The DataServer is working normally.
     Alive,
-    /// It has been silent for so long that its blocks are replaced.
+    /// The DataServer has been silent for so long that its replicas are being recreated elsewhere.
     Down,
-    /// It sends no heartbeats.
+    /// The DataServer sends no heartbeats, but does not count as down yet.
     Silent,
 }
 
 impl DataServer {
-    /// By id.
+    /// Returns all DataServers in `upkeep`, sorted by id.
     pub(super) fn all(upkeep: &GetUpkeepResponse) -> Vec<DataServer> {
         let mut servers: Vec<_> = upkeep.data_servers.iter().map(DataServer::from).collect();
         servers.sort_by(|a, b| a.id.cmp(&b.id));

@@ -1,4 +1,5 @@
-//! Whether files have their replicas. The leader compares them with the block reports; no content is read.
+//! Checks whether files have all their replicas. The leader compares the metadata with the DataServers' block reports;
+//! no content is read.
 
 use futures::future::BoxFuture;
 use minfs_proto::admin::{
@@ -16,15 +17,15 @@ pub const IF_BLOCKS_ARE_LOST: &str = "If the replicas are lost for good, `minfs 
 #[derive(Debug, Clone, Default, Serialize)]
 #[non_exhaustive]
 pub struct FileCheck {
-    /// The files of the present.
+    /// The counts for the current files.
     pub counts: FileCounts,
-    /// The files that only snapshots have, and the noncurrent versions of objects.
+    /// The counts for files that exist only in snapshots, and for noncurrent versions of objects.
     pub kept: FileCounts,
     /// The first unhealthy files.
     pub problems: Vec<FileReport>,
 }
 
-/// How bad things are. Later variants are worse, so `max` combines two checks.
+/// The overall result of a file check. Later variants are worse, so `max` combines the results of two checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "kind", content = "files", rename_all = "snake_case")]
 pub enum Verdict {
@@ -34,38 +35,39 @@ pub enum Verdict {
     Unreported,
     /// Every file can be read, but replicas are missing or damaged. The cluster repairs them.
     Degraded,
-    /// So many files cannot be read completely. Start the DataServers that are down.
+    /// The given number of files cannot be read completely. The operator should start the DataServers that are down.
     Missing(u64),
-    /// So many files do not match their checksums. Put or restore them again.
+    /// The given number of files do not match their checksums, and must be uploaded or restored again.
     Damaged(u64),
 }
 
-/// One file of a check.
+/// The findings of a check for one file.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct FileReport {
-    /// Its path, or its last one.
+    /// The file's path, or its last path if it has been deleted.
     pub path: String,
-    /// The oldest snapshot that has it, if only snapshots do.
+    /// If the file exists only in snapshots, the name of the oldest of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
-    /// Its version id in S3, if it is a noncurrent version.
+    /// The S3 version id, if the file is a noncurrent version of an object.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Its inode number.
+    /// The file's inode number.
     pub inode: u64,
-    /// In bytes.
+    /// The file's size in bytes.
     pub size: i64,
     /// How many replicas each block should have.
     pub expected_replicas: u32,
-    /// Its scheme of erasure coding, such as `4+2`, if it has coded blocks. These have shards instead of replicas.
+    /// The erasure coding scheme, such as `4+2`, if the file has erasure-coded blocks. Such blocks have shards instead
+    /// of replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheme: Option<String>,
-    /// That of its worst block.
+    /// The file's health, which is determined by its worst block.
     pub state: FileHealth,
     /// The number of affected blocks.
     pub bad_blocks: u64,
-    /// The first of them.
+    /// Details of the first few affected blocks.
     pub blocks: Vec<BlockProblem>,
 }
 
@@ -73,23 +75,24 @@ pub struct FileReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FileHealth {
-    /// It has all.
+    /// Every block has all its replicas.
     Healthy,
-    /// It has too few, but can be read.
+    /// A block has too few replicas, but the file can be read.
     UnderReplicated,
     /// A block has no good replica on a running DataServer.
     Missing,
-    /// It has too many, as while they move.
+    /// A block has more replicas than wanted, for example while a replica is being moved.
     OverReplicated,
-    /// Not all its DataServers have reported since it was written.
+    /// The file is so new that some of its DataServers have not reported their blocks since it was written.
     #[serde(rename = "written just now")]
     Unreported,
 }
 
-/// Checks the files at or below `path`; empty: all. Counts them, and describes at most `max_problems`.
+/// Checks the replicas of the files at or below `path`, or of all files if `path` is empty. Counts the files by health,
+/// and describes at most `max_problems` unhealthy files.
 ///
 /// # Errors
-/// Those of [`Client::check_files`].
+/// Returns [`Error::NotFound`] if `path` does not exist, and [`Error::InvalidArgument`] if it is malformed.
 pub fn check_files<'a>(
     client: &'a Client,
     path: &str,
@@ -116,7 +119,7 @@ pub fn check_files<'a>(
 }
 
 impl FileCheck {
-    /// The present and the kept files together.
+    /// Returns the combined counts for current files, files in snapshots and noncurrent versions.
     pub fn all(&self) -> FileCounts {
         let mut all = self.counts;
         all.add(&self.kept);
@@ -128,7 +131,8 @@ impl FileCheck {
         self.all().unhealthy().saturating_sub(self.problems.len() as u64)
     }
 
-    /// The verdict on all files. It is never [`Verdict::Damaged`]: only reading finds that.
+    /// Returns the verdict for all files. It is never [`Verdict::Damaged`], because only reading the content can detect
+    /// that.
     pub fn verdict(&self) -> Verdict {
         match self.all() {
             all if all.missing > 0 => Verdict::Missing(all.missing),
@@ -140,7 +144,8 @@ impl FileCheck {
 }
 
 impl Verdict {
-    /// The verdict on files that a [`Verifier`](crate::files::Verifier) has read, from the numbers of its findings.
+    /// Returns the verdict for files that a [`Verifier`](crate::files::Verifier) has read, given the number of files
+    /// with each kind of problem.
     pub fn of_content(damaged: u64, unreadable: u64, with_damaged_replica: u64) -> Verdict {
         match (damaged, unreadable, with_damaged_replica) {
             (1.., _, _) => Verdict::Damaged(damaged),
@@ -200,25 +205,29 @@ impl From<&FileProblem> for FileReport {
     }
 }
 
-/// The pages of a check: first those of the present files, then those of snapshots and versions.
+/// Fetches the results of a file check page by page: first for current files, then for files in snapshots and
+/// noncurrent versions.
 #[derive(Debug)]
 pub struct CheckPages {
-    /// For the next page. `None`: there is none.
+    /// The request for the next page, or `None` after the last page.
     request: Option<CheckFilesRequest>,
     are_kept: bool,
 }
 
 impl CheckPages {
-    /// Begins with the page of `request`. Its `max_problems` holds for all pages together, unless it has `describe_all`.
+    /// Starts a check with `request`. Its `max_problems` limits the total over all pages, or each page if
+    /// `describe_all` is set.
     pub fn new(request: CheckFilesRequest) -> Self {
         let (request, are_kept) = (Some(request), false);
         CheckPages { request, are_kept }
     }
 
-    /// The next page, and whether it has kept files.
+    /// Returns the next page, or `None` at the end. The flag is `true` if the page covers snapshots and noncurrent
+    /// versions instead of current files.
     ///
     /// # Errors
-    /// Those of [`Client::check_files`]; [`Error::Server`] when a page repeats.
+    /// Returns [`Error::NotFound`] if the checked path does not exist, and [`Error::Server`] if the server repeats a
+    /// page instead of advancing.
     pub fn next<'a>(
         &'a mut self,
         client: &'a Client,

@@ -1,4 +1,5 @@
-//! The MetaServers. Each one is asked separately with a short timeout, so this works in a broken cluster.
+//! Collects the status of the MetaServers. Each server is asked separately with a short timeout, so this also works in
+//! a broken cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,41 +15,43 @@ pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for requests that need a leader: a bit longer than an election.
 const INFO_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// One MetaServer, a member or not. What only the server itself can tell is `None` when it does not answer.
+/// The status of one MetaServer, which need not be a member of the cluster. If the server does not answer, the fields
+/// that only it can supply are `None`.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct MetaServer {
-    /// Such as `meta-9090`.
+    /// The server's name, such as `meta-9090`.
     pub name: Option<String>,
-    /// Its role in Raft.
+    /// The server's Raft role.
     pub role: Option<Role>,
-    /// Its address for clients.
+    /// The address at which clients reach the server.
     pub grpc: String,
-    /// Its address for the other MetaServers.
+    /// The address at which the other MetaServers reach the server.
     pub raft: Option<String>,
-    /// Its term in Raft.
+    /// The server's current Raft term.
     pub term: Option<u64>,
-    /// The index of the last log entry that it has applied.
+    /// The index of the last log entry that the server has applied.
     pub applied: Option<u64>,
-    /// How many log entries it has applied less than the MetaServer that has applied most.
+    /// The number of log entries by which this server is behind the most up-to-date MetaServer.
     pub lag: Option<u64>,
-    /// Decimal, as a string: many JSON readers round numbers of this size.
+    /// The random id of the server's data directory. It is a decimal string, because many JSON readers round numbers of
+    /// this size.
     pub incarnation: Option<String>,
-    /// Whether it votes; `None` when no list of members has it.
+    /// Whether the server votes in Raft, or `None` if it is in no list of members.
     pub voter: Option<bool>,
-    /// Whether it answers.
+    /// Whether the server answers.
     pub reachable: bool,
     /// Free space on its disk, in bytes.
     pub free_space: Option<u64>,
-    /// `None`: it is not encrypted, or does not answer.
+    /// The server's encryption at rest, or `None` if it is not encrypted or does not answer.
     pub encryption: Option<admin::Encryption>,
-    /// Why it accepts no writes.
+    /// The reason why the server refuses writes, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub writes_refused: Option<String>,
-    /// Why its status is not known.
+    /// The reason why the server's status could not be read, if that is the case.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// Its data directory, if it is a part of `minfs server`.
+    /// The path of the data directory, if the server runs as part of `minfs server`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
 }
@@ -57,31 +60,31 @@ pub struct MetaServer {
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct Member {
-    /// Such as `meta-9090`.
+    /// The member's name, such as `meta-9090`.
     pub name: String,
-    /// Its place in the cluster.
+    /// The member's role in the cluster.
     pub state: MemberState,
-    /// Whether it votes. One that leaves may still do so.
+    /// Whether the member votes in Raft. A member that is leaving may still vote.
     pub voter: bool,
-    /// Its address for clients.
+    /// The address at which clients reach the member.
     pub grpc: String,
-    /// Its address for the other MetaServers.
+    /// The address at which the other MetaServers reach the member.
     pub raft: String,
-    /// The release that it runs. `None`: it does not answer.
+    /// The release that the member runs, or `None` if it does not answer.
     pub release: Option<String>,
 }
 
-/// The place of a member in the cluster.
+/// The role of a member in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberState {
-    /// It votes and leads.
+    /// The member is the Raft leader.
     Leader,
-    /// It votes.
+    /// The member is a follower that votes.
     Voter,
-    /// It has no vote yet.
+    /// The member receives the log, but does not vote yet.
     Learner,
-    /// An operator has removed or replaced it.
+    /// The member is leaving, because an operator has removed or replaced it.
     Leaving,
 }
 
@@ -90,7 +93,7 @@ pub enum MemberState {
 pub struct Statuses(pub(super) BTreeMap<String, Result<GetNodeStatusResponse>>);
 
 impl Statuses {
-    /// Asks those `addresses` that were not asked yet, in parallel.
+    /// Requests the status of each of `addresses` in parallel, skipping the addresses that were already asked.
     pub fn ask<'a>(&'a mut self, client: &'a Client, mut addresses: Vec<String>) -> BoxFuture<'a, ()> {
         addresses.sort_unstable();
         addresses.dedup();
@@ -102,8 +105,8 @@ impl Statuses {
         })
     }
 
-    /// Asks all MetaServers that the client or a member knows, and those that were asked `earlier`: the client's may have
-    /// left since.
+    /// Requests the status of every MetaServer that the client or any member knows. Also asks the addresses in
+    /// `earlier`, because the servers that the client knows may have left the cluster since.
     pub fn of_members(client: &Client, earlier: Option<Statuses>) -> BoxFuture<'_, Statuses> {
         let mut known = client.addresses();
         known.extend(earlier.unwrap_or_default().0.into_keys());
@@ -125,7 +128,8 @@ impl Statuses {
             if let Ok(info) = &info {
                 named.extend(info.master_meta_server.iter().map(host_port));
                 named.extend(info.slave_meta_server.iter().map(host_port));
-                // A server tells only an administrator who it is. To others, its second address would look like one more server.
+                // Only administrators get the status that identifies a server. For other users, drop addresses that the
+                // cluster does not list, or an alias would appear as an extra server.
                 statuses.0.retain(|addr, answer| {
                     named.is_empty() || named.contains(addr) || !matches!(answer, Err(Error::Denied(_)))
                 });
@@ -141,12 +145,12 @@ impl Statuses {
         members.map(|member| member.grpc_addr.clone()).collect()
     }
 
-    /// The statuses of those that answered.
+    /// Returns the statuses of the MetaServers that answered.
     pub fn answered(&self) -> impl Iterator<Item = &GetNodeStatusResponse> {
         self.0.values().flatten()
     }
 
-    /// The problems and the directories that any of them knows.
+    /// Merges the problems and the data directories that the responding MetaServers report.
     pub(super) fn condition(&self) -> admin::Condition {
         let mut all = admin::Condition::default();
         for known in self.answered().filter_map(|status| status.condition.clone()) {
@@ -158,7 +162,8 @@ impl Statuses {
         all
     }
 
-    /// The highest term first, then the leader, then the highest applied index.
+    /// Returns the most up-to-date status. It prefers the highest Raft term, then the leader, then the highest applied
+    /// index.
     pub(super) fn newest(&self) -> Option<&GetNodeStatusResponse> {
         let leads = |status: &GetNodeStatusResponse| status.role() == Role::Leader;
         (self.answered()).max_by_key(|status| (status.term, leads(status), status.applied_index))
@@ -171,10 +176,10 @@ impl Statuses {
             .max_by_key(|status| status.term)
     }
 
-    /// The members in the newest status, by name.
+    /// Returns the members according to the most up-to-date status, sorted by name.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when no member answered.
+    /// Returns [`Error::Unavailable`] if no member answered.
     pub fn members(&self) -> Result<Vec<Member>> {
         let newest = self.newest().filter(|status| !status.members.is_empty());
         let newest = newest.ok_or_else(|| Error::Unavailable("no member of a cluster answers".to_owned()))?;
@@ -199,8 +204,8 @@ impl Statuses {
         Ok(members)
     }
 
-    /// The members in the newest status, and all other MetaServers that were asked, by name. One that was asked at two
-    /// addresses appears once: its incarnation identifies it.
+    /// Returns the cluster's members and all other MetaServers that were asked, sorted by name. A server that answered
+    /// at two addresses appears once, because it is identified by its incarnation (the id of its data directory).
     pub fn meta_servers(&self) -> Vec<MetaServer> {
         let members: &[admin::Member] = self.newest().map_or(&[], |status| &status.members);
         let mut servers = Vec::new();
@@ -249,7 +254,7 @@ impl Statuses {
         servers
     }
 
-    /// What the MetaServer at `grpc` says about itself.
+    /// Describes the MetaServer at `grpc` from the status that it reported.
     fn meta_server(&self, grpc: &str, status: Option<&GetNodeStatusResponse>) -> MetaServer {
         let own = status.and_then(|own| own.members.iter().find(|it| it.incarnation == own.incarnation));
         let applied = status.and_then(|status| status.applied_index);
@@ -276,7 +281,7 @@ impl Statuses {
 }
 
 impl MetaServer {
-    /// Whether it answers and accepts writes.
+    /// Returns whether the MetaServer answers and accepts writes.
     pub fn is_healthy(&self) -> bool {
         self.reachable && self.problem.is_none() && self.writes_refused.is_none()
     }

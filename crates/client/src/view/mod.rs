@@ -10,8 +10,8 @@
 //! | Do more replicas fit? | [`Client::upkeep`], then [`Shortage::of`] | [`Shortage`] |
 //! | May these servers be stopped? | [`check_stop`]; first [`ServerGroup::find`] for a host or zone | [`StopRisk`] |
 //!
-//! The calls only gather answers, and change nothing. Pure functions judge the answers. All results can be serialized.
-//! Their texts come from servers and users: escape them before you show them.
+//! The calls only read status, and pure functions evaluate the responses. All results can be serialized.
+//! The strings in the results come from servers and users, so escape them before you display them.
 
 mod advice;
 mod data_servers;
@@ -43,33 +43,33 @@ use crate::{Client, Error, Result};
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct ClusterView {
-    /// `None`: no MetaServer that answers is in a cluster.
+    /// The id of the cluster, or `None` if no responding MetaServer belongs to a cluster.
     pub cluster_id: Option<String>,
     /// The name of the leader.
     pub leader: Option<String>,
     /// Whether the MetaServers work.
     pub health: Health,
-    /// By name.
+    /// The MetaServers, sorted by name.
     pub meta_servers: Vec<MetaServer>,
-    /// By id. `None`: the leader did not tell.
+    /// The DataServers, sorted by id, or `None` if the leader did not provide them.
     pub data_servers: Option<Vec<DataServer>>,
-    /// The replicas that move to rebalance the DataServers.
+    /// The number of replicas that are being moved to rebalance the DataServers.
     pub relocations: u64,
-    /// Whether all servers must encrypt their data. `None`: the leader did not tell.
+    /// Whether all servers must encrypt their data at rest, or `None` if the leader did not provide its status.
     pub encryption_required: Option<bool>,
-    /// What needs an operator.
+    /// The problems that need an operator's attention.
     pub advice: Vec<Advice>,
 }
 
-/// The health of the MetaServers together. [`Verdict`] judges the files.
+/// The overall health of the MetaServers. For the health of files, see [`Verdict`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", content = "error", rename_all = "snake_case")]
 pub enum Health {
-    /// All answer and accept writes.
+    /// All MetaServers answer and accept writes.
     Healthy,
     /// The cluster answers, but a MetaServer does not, or refuses writes.
     Degraded,
-    /// The cluster does not answer, or refuses to.
+    /// The cluster does not answer, or denies the request.
     Unavailable(#[serde(serialize_with = "as_text")] Error),
 }
 
@@ -77,7 +77,7 @@ fn as_text<S: Serializer>(error: &Error, serializer: S) -> Result<S::Ok, S::Erro
     serializer.collect_str(error)
 }
 
-/// The encryption of a server in a word, and the id of its key.
+/// Describes a server's encryption at rest as `none`, `KIND` or `KIND:KEY_ID`.
 pub fn encryption_in_words(encryption: Option<&Encryption>) -> String {
     match encryption {
         None => "none".to_owned(),
@@ -86,7 +86,7 @@ pub fn encryption_in_words(encryption: Option<&Encryption>) -> String {
     }
 }
 
-/// Asks all servers. It also works without a leader, and when most MetaServers do not answer.
+/// Collects the status of all servers. This also works without a leader, and when most MetaServers do not answer.
 pub fn cluster(client: &Client) -> BoxFuture<'_, ClusterView> {
     Box::pin(async move {
         let (statuses, answered) = Statuses::of_cluster(client).await;

@@ -1,27 +1,29 @@
-//! Whether more replicas fit on the DataServers.
+//! Estimates whether the DataServers have enough space for more replicas.
 
 use std::fmt;
 
 use minfs_proto::admin::GetUpkeepResponse;
 
-/// Space that is needed, and is not there. Both numbers count all replicas.
+/// A lack of space on the DataServers. Both sizes include all replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Shortage {
-    /// In bytes.
+    /// The additional space that is needed, in bytes.
     pub needed: u64,
-    /// In bytes.
+    /// The part of `needed` that is not available, in bytes.
     pub missing: u64,
 }
 
 impl Shortage {
-    /// What is missing for `needed` more bytes, if the DataServers then hold `content` bytes of different blocks. No DataServer has
-    /// two replicas of a block, so the space of a large disk beyond `content` does not help. `None`: they fit.
+    /// Checks whether `needed` more bytes of replicas fit on the DataServers, and returns `None` if they do. `content`
+    /// is the size of the data without replication. A DataServer never holds two replicas of a block, so its free space
+    /// beyond `content` does not count.
     pub fn of(upkeep: &GetUpkeepResponse, needed: u64, content: u64) -> Option<Shortage> {
         let servers = upkeep.data_servers.iter();
         let takers = servers.filter(|it| it.alive && !it.draining && !it.not_admitted);
         let rooms = takers.map(|it| match it.total_capacity {
-            // It does not say how much space it has, or its disk has failed.
+            // A capacity of 0 means that the DataServer does not report its space, or that its disk has failed. In the
+            // first case, assume that the data fits.
             0 if it.disk_failure.is_empty() => content,
             _ => it.free_space.min(content),
         });
@@ -29,8 +31,9 @@ impl Shortage {
         (missing > 0).then_some(Shortage { needed, missing })
     }
 
-    /// The same for `replicas` replicas of all blocks, also those of the history and of snapshots. Blocks keep their shards.
-    /// `None` also while the leader has not checked the blocks.
+    /// Checks whether all blocks, including the history and snapshots, would fit with `replicas` replicas each. The
+    /// `coded_bytes` of erasure-coded blocks are left out, because they keep their shards. Returns `None` if the
+    /// replicas fit, or if the leader has not counted the blocks yet.
     pub fn of_all(upkeep: &GetUpkeepResponse, replicas: u32, coded_bytes: u64) -> Option<Shortage> {
         let content = upkeep.stored_bytes?.saturating_sub(coded_bytes);
         let servers = upkeep.data_servers.iter().filter(|it| it.alive && !it.draining);

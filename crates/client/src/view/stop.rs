@@ -1,6 +1,6 @@
-//! Whether servers may be stopped: one, several, or all of a host or zone.
+//! Checks whether it is safe to stop one server, several servers, or all servers of a host or zone.
 //!
-//! Servers that stop together are judged together: each of two may be safe to stop while both are not.
+//! Servers that stop together are checked together, because it may be safe to stop either of two servers, but not both.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,31 +15,33 @@ use tokio::time::timeout;
 use super::{NODE_TIMEOUT, Statuses};
 use crate::{Client, Error, Result};
 
-/// What speaks against a stop. `Display` gives a sentence.
+/// A reason not to stop servers. `Display` describes it in a sentence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum StopRisk {
-    /// In the words of the leader, such as a lost majority.
+    /// A problem that the leader describes in text, such as the loss of the Raft majority.
     Reported { description: String },
-    /// So many blocks could not be read without so many servers.
+    /// Stopping the servers would make `blocks` blocks unreadable. `servers` is the number of servers to stop.
     Unreadable { blocks: u64, servers: usize },
-    /// So many blocks would have one replica left, and should have more.
+    /// `blocks` blocks that should have more replicas would be left with only one.
     SingleReplica { blocks: u64 },
-    /// Too few DataServers would be left to take new blocks. Reads would go on.
+    /// Too few DataServers would remain to accept new blocks. Reads would still work.
     WritesStop { description: String },
-    /// So many healthy blocks would have no spare replica or shard, as always with two replicas or one parity shard.
+    /// `blocks` healthy blocks would have no spare replica or shard. With two replicas or one parity shard, every stop
+    /// has this effect.
     WithoutRedundancy { blocks: u64 },
 }
 
 impl StopRisk {
-    /// Whether files could not be read.
+    /// Returns whether this risk means that files would become unreadable.
     pub fn stops_reads(&self) -> bool {
         matches!(self, StopRisk::Reported { .. } | StopRisk::Unreadable { .. })
     }
 
-    /// Whether it is only a warning. It would be the same at any other time, so it is no reason to wait.
+    /// Returns whether this risk is only a warning. Such a risk would be the same at any other time, so postponing the
+    /// stop does not help.
     pub fn is_warning(&self) -> bool {
         matches!(self, StopRisk::WithoutRedundancy { .. })
     }
@@ -79,11 +81,11 @@ impl fmt::Display for StopRisk {
     }
 }
 
-/// What would follow if these servers stopped together. They can be stopped if it has only warnings. `names` are names of MetaServers, and
-/// ids or addresses of DataServers.
+/// Returns the risks of stopping the servers `names` at the same time. The stop is safe if all returned risks are
+/// warnings. Give MetaServers by name, and DataServers by id or address.
 ///
 /// # Errors
-/// Those of [`Client::check_stop`].
+/// Returns [`Error::NotFound`] if one of the servers is unknown.
 pub fn check_stop<'a>(client: &'a Client, names: &'a [String]) -> BoxFuture<'a, Result<Vec<StopRisk>>> {
     Box::pin(async move {
         let (mut risks, mut blocks, mut single, mut from) = (Vec::new(), 0, 0, 0);
@@ -114,7 +116,7 @@ pub fn check_stop<'a>(client: &'a Client, names: &'a [String]) -> BoxFuture<'a, 
     })
 }
 
-/// Something that takes several servers with it when it stops.
+/// A kind of group whose servers stop together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FailureDomain {
@@ -128,9 +130,9 @@ pub enum FailureDomain {
 #[derive(Debug, Clone, Default, Serialize)]
 #[non_exhaustive]
 pub struct ServerGroup {
-    /// Their names.
+    /// The names of the MetaServers in the group.
     pub meta_servers: BTreeSet<String>,
-    /// By id.
+    /// The DataServers in the group, sorted by id.
     pub data_servers: Vec<DataServerUpkeep>,
 }
 
@@ -159,7 +161,8 @@ impl ServerGroup {
     /// The servers of the hosts or zones with these `names`.
     ///
     /// # Errors
-    /// [`Error::NotFound`] when one of them has no server, [`Error::Unavailable`].
+    /// Returns [`Error::NotFound`] if a host or zone has no server, and [`Error::Unavailable`] if the cluster does not
+    /// answer.
     pub fn find<'a>(
         client: &'a Client,
         domain: FailureDomain,
@@ -186,7 +189,8 @@ impl ServerGroup {
         })
     }
 
-    /// Those of `members` and `servers` that are on one of the `hosts` or in one of the `zones`.
+    /// Selects the MetaServers (`members`) and DataServers (`servers`) that are on one of the `hosts` or in one of the
+    /// `zones`.
     pub(super) fn select(
         members: &[(String, Host)],
         servers: &[(DataServerUpkeep, Host)],
@@ -208,7 +212,8 @@ impl ServerGroup {
         let is_wanted = |host| hosts.iter().any(|(_, wanted)| wanted.is(host));
         let mut group = ServerGroup::default();
         for (name, host) in members {
-            // A MetaServer names no zone. Its host is in one if all DataServers there are.
+            // MetaServers have no zone setting. Select a MetaServer if all DataServers on its host are in the chosen
+            // zones.
             if is_wanted(host) || on(host).count() > 0 && on(host).all(|(it, _)| zones.contains(&it.zone)) {
                 group.meta_servers.insert(name.clone());
             }
@@ -221,7 +226,7 @@ impl ServerGroup {
         Ok(group)
     }
 
-    /// The names of all, for [`check_stop`].
+    /// Returns the names of all servers in the group, in the form that [`check_stop`] takes.
     pub fn names(&self) -> Vec<String> {
         let data_servers = self.data_servers.iter().map(|server| &server.id);
         self.meta_servers.iter().chain(data_servers).cloned().collect()

@@ -1,4 +1,4 @@
-//! The judgements, for given answers of the servers.
+//! Tests the health, verdicts and advice that are derived from given server responses.
 
 use minfs_proto::admin::{self, DataServerUpkeep, FileCounts, FileProblem, GetNodeStatusResponse, KeptFile};
 use serde_json::json;
@@ -29,7 +29,7 @@ fn status(n: u64) -> GetNodeStatusResponse {
     }
 }
 
-/// The answers of all three, after a change of the last one.
+/// Returns the statuses of three MetaServers, with `change` applied to the last status.
 fn statuses(change: impl FnOnce(&mut GetNodeStatusResponse)) -> Statuses {
     let mut all = [1, 2, 3].map(status);
     change(&mut all[2]);

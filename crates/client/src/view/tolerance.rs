@@ -1,4 +1,4 @@
-//! Which losses the cluster survives.
+//! Reports how many zones, hosts or disks the cluster can lose.
 
 use std::fmt;
 
@@ -8,33 +8,37 @@ use serde::Serialize;
 
 use crate::{Client, Error, Result, rpc};
 
-/// Which losses the cluster survives now: all files, versions and snapshots can still be read, and the MetaServers have a
-/// majority. The numbers are alternatives. `Display` gives one line, with what to do.
+/// The failures that the cluster can currently survive, meaning that all files, versions and snapshots stay readable
+/// and the MetaServers keep a majority. Each number applies on its own; the losses cannot be combined. `Display` gives
+/// a one-line summary with advice.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct FaultTolerance {
-    /// `false`: the leader is still checking the files, and the numbers are 0.
+    /// Whether the result is available. While the leader is still checking the files, this is `false` and all numbers
+    /// are 0.
     pub known: bool,
-    /// Any so many zones.
+    /// How many zones can fail at once, whichever they are.
     pub zones: u32,
-    /// Any so many hosts.
+    /// How many hosts can fail at once, whichever they are.
     pub hosts: u32,
-    /// Any so many disks, of which at most `meta_servers` have a MetaServer.
+    /// How many disks can fail at once, provided that at most `meta_servers` of them hold a MetaServer.
     pub disks: u32,
-    /// Any so many MetaServers.
+    /// How many MetaServers can fail at once.
     pub meta_servers: u32,
     /// Whether an operator should act.
     pub at_risk: bool,
-    /// The leader's words.
+    /// The leader's human-readable summary.
     pub summary: String,
-    /// How long before the request the check of the files began. Above 0 only if a check takes seconds.
+    /// The age of the result: how many milliseconds before this request the check of the files began. It is above 0
+    /// only if a check takes seconds.
     pub age_ms: u64,
 }
 
-/// Asks the leader. `None`: it runs release 0.4.0 or an older one.
+/// Asks the leader which failures the cluster can survive. Returns `None` if the leader runs release 0.4.0 or older.
 ///
 /// # Errors
-/// [`Error::Unavailable`], [`Error::Denied`].
+/// Returns [`Error::Denied`] if the user lacks the right, and [`Error::Unavailable`] if the leader does not answer in
+/// time.
 pub fn fault_tolerance(client: &Client) -> BoxFuture<'_, Result<Option<FaultTolerance>>> {
     Box::pin(async move {
         match rpc::get_fault_tolerance(client, GetFaultToleranceRequest {}).await {

@@ -230,7 +230,7 @@ mod tests {
         let (scheme, block) = ("4+2".parse().unwrap(), Bytes::from(content(10_000)));
         let crc32c = crc32c::crc32c(&block);
         assert!(encode_all(scheme, &block, crc32c ^ 1).is_none());
-        // It decodes its own parity, so only the sample shows that this is not the parity of the format.
+        // A coder with the wrong matrix can decode its own parity, so only the independent sample check detects it.
         let other = Coder::new(Matrix::reed_solomon(4, 2).unwrap()).unwrap();
         assert!(encode_all_with(&(other, coders(scheme).unwrap().1), scheme, &block, crc32c).is_none());
     }

@@ -59,6 +59,19 @@ impl Files {
     /// - [`TransferError::DataServers`] if no replica of a block can be read.
     /// - [`TransferError::Changed`] if the file keeps changing during the download.
     /// - [`TransferError::Damaged`] if the content does not match its checksum.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(files: minfs_client::files::Files) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::path::Path;
+    ///
+    /// let progress = |bytes: i64| println!("{bytes} more bytes");
+    /// let fetched = files.get("/reports/june.csv", Path::new("june.csv"), &progress).await?;
+    /// println!("downloaded {} bytes with the MD5 {}", fetched.size, fetched.md5);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn get(
         &self,
         path: &str,

@@ -38,9 +38,9 @@ const MAX_LISTED: u64 = 1 << 21;
 
 /// A file that is open for reading: at any offset, as a stream, or through tokio's `AsyncRead` and `AsyncSeek`.
 ///
-/// It reads the version that was opened, also after the file is replaced, renamed or deleted. When the cluster does not keep that
+/// Reads return the version that was opened, even after the file is replaced, renamed or deleted. When the cluster does not keep that
 /// version any more, reads fail with [`TransferError::Changed`]. They never return bytes of another version. The cluster does not keep
-/// the versions between the writes of a mount to an open file.
+/// the intermediate versions of a file that a mount has open and is still writing.
 ///
 /// A read moves only the chunks of 64 KiB that cover it, and their checksums are verified. When a replica fails or is damaged,
 /// another one is read.
@@ -276,6 +276,19 @@ impl Opened {
     /// - [`TransferError::Damaged`] if the content does not match the file's checksum or size.
     /// - [`TransferError::Changed`] if the cluster has discarded the opened version.
     /// - [`TransferError::Meta`] if locating a block fails.
+    ///
+    /// # Examples
+    ///
+    /// Read two ranges of a file concurrently:
+    ///
+    /// ```no_run
+    /// # async fn example(files: minfs_client::files::Files) -> Result<(), Box<dyn std::error::Error>> {
+    /// let file = files.open("/images/disk.img").await?;
+    /// let (header, table) = tokio::try_join!(file.read_at(0, 512), file.read_at(1 << 20, 4096))?;
+    /// println!("read {} and {} bytes", header.len(), table.len());
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, TransferError> {
         let stream = self.stream(offset..offset.saturating_add(length as u64));
         Ok(joined(stream.try_collect().await?))

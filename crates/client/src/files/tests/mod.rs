@@ -21,7 +21,7 @@ use crate::{Error, Options, Source as Servers};
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 
-/// A cluster with three DataServers, a directory, and the files of both.
+/// A mock cluster with three DataServers, a local directory, and a `Files` to transfer between them.
 struct TestCluster {
     cluster: Cluster,
     meta: Server,
@@ -112,7 +112,7 @@ fn md5(bytes: &[u8]) -> String {
 
 #[tokio::test]
 async fn at_most_eight_blocks_are_in_transfer_at_once() {
-    // Larger than those that share a call.
+    // These blocks are too large to be batched into one call.
     const BLOCK: usize = 320 * KIB;
     let test = TestCluster::new(BLOCK).await;
     let content = bytes(24 * BLOCK);

@@ -251,7 +251,7 @@ async fn a_local_file_is_the_same_in_memory_and_on_the_disk() {
         fs::write(&path, bytes(length)).unwrap();
         let file = fs::File::open(&path).unwrap();
         file.sync_all().unwrap();
-        // The kernel keeps all of it, its beginning, or nothing.
+        // Test with the whole file, only its beginning, and none of it in the page cache.
         for kept in [1 << 20, 32 << 10, 0] {
             fadvise(&file, kept, None, Advice::DontNeed).unwrap();
             let (mut content, mut read) = (Content::open(&path).await.unwrap(), Vec::new());

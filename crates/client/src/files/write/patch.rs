@@ -73,7 +73,7 @@ pub struct Patch {
     pub content: Vec<(u64, Bytes)>,
     /// Whether `content` is appended to the file. Its offsets are then only an estimate of where the file ends.
     pub appends: bool,
-    /// The cluster's block size, in bytes. A wrong value is safe, but fragments the file more.
+    /// The cluster's block size, in bytes. Any other value fragments the file more.
     pub block_size: u64,
     /// The time of the change.
     pub time: Time,

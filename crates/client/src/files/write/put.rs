@@ -47,6 +47,27 @@ impl Files {
     /// - [`TransferError::Damaged`] if the content does not have the expected digest.
     /// - [`TransferError::Meta`] if the parent directory is missing, `path` is a directory, a quota would be exceeded,
     ///   too few DataServers are healthy, or [`Content::condition`] is not met.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(files: minfs_client::files::Files) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::path::Path;
+    ///
+    /// use minfs_client::files::Content;
+    /// use minfs_client::proto::v1::Condition;
+    ///
+    /// // Upload a local file.
+    /// let content = Content::open(Path::new("june.csv")).await?;
+    /// files.put(content, "/reports/june.csv", &|_| ()).await?;
+    ///
+    /// // Upload bytes from memory, and fail if the file already exists.
+    /// let mut content = Content::new(Box::new("hello".as_bytes()), Some(5), "greeting");
+    /// content.condition = Some(Condition::MISSING);
+    /// files.put(content, "/hello.txt", &|_| ()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn put(
         &self,
         content: Content,

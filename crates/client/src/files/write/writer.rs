@@ -61,10 +61,10 @@ pub struct WriteOptions {
 /// As an [`AsyncWrite`], it writes at a position that begins at 0 and that [`AsyncSeek`] moves. **`shutdown` commits.** `flush` only waits
 /// until the writer has taken all bytes: it makes nothing visible or durable.
 ///
-/// Writes may come in any order and may overlap. Writes in order are sent once, while they come. Otherwise the commit reads the bytes
+/// Writes may come in any order and may overlap. Sequential writes are uploaded once, as they arrive. Otherwise the commit reads the bytes
 /// back and sends them again, and both copies count for quotas until it ends. At most 1,048,576 separate ranges fit into one commit.
 ///
-/// A writer holds up to 16 MiB or one block, beside the blocks in transfer that [`TransferOptions`](crate::files::TransferOptions)
+/// A writer buffers up to 16 MiB or one block, in addition to the blocks in transfer that [`TransferOptions`](crate::files::TransferOptions)
 /// allow. The servers give up a write that stores no block for an hour; its commit fails then.
 #[derive(Debug)]
 #[must_use = "nothing is written without a commit"]
@@ -106,6 +106,22 @@ impl Files {
     ///
     /// # Errors
     /// Returns [`TransferError::Meta`] if the file is missing or `target` is a directory.
+    ///
+    /// # Examples
+    ///
+    /// Overwrite two ranges of a file. Readers see either both changes or neither:
+    ///
+    /// ```no_run
+    /// # async fn example(files: minfs_client::files::Files) -> Result<(), Box<dyn std::error::Error>> {
+    /// use minfs_client::files::WriteOptions;
+    ///
+    /// let mut writer = files.edit("/images/disk.img", WriteOptions::default()).await?;
+    /// writer.write_at(0, b"new header").await?;
+    /// writer.write_at(1 << 20, &[0; 4096]).await?;
+    /// writer.commit().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn edit(&self, target: impl Into<Target>, options: WriteOptions) -> Result<Writer> {
         self.writer(checked(target)?, options, true).await
     }

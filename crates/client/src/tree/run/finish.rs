@@ -1,9 +1,11 @@
-//! The last steps of a real run, when all names are there.
+//! The last steps of applying a plan, after the walk: reopening buckets, setting directory times, and undoing failed
+//! replacements.
 
 use super::*;
 
 impl<O: FnMut(&Step)> Run<'_, O> {
-    /// Gives the closed buckets the access settings of the moment, if all their content is of that moment.
+    /// Reopens the buckets that were closed during the restore, with the access settings of the restored moment. If any
+    /// entry failed or was skipped, the buckets stay closed, because they may contain newer files.
     pub(super) async fn open_buckets(&mut self) {
         let is_whole = self.summary.failed.is_empty() && self.summary.skipped == 0;
         for (place, access) in std::mem::take(&mut self.closed) {
@@ -24,7 +26,7 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         }
     }
 
-    /// Puts a file back if the directory that has taken its place is not whole.
+    /// Puts back each file that was replaced by a directory, if restoring that directory's content failed.
     pub(super) async fn return_displaced(&mut self) {
         for (place, version) in std::mem::take(&mut self.displaced) {
             let inside = format!("{}/", place.path);
@@ -69,7 +71,8 @@ impl<O: FnMut(&Step)> Run<'_, O> {
                     *mtime_ms,
                 );
                 async move {
-                    // At a moment, a directory has the time that it was created with or given, not that of the last change in it.
+                    // Use the source's current mtime if possible. A point-in-time read returns only the mtime from the
+                    // directory's creation or from an explicit change, and not the time of the last change inside it.
                     if is_present && let Ok(now) = present.stat(source).await {
                         mtime_ms = now.mtime_ms;
                     }

@@ -1,9 +1,10 @@
-//! What a preview asks the cluster in place of the changes.
+//! The queries with which a preview predicts the results of changes that it does not make.
 
 use super::*;
 
 impl<O: FnMut(&Step)> Run<'_, O> {
-    /// The result for a missing directory that can come back itself. The rules are those of `Copy::undeletes`.
+    /// Predicts whether the servers would undelete a missing directory instead of copying it, and returns the result
+    /// that they would give. This mirrors the servers' rules for `Copy::undeletes`.
     pub(super) async fn would_come_back(&mut self, step: &Step) -> Option<Restored> {
         let has_place = step
             .above
@@ -33,7 +34,8 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         if has_policy_above && !is_of_moment {
             return None;
         }
-        // It may have come back at another place.
+        // Check that the deleted directory can still be listed, because it may already have been undeleted at another
+        // path.
         let pages = self
             .present
             .at(Moment::of_change(at))
@@ -46,7 +48,8 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         Some(Restored { at, complete })
     }
 
-    /// Finds out whether rights and quotas allow these changes. The last one is refused in any case, so all are taken back.
+    /// Checks whether rights and quotas allow the changes in `ranked`. It sends them in an atomic request whose last
+    /// operation always fails, so the servers roll all of them back.
     pub(super) async fn try_out(&mut self, mut ranked: Vec<(u8, Operation)>) {
         if ranked.is_empty() || !self.plan.tries {
             return;
