@@ -313,7 +313,8 @@ credential_process = exit 3
 [profile none]
 "#;
 
-    /// The settings with these variables and the files above, as `NAME=value`.
+    /// Returns the settings that result from these environment variables and the test's AWS files, formatted as
+    /// `NAME=value`.
     fn with(variables: &[(&str, &str)]) -> Result<String, String> {
         let home = tempfile::tempdir().unwrap();
         let aws = home.path().join(".aws");

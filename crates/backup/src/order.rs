@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn neither_names_nor_the_numbers_of_epochs_decide_the_order() {
-        // A time, an epoch, a log index and a sequence.
+        // Each backup is (time, cluster id with epoch, log index, sequence number).
         let made = [
             (9, "a", 10, 0),
             (1, "a", 20, 1),

@@ -169,7 +169,7 @@ mod tests {
         }
     }
 
-    /// The days and hours of the backups that stay, an hour after the last one.
+    /// Returns the day and hour of each backup that is kept by a prune one hour after the last backup.
     fn kept(keep: Keep, all: &[Manifest]) -> Vec<String> {
         let now = time_of(&all.last().unwrap().name).unwrap() + TimeDelta::hours(1);
         let (outdated, _) = keep.outdated(all, now);
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn each_rule_keeps_the_newest_backup_of_its_periods() {
-        // Twice a day, until Tuesday, March 11.
+        // Make two backups a day, until Tuesday, March 11.
         let all: Vec<_> = (0..140).map(|n| whole(12 * n)).collect();
         let none = Keep::default();
         let within = Duration::from_secs(26 * 3600);

@@ -444,7 +444,8 @@ mod tests {
         let mut variables = vec![
             ("AWS_ENDPOINT_URL", &*s3),
             ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*service),
-            // The library's own name: whatever this crate does, no other address is asked.
+            // Also set the library's own variable, so that the test contacts only the local mock, whatever this crate
+            // does.
             ("AWS_METADATA_ENDPOINT", &*service),
         ];
         assert!(read(&variables).await.unwrap_err().contains("no credentials"));

@@ -1,4 +1,5 @@
-// The slider above a folder. Between two stops nothing changed, so a position shows the stop at its left.
+// The time slider above a folder. Nothing changed between two stops, so each position shows the nearest stop to its
+// left.
 
 import { $, all, localTime, request, show, showView, viewWith } from "./page.js";
 
@@ -7,7 +8,7 @@ const STEPS = { ArrowLeft: -1, ArrowDown: -1, ArrowRight: 1, ArrowUp: 1, PageDow
 
 let stops = [];
 let slider;
-/** The moment that was asked for last. Moments are too large for a number. */
+/** The most recently requested moment. It is a BigInt, because moments are too large for a Number. */
 let wanted;
 
 const shownMoment = () => BigInt($("#listing").dataset.at);
@@ -38,7 +39,7 @@ function placeThumb() {
 function go(at) {
   describe(at);
   if (at === wanted) return;
-  // The browser's Back button leads out of the past, and not through each stop.
+  // Add only one history entry, so that the Back button returns to the present instead of visiting each stop.
   if (wanted === 0n) history.pushState(null, "", location.href);
   wanted = at;
   showView(viewWith({ at: at === 0n ? "" : String(at) })).catch(show);
@@ -73,14 +74,14 @@ export async function loadAxis() {
 
 let comparing;
 
-/** Fills in what the subfolders held, and whether something in them has changed. */
+/** Fills in the past size of each subfolder, and whether anything in it has changed since. */
 function compareSubfolders() {
   comparing?.abort();
   const { signal } = (comparing = new AbortController());
   const rows = all("[data-inside]");
   const work = async () => {
     for (let row = rows.shift(); row && !signal.aborted; row = rows.shift()) {
-      // The folder's own page says why it cannot be read.
+      // Ignore an error here. The subfolder's own page explains why it cannot be read.
       const answer = await request(row.dataset.inside, { signal, quiet: true }).catch(() => null);
       if (!answer) continue;
       $(".size", row).replaceChildren(...$(".size", answer.page).childNodes);
@@ -97,7 +98,7 @@ export function startAxis() {
   addEventListener("popstate", () => location.hash || location.reload());
   $("#jump").addEventListener("submit", (event) => {
     event.preventDefault();
-    // The whole second counts, as it does where times are shown.
+    // Include the whole selected second, because displayed times are rounded down to seconds.
     const time = new Date(new Date(event.target.elements.at.value).getTime() + 999);
     location.assign(viewWith({ at: time.toISOString() }));
   });

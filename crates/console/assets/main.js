@@ -1,4 +1,5 @@
-// Turns links and forms into dialogs, and starts what a page needs. Without it, each dialog is a page of its own.
+// Opens links and forms as dialogs, and starts the scripts that a page needs. Without JavaScript, each dialog is a
+// separate page.
 
 import { startAxis } from "./axis.js";
 import { $, all, clearProblems, dialog, localize, openDialog, request, show, showLink, showView, viewWith } from "./page.js";
@@ -10,7 +11,7 @@ const TYPING_MS = 200;
 async function copy(button) {
   const text = button.previousElementSibling;
   getSelection().selectAllChildren(text);
-  // The clipboard's own interface exists only over TLS and on localhost.
+  // `navigator.clipboard` exists only over TLS and on localhost, so fall back to `execCommand`.
   const copied = await navigator.clipboard?.writeText(text.textContent).then(() => true, () => false);
   button.textContent = copied || document.execCommand("copy") ? "Copied" : "Press Ctrl+C";
 }
@@ -32,7 +33,7 @@ document.addEventListener("click", (event) => {
 
 dialog.addEventListener("close", () => {
   if ($("[data-changed]", dialog)) location.reload();
-  // A secret must not stay in the page.
+  // Clear the dialog, so that a secret that it has shown does not stay in the page.
   $("div", dialog).replaceChildren();
 });
 

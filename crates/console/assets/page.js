@@ -1,4 +1,4 @@
-// What all pages share: requests, errors, times and dialogs. No text of a user ever becomes markup here.
+// Helpers for all pages: requests, errors, times and dialogs. Text from a user is never inserted as HTML here.
 
 export const $ = (selector, within = document) => within.querySelector(selector);
 export const all = (selector, within = document) => [...within.querySelectorAll(selector)];
@@ -7,14 +7,14 @@ export const token = $("meta[name=token]")?.content ?? "";
 const SLOW_MS = 2000;
 const UNREACHABLE = ["The console does not answer.", "Check the connection, and whether the console runs. Then reload the page."];
 
-/** What happened, and what to do. */
+/** An error for the user: what went wrong, and advice on what to do. */
 export class Problem extends Error {
   constructor([what, advice], status = 0) {
     super(what);
     Object.assign(this, { advice, status });
   }
 
-  /** That of an error page. */
+  /** Extracts the problem from the HTML of an error page. */
   static of(html, status) {
     const said = all(".problem p", parse(html)).map((line) => line.textContent);
     if (status === 401) return new Problem(["Your sign-in has ended.", "Reload the page and sign in again."], status);
@@ -36,7 +36,7 @@ const full = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle
 export const localTime = (time) => full.format(new Date(time));
 
 export function localize(within) {
-  // A file can have a time that browsers cannot read.
+  // Skip a file time that the browser cannot parse.
   for (const time of all("time", within)) if (Date.parse(time.dateTime)) time.textContent = localTime(time.dateTime);
   for (const option of all("[data-time]", within)) option.textContent = localTime(Number(option.dataset.time));
   for (const end of all("[data-until]", within)) end.textContent = `until ${new Date(Number(end.dataset.until)).toLocaleTimeString()}`;
@@ -48,7 +48,7 @@ function parse(html) {
   return page;
 }
 
-/** Returns the page of the answer, or where to go. Unless it is `quiet`, a slow request says so. */
+/** Returns the response's page or its redirect target. A slow request shows a notice, unless it is `quiet`. */
 export async function request(url, { quiet = false, ...options } = {}) {
   const waiting = element("p", "waiting", "Waiting for the cluster…");
   const timer = quiet ? 0 : setTimeout(() => $(dialog.open ? "#dialog > div" : "#status").append(waiting), SLOW_MS);
@@ -81,7 +81,7 @@ export function show(error) {
   else $("#status").append(box);
 }
 
-/** Replaces the parts of this page that `selector` finds by those of `page`. The focus stays. */
+/** Replaces the elements that match `selector` with their counterparts in `page`, and keeps the focus. */
 export function swap(page, selector) {
   const focused = document.activeElement.getAttribute("href");
   for (const old of all(selector)) {
@@ -95,12 +95,12 @@ export function swap(page, selector) {
 
 let showing;
 
-/** Shows another view of the same folder. A later call ends an earlier one. */
+/** Shows another view of the same folder. A new call cancels a call that is still running. */
 export async function showView(url, selector = "[data-swap]") {
   showing?.abort();
   showing = new AbortController();
   const { page, location: elsewhere } = await request(url, { signal: showing.signal });
-  // At that moment the name was a file or a link.
+  // There is no listing if the path was a file or a link at that moment, so load the whole page.
   if (!$("#listing", page)) return location.assign(elsewhere ?? url);
   clearProblems();
   swap(page, selector);
@@ -108,7 +108,7 @@ export async function showView(url, selector = "[data-swap]") {
   document.dispatchEvent(new Event("view"));
 }
 
-/** The URL of this folder with other values. An empty one is removed. */
+/** Returns this folder's URL with changed query parameters. A parameter with an empty value is removed. */
 export function viewWith(values) {
   const now = new URLSearchParams(location.search);
   const kept = Object.fromEntries(["path", "at", "filter", "changes"].map((name) => [name, now.get(name)]));
@@ -131,7 +131,7 @@ export function openDialog(page) {
   if (first?.name === "folder") first.setSelectionRange(first.value.length, first.value.length);
 }
 
-/** Only the browser knows the console's address behind a proxy. */
+/** Shows the full URL of a share link. Behind a proxy, only the browser knows the console's address. */
 export function showLink(within) {
   const link = $("#link", within);
   if (link) link.textContent = link.href;

@@ -1,4 +1,4 @@
-// Keeps the page of the cluster current, and plots the differences of the MetaServers' counters.
+// Refreshes the cluster page, and plots the request rate and latency from the MetaServers' counters.
 
 import { $, all, clearProblems, dialog, request, show, swap } from "./page.js";
 
@@ -49,7 +49,7 @@ export function startPlots() {
       clearProblems();
       sample();
     } catch (error) {
-      // An old "all is well" must not look current.
+      // Mark the page as stale, so that an old healthy status does not look current.
       document.body.classList.add("stale");
       show(error);
       isSignedIn = error.status !== 401;

@@ -4,12 +4,12 @@ import { loadAxis } from "./axis.js";
 import { $, Problem, all, element, request, show, showView, token, viewWith } from "./page.js";
 
 const AT_ONCE = 4;
-/** For a larger file the server is asked first: a browser sends all of a file before it reads an error. */
+/** Larger files are checked with the server first, because a browser sends a whole file before it reads an error. */
 const SMALL = 1 << 20;
 const SHOWN_ERRORS = 20;
 const EXISTS = 409;
 
-/** The uploads under way. Each drop waits for the ones before it. */
+/** The running uploads. Newly dropped files wait until the earlier ones are done. */
 let batch = null;
 
 function size(bytes) {
@@ -29,7 +29,7 @@ function fail(path, error) {
   $("#upload-errors").append(element("li", "", element("strong", "", path), `: ${error.message} ${error.advice ?? ""}`));
 }
 
-/** Whether files that exist are replaced. It is asked once for all. */
+/** Asks whether to replace existing files. The user is asked only once for each batch. */
 function mayReplace(path) {
   const question = $("#upload-question");
   batch.replaces ??= new Promise((resolve) => {
@@ -112,7 +112,7 @@ async function finish() {
   $("#upload-end").textContent = "Close";
 }
 
-/** `found` gives the folders, parents first, and the files. */
+/** Queues uploads. `found` returns the folders (parents first) and the files to upload. */
 function add(found) {
   const base = $("#listing").dataset.upload;
   if (!base) return show(new Problem(["The past cannot be changed.", "Go back to now, and upload again."]));
@@ -138,7 +138,7 @@ async function readEntry(entry, tree) {
   try {
     if (entry.isFile) return void tree.files.push({ path, file: await call(entry, "file") });
     tree.folders.push(path);
-    // A reader gives a folder in parts.
+    // `readEntries` returns a folder's entries in batches, so call it until it returns none.
     const reader = entry.createReader();
     for (let part; (part = await call(reader, "readEntries")).length > 0; ) {
       for (const child of part) await readEntry(child, tree);
@@ -149,7 +149,7 @@ async function readEntry(entry, tree) {
 }
 
 function dropped(items) {
-  // The items can be read only during the event.
+  // The dropped items are accessible only while the drop event is being handled.
   const tops = [...items].filter((item) => item.kind === "file").map((item) => [item.webkitGetAsEntry(), item.getAsFile()]);
   add(async () => {
     const tree = { folders: [], files: [] };
@@ -170,7 +170,8 @@ function chosen(input) {
 
 export function startUploads() {
   const hasFiles = (event) => event.dataTransfer.types.includes("Files");
-  // A drop can follow either of them. Unless that one was cancelled, the browser opens the file.
+  // Cancel both events. A drop can follow either one, and the browser opens the file itself unless that event was
+  // cancelled.
   for (const kind of ["dragenter", "dragover"]) {
     addEventListener(kind, (event) => {
       if (!hasFiles(event)) return;

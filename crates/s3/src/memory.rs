@@ -135,7 +135,7 @@ mod tests {
         };
         let is_free = async |user, bytes| budget.reserve(user, bytes).await.is_ok();
         let hers = budget.reserve("anna", 7).await.unwrap();
-        // Her next request waits, and does not hold up his.
+        // Anna's next request must wait, but it does not delay Bob's request.
         let (waiting, his) = tokio::join!(budget.reserve("anna", 1), budget.reserve("bob", 3));
         assert_eq!(waiting.err().unwrap().code().as_str(), "SlowDown");
         assert!(!is_free("carl", 1).await);

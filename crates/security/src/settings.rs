@@ -77,8 +77,7 @@ pub struct Arguments {
     /// Directory with ca.pem, node.pem and node.key; turns TLS on [env: MINFS_SECURITY_DIR]
     #[arg(long, global = true, value_name = "DIR")]
     pub security_dir: Option<PathBuf>,
-    /// Whether to encrypt connections: off, optional or required [env: MINFS_TLS] [default: required with
-    /// --security-dir]
+    /// off, optional or required [env: MINFS_TLS] [default: required with --security-dir]
     #[arg(long, global = true, value_name = "MODE")]
     pub tls: Option<Mode>,
 }

@@ -47,7 +47,8 @@ fn open(tls: Mode, dir: PathBuf) -> Tls {
     Tls::open(&Settings { tls, dir }).unwrap()
 }
 
-/// What both ends see of one connection, on which the client sends a byte and gets it back.
+/// Opens a connection on which the client sends a byte and gets it back. Returns the client's result, and the caller
+/// that the server has identified.
 async fn connect(client: &Tls, expected: Expected, server: &Tls) -> (Result<bool, String>, Option<Caller>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -112,7 +113,7 @@ async fn another_server_than_the_expected_one_is_refused() {
             "metaserver meta-2 answers at 127.0.0.1, and not metaserver meta-1",
         ),
         (Role::DataServer, "meta-1-ds", "dataserver meta-1-ds answers"),
-        // It may not serve at all.
+        // A user's certificate is not valid for a server at all.
         (Role::User, "meta-1", "invalid peer certificate"),
     ] {
         let server = cluster.tls(Mode::Required, role, name);
@@ -151,7 +152,7 @@ async fn clients_with_an_expired_or_foreign_certificate_are_refused() {
         "{seen:?}"
     );
 
-    // It trusts the cluster, and the cluster does not trust it.
+    // This client trusts the cluster's CA, but its own certificate comes from another CA.
     let other = Cluster::new();
     let foreign = other.issue(Role::User, "ann");
     let trusted = cluster.issue(Role::User, "bob").join("ca.pem");
@@ -227,7 +228,7 @@ async fn a_renewed_certificate_is_used_for_the_next_connection() {
         .issue(&identity(Role::MetaServer, "meta-1"), &[], YEAR * 2)
         .unwrap();
     assert!(server.expires().unwrap() > before);
-    // Neither half of a pair nor the certificate of somebody else is taken up.
+    // The server loads neither a key that does not match its certificate, nor the certificate of another identity.
     let other = cluster.issue(Role::MetaServer, "meta-2");
     std::fs::copy(other.join("node.key"), renewed.join("node.key")).unwrap();
     let client = cluster.tls(Mode::Required, Role::User, "ann");

@@ -1,4 +1,4 @@
-//! The rules against the tokens of the usual providers, and what a sequence of tokens leaves of each session.
+//! Tests the rules with tokens from common providers, and how later tokens change the rights of earlier sessions.
 
 use minfs_client::keys::Membership;
 use serde_json::json;
@@ -195,7 +195,7 @@ fn a_refusal_names_its_cause_and_nothing_of_the_rules() {
     }
 }
 
-/// One person, whose tokens come one after the other.
+/// A test person who signs in several times, with different tokens.
 struct Anna {
     provider: Arc<Provider>,
     membership: Membership,
@@ -217,7 +217,7 @@ impl Anna {
         }
     }
 
-    /// Returns the tags of her new session. With `userinfo`, she is in the console.
+    /// Signs in, and returns the tags of the new session. Passing `userinfo` simulates a sign-in to the console.
     fn signs_in(&mut self, issued: u64, token: Value, userinfo: Option<Value>) -> Vec<String> {
         let token: Claims = claims(json!({"sub": "1", "aud": "minfs", "iat": issued}))
             .into_iter()

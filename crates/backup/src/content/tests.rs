@@ -1,4 +1,5 @@
-//! Backups and sweeps that meet in one place. The states of these backups have one record.
+//! Tests backups and sweeps that run concurrently in one backup location. The metadata of each test backup is a single
+//! record.
 
 mod model;
 
@@ -119,7 +120,8 @@ async fn delete(place: &Place, manifest: &Manifest) -> Result<u64, Error> {
     place.sweep().await
 }
 
-/// The blocks that all bundles of the place have. Checks that those of the backup are sound.
+/// Returns the blocks in all bundles of the backup location. Also checks that the blocks of the backup `whole` are
+/// undamaged.
 async fn blocks_in(place: &Place, whole: &Manifest) -> Vec<u64> {
     let open = async |name: &str| {
         Bundle::parse(&Cipher::default(), name, place.get(name).await.unwrap().unwrap()).unwrap()
@@ -173,7 +175,7 @@ async fn a_backup_uses_nothing_that_a_sweep_has_announced_or_has_taken_out_of_a_
         .remove(&format!("{}/000000", second.manifest.folder()))
         .await
         .unwrap();
-    // As if the sweep had ended after the backup read the index of the first one.
+    // Simulate a sweep that ended after the new backup had read the first backup's index.
     let bundle = Bundle::parse(
         &Cipher::default(),
         &name,
@@ -229,7 +231,7 @@ async fn nothing_is_freed_while_it_is_unknown_what_a_backup_needs() {
         assert!(matches!(delete(&place, &first).await, Err(Error::Damaged { .. })));
         place.put(&object, vec![sound]).await.unwrap();
     }
-    // No listing has this manifest, and it is not gone either.
+    // Replace the manifest with a link loop: listings omit it, but a read does not report it as missing.
     let (manifest, aside) = (
         dir.path().join(format!("{}.json", second.name)),
         dir.path().join("aside"),

@@ -131,7 +131,7 @@ mod tests {
 
     use super::*;
 
-    /// A key id that belongs to another user at each lookup.
+    /// A key store in which the same key id belongs to a different user at each lookup.
     struct Changing(Mutex<Vec<&'static str>>);
 
     impl Keys for Changing {

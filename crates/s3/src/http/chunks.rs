@@ -225,7 +225,8 @@ mod tests {
     use super::*;
     use minfs_client::keys::OneKey;
 
-    /// What s3s gets of a body that arrives in these pieces, and the code of the refusal.
+    /// Returns the bytes that s3s receives for a body that arrives in these `pieces`, and the error code if the body is
+    /// refused.
     async fn passed(pieces: &[&str]) -> (String, String) {
         let pieces: Vec<_> = pieces
             .iter()

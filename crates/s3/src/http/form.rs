@@ -453,7 +453,7 @@ fn tags_in(xml: &str) -> S3Result<String> {
 mod tests {
     use super::*;
 
-    /// The key of a form, and the beginning of its file.
+    /// Parses a form, and returns its `key` field and the first bytes of its file.
     fn parsed(key: &str, file: &str) -> Option<(String, String)> {
         let part = "--x\r\nContent-Disposition: form-data;";
         let form = format!("{part} name=Key\r\n\r\n{key}\r\n{part} {file}${{filename}}");

@@ -233,7 +233,7 @@ mod tests {
     const NOW: i64 = 978_307_200;
     const V4_URL: &str = "/b/k?X-Amz-Signature=s&X-Amz-SignedHeaders=host&X-Amz-Expires=";
 
-    /// The code of the refusal. Empty: there is none.
+    /// Returns the error code with which the request is refused, or an empty string if it is accepted.
     fn code(uri: &str, lines: &[(&'static str, &[u8])]) -> String {
         let (uri, mut headers) = (uri.parse().unwrap(), HeaderMap::new());
         for (name, value) in lines {

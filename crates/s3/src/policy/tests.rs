@@ -1,4 +1,4 @@
-//! The expected verdicts are those of the IAM policy reference.
+//! Tests the evaluation of policies. The expected verdicts come from AWS's IAM policy reference.
 
 use serde_json::{Value, json};
 
@@ -9,7 +9,8 @@ use super::conditions::{Fact, Key};
 use super::document::{Policy, Question};
 use super::pattern::{Pattern, Syntax};
 
-/// A statement that lets everybody read the bucket `b`, with other members. `null` removes one.
+/// Returns a statement that lets everybody read the bucket `b`, with its members overridden by `changes`. A `null`
+/// value removes a member.
 fn statement(changes: &Value) -> Value {
     let mut statement = json!({"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::b/*"});
     let members = statement.as_object_mut().unwrap();
@@ -23,7 +24,7 @@ fn text_of(statements: &[Value]) -> String {
         .to_string()
 }
 
-/// The verdict about a get of `b/key`. Each condition key has these `values`.
+/// Returns the verdict for `GetObject` on `key` in the bucket `b`. Every condition key has the given `values`.
 fn verdict(statements: &[Value], user: Option<&str>, key: &str, values: &[&str]) -> Verdict {
     let policy = Some(text_of(statements));
     Policy::new(policy.as_ref().unwrap(), Some("b")).unwrap();
@@ -272,7 +273,7 @@ fn the_acl_of_an_object_holds_at_its_key_until_that_is_made_private() {
     assert_eq!(bucket.of_object("b", "a/b", new.as_ref()), public);
 }
 
-/// These bytes are stored, so they never get another meaning.
+/// Existing clusters have stored this JSON, so its meaning must never change.
 #[test]
 fn the_stored_form_stays() {
     let json = concat!(

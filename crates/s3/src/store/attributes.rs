@@ -432,7 +432,7 @@ mod tests {
         };
         assert_eq!(Attributes::of(&node), stored);
         assert_eq!(etag_of(&node, &stored), "x-2");
-        // Another program has written it since.
+        // Simulate another program overwriting the file's content.
         node.crc32c = Some(8);
         node.md5 = "AB".repeat(16);
         let now = Attributes::of(&node);

@@ -175,7 +175,7 @@ impl StoredChecksum {
 mod tests {
     use super::*;
 
-    /// The values are those of coreutils, xxhsum and the catalogue of CRCs.
+    /// The expected values come from coreutils, xxhsum and the catalogue of CRC algorithms.
     #[test]
     fn checksums_are_those_of_others() {
         for (algorithm, hex) in [

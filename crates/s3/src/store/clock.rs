@@ -40,7 +40,7 @@ pub(crate) fn new_id() -> String {
 mod tests {
     use super::*;
 
-    /// The times for readings of the wall clock and the last change. 10 ms pass between two of them.
+    /// Returns the expiry clock's time for each reading of (wall clock, last change). The readings are 10 ms apart.
     fn times<const N: usize>(readings: [(i64, i64); N]) -> [i64; N] {
         let mut clock = ExpiryClock::default();
         readings.map(|(wall, last_change)| clock.now(wall, last_change, Duration::from_millis(10)))

@@ -373,7 +373,7 @@ mod tests {
 
     #[test]
     fn a_noncurrent_version_is_as_old_as_its_successor() {
-        // The day on which each was stored, and whether it is the latest one, and has content.
+        // Each version is (day on which it was stored, whether it is the latest, whether it has content).
         let listed = [
             (20, true, true),
             (9, false, true),

@@ -1,4 +1,5 @@
-//! Connections of clients that are silent, slow or many. The MetaServers run in the test's own memory.
+//! Tests how the gateway handles silent clients, slow clients, and many connections. The MetaServers run inside the
+//! test process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::{OneKey, Settings, serve};
 
-/// The time limit for facts that need no further action of the test.
+/// How long a test waits for something that should happen without further action.
 const EVENTUALLY: Duration = Duration::from_secs(20);
 
 struct Gateway {

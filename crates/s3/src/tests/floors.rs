@@ -1,4 +1,4 @@
-//! Imports only run down: between the floors in `lib.rs`, and between the modules in each floor's `mod.rs`.
+//! Checks that each module imports only modules listed before it, in the header of `lib.rs` or of its layer's `mod.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -56,7 +56,7 @@ fn named_after<'c>(code: &'c str, prefix: &str) -> Vec<&'c str> {
         .collect()
 }
 
-/// The imports that run up between the modules that `list` names.
+/// Returns the imports that violate the module order in the file `list`.
 fn upward_imports(list: &str, prefix: &str) -> Vec<String> {
     let modules = listed_in(list);
     let mut wrong = Vec::new();

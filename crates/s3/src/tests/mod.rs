@@ -1,4 +1,4 @@
-//! Tests of the whole crate. Those with real S3 clients are in `tests/s3` of the workspace.
+//! Tests of the whole crate. The tests with real S3 clients are in the workspace's `tests/s3`.
 
 mod connections;
 mod floors;

@@ -58,12 +58,12 @@ fn a_public_certificate_gives_way_only_to_one_that_works() {
     is_kept("cannot read");
     fs::remove_file(dir.join(CERTIFICATE)).unwrap();
 
-    // Each name keeps working if a renewal is for the wrong one.
+    // If a renewal is for the wrong host name, both the old and the new name keep working.
     issue("new.example.com", 90 * DAY);
     is_kept("lacks the name old.example.com");
     assert!(public.config(Some("new.example.com")).is_some());
 
-    // One that lasts six days is not overdue from its first day on.
+    // A certificate with a lifetime of six days must not count as overdue from its first day.
     issue("old.example.com", 6 * DAY);
     public.load(SystemTime::now());
     assert_eq!(problem(4), "");

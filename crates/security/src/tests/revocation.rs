@@ -46,7 +46,7 @@ async fn a_revoked_certificate_is_refused_also_on_open_connections() {
         let cluster = Cluster::new();
         let server = cluster.tls(Mode::Required, Role::MetaServer, "meta-1");
         let [ann, bob] = ["ann", "bob"].map(|name| cluster.tls(Mode::Required, Role::User, name));
-        // It has an earlier certificate, too.
+        // This is the identity's second certificate, so two must be revoked.
         let dir = cluster.issue(stolen.role, &stolen.name);
         let mut connections = [Open::new(&ann, &server).await, Open::new(&bob, &server).await];
         for open in &mut connections {
@@ -54,7 +54,7 @@ async fn a_revoked_certificate_is_refused_also_on_open_connections() {
         }
         let revoked = cluster.authority.revoke(&stolen).unwrap();
         assert_eq!((revoked.certificates, revoked.may_have_more), (2, false));
-        // The thief does not care for the list.
+        // The holder of the stolen certificate would ignore the revocation list.
         fs::remove_file(dir.join("crl.pem")).unwrap();
         let is_user = stolen.role == Role::User;
         let [of_ann, of_bob] = &mut connections;
@@ -206,7 +206,7 @@ fn only_known_certificates_are_revoked_and_by_their_ca() {
         .unwrap_err();
     assert!(error.to_string().contains("another CA has made it"), "{error}");
 
-    // Without the record only the last one is known.
+    // Without `issued.pem`, the CA knows only the latest certificate.
     cluster.issue(Role::User, "ann");
     fs::remove_file(cluster.authority.dir.join("issued.pem")).unwrap();
     let revoked = cluster.authority.revoke(&ann).unwrap();

@@ -1,4 +1,4 @@
-//! What a ticket allows, and what a changed one does not.
+//! Tests what a ticket allows, and that a modified ticket is refused.
 
 use tonic::Code;
 
@@ -158,7 +158,7 @@ fn no_change_of_a_ticket_removes_or_raises_its_limit() {
 fn servers_with_and_without_limits_accept_the_tickets_of_each_other() {
     let office = office(1);
     let (ticket, now) = (limited(&office), office.period().unwrap());
-    // This is how a server without limits verifies a ticket.
+    // Verify the ticket as an older server does, which does not support write limits.
     for id in ["ds-1", "ds-2"] {
         let TicketKey(key) = office.key(id, now).unwrap();
         let expected = hmac::sign(&key, &[ticket[0], 0, 0, 0, 0, 0, 0, 0, 7]);

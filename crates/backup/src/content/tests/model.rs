@@ -1,4 +1,5 @@
-//! Backups, prunes, damage, kills and wrong clocks in random order. The newest sound backup is never lost.
+//! Runs backups, prunes, damage, kills and wrong clocks in random order, and checks that the newest intact backup is
+//! never lost.
 
 use std::fs;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::{Keep, Manifest, Place};
 
 const HOUR: i64 = 3_600_000;
 
-/// Whether a restore would give exactly these blocks. It changes nothing.
+/// Returns whether a restore of the backup would yield exactly `blocks`. The check is read-only.
 async fn is_sound(place: &Place, (manifest, blocks): &(Manifest, Vec<u64>)) -> bool {
     let restored = async {
         let found = place.manifest(&manifest.name).await.ok()?;
@@ -45,7 +46,7 @@ async fn newest_sound(place: &Place, made: &[(Manifest, Vec<u64>)]) -> Option<us
     None
 }
 
-/// Damages any object, or adds one of a stranger.
+/// Damages a random object, or adds an object that belongs to no backup.
 async fn damage(place: &Place, dir: &TempDir, random: &mut StdRng) {
     let mut objects = place.objects("content").await.unwrap();
     objects.extend(place.objects("").await.unwrap());
@@ -111,7 +112,7 @@ async fn run(seed: u64, client: &Client) -> usize {
                 pruned += names.len();
                 match names.first().filter(|_| random.random_bool(0.2)) {
                     Some(killed_after) => place.remove(&format!("{killed_after}.json")).await.unwrap(),
-                    // It frees nothing while a damaged backup stays.
+                    // Ignore the error: the sweep refuses to free anything while a damaged backup remains.
                     None => drop(place.delete_all(client, &names).await),
                 }
             }

@@ -1,4 +1,4 @@
-//! Receivers as people write them, with a paused clock.
+//! Tests the outbox against simulations of typical webhook receivers, with a paused clock.
 
 use std::sync::Arc;
 
@@ -11,10 +11,11 @@ const SECOND: Duration = Duration::from_secs(1);
 
 type Answer = (Duration, Result<(), Trouble>);
 
-/// It works on each request in turn, also if the sender has given that up.
+/// A simulated receiver with a fixed number of workers. It processes every request, even one that the sender has given
+/// up on.
 struct Simulated {
     workers: Arc<Semaphore>,
-    /// How long the work on a message takes, and what it answers, by the time since the beginning.
+    /// Given a message and the time since the start of the test, returns the processing time and the response.
     answer: fn(&str, Duration) -> Answer,
     began: Instant,
     /// Each request, with its time.
@@ -50,7 +51,7 @@ fn subject(key: &str) -> Subject {
     }
 }
 
-/// An outbox with events for the keys 1 to `count`, at these stamps.
+/// Returns an outbox with events for the keys 1 to `count`. The stamp of each event equals its key.
 fn outbox(count: u64) -> Outbox {
     let outbox = Outbox::default();
     (1..=count).for_each(|n| outbox.replace(subject(&n.to_string()), Some(n.to_string().into()), Some(n)));
