@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use chrono::Utc;
-use minfs_backup::{Error, Job, Keep, Manifest, NO_CONTENT, Place, rival_of, time_of};
+use minfs_backup::{BackupLocation, Error, Job, Keep, Manifest, NO_CONTENT, rival_of, time_of};
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::{Client, Options, Source};
 use minfs_proto::cluster_id::is_later_epoch;
@@ -33,7 +33,7 @@ const CHECK: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 /// The timeout for asking this node for its cluster id and Raft term.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The file in the data directory in which [`Place::check_mounted`] remembers the backup location between checks.
+/// The file in the data directory in which [`BackupLocation::check_mounted`] remembers the backup location between checks.
 const LAST_PLACE: &str = "backup-place";
 
 /// The settings and connection details that scheduled backups need.
@@ -196,7 +196,7 @@ impl Schedule {
             tokio::time::sleep((self.settings.every / 600).clamp(CHECK.0, CHECK.1)).await;
             let (to, newest) = (self.to.clone(), newest.clone());
             let check = background::block_on("backups", move || async move {
-                let place = Place::open(&to).ok()?.0;
+                let place = BackupLocation::open(&to).ok()?.0;
                 place.find(Some(newest), false).await.ok()?;
                 place.names().await.ok()
             });
@@ -208,8 +208,8 @@ impl Schedule {
     }
 
     /// Opens the backup location. Fails if it is a mount point whose backup disk is not mounted.
-    async fn open(&self) -> Result<Place, Error> {
-        let place = Place::open(&self.to)?.0;
+    async fn open(&self) -> Result<BackupLocation, Error> {
+        let place = BackupLocation::open(&self.to)?.0;
         place.check_mounted(&self.scratch.join(LAST_PLACE)).await?;
         Ok(place)
     }
@@ -308,7 +308,7 @@ impl Schedule {
         })
     }
 
-    async fn create(&self, place: &Place, client: &Client) -> Result<Manifest, Error> {
+    async fn create(&self, place: &BackupLocation, client: &Client) -> Result<Manifest, Error> {
         if !self.settings.with_content {
             let made = place.create(client).await?;
             log::info!(
@@ -344,7 +344,7 @@ impl Schedule {
         Ok(made)
     }
 
-    async fn prune(&self, place: &Place, client: &Client) {
+    async fn prune(&self, place: &BackupLocation, client: &Client) {
         let settings = &self.settings;
         let keep = Keep {
             within: settings.keep,

@@ -26,7 +26,7 @@ use crate::actors::proposer::Proposer;
 use crate::actors::raft_node::copies::{CopyCheck, Moves};
 use crate::actors::raft_node::membership::{Membership, MembershipPorts};
 use crate::actors::raft_node::messages::{HandOver, Subscribe};
-use crate::actors::raft_node::peer_service::{PeerServer, PeerServerNeighbours};
+use crate::actors::raft_node::peer_service::{LocalNode, PeerServer, PeerServerNeighbours};
 use crate::actors::raft_node::snapshots::{SnapshotPolicy, take_snapshots};
 use crate::actors::raft_node::space::watch_space;
 use crate::actors::raft_node::{RaftNodeActor, watch_raft};
@@ -176,7 +176,8 @@ impl Node {
         let membership = MembershipClient::new(change_members);
         let actors = Actors::start(
             &core,
-            (listeners.grpc, listeners.for_old_clients),
+            listeners.grpc,
+            listeners.for_old_clients,
             listeners.threads,
             membership,
             failed.clone(),
@@ -403,9 +404,13 @@ fn serve_peers(
             failed,
         );
     let peer_server = PeerServer::service(
-        identity.clone(),
-        (core.settings.peer.clone(), bootstrap),
-        (raft.clone(), core.channels.clone()),
+        LocalNode {
+            identity: identity.clone(),
+            peer: core.settings.peer.clone(),
+            bootstrap,
+        },
+        raft.clone(),
+        core.channels.clone(),
         PeerServerNeighbours {
             propose: raft_node.clone().recipient(),
             read_index: raft_node.clone().recipient(),
@@ -464,7 +469,8 @@ fn start_tasks(
     let watch_raft = watch_raft(
         core.raft.clone(),
         raft_node.clone(),
-        (core.channels.clone(), core.members.clone()),
+        core.channels.clone(),
+        core.members.clone(),
         silence,
     );
     let former_keys = former_keys::carry_over(core, raft_node.clone().recipient());

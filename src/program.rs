@@ -61,7 +61,7 @@ pub fn main() -> ExitCode {
             yes,
         }) => (
             "recover",
-            system.block_on(recover(&data_dir, (&security, &encryption), yes)),
+            system.block_on(recover(&data_dir, &security, &encryption, yes)),
         ),
         Some(Command::Restore {
             node,
@@ -197,7 +197,8 @@ fn cluster_began(cluster: impl std::fmt::Display) -> ExitCode {
 /// Runs `metaserver recover`: describes the surviving data, asks for confirmation, and makes this node the only voter.
 async fn recover(
     data_dir: &Path,
-    (security, encryption): (&security::Arguments, &at_rest::Arguments),
+    security: &security::Arguments,
+    encryption: &at_rest::Arguments,
     yes: bool,
 ) -> io::Result<ExitCode> {
     let data_dir = &encryption.unlock(data_dir).map_err(io::Error::other)?;

@@ -10,7 +10,7 @@
 //! - `ports`, `meta_server` and `ready` choose the ports, start the MetaServer, and wait until the servers work.
 //! - `restore` fills a new directory from a backup.
 //! - `disk` watches the directory for failures, and keeps reserve space for a full disk.
-//! - `doors` starts the interfaces for users: the S3 gateway, the `console` and the `mount`.
+//! - `frontends` starts the interfaces for users: the S3 gateway, the `console` and the `mount`.
 //! - `network` and `relay` provide the certificates and the port for other machines.
 //! - `disks` runs a server with several data directories, with one child process for each.
 //!
@@ -46,7 +46,7 @@ mod credentials;
 mod directory;
 mod disk;
 mod disks;
-mod doors;
+mod frontends;
 mod meta_server;
 mod mount;
 mod network;
@@ -58,7 +58,7 @@ mod restore;
 use self::credentials::Credentials;
 use self::directory::Directory;
 use self::disk::{Reserve, Watch};
-use self::doors::{Backend, Doors};
+use self::frontends::{Backend, Frontends};
 use self::meta_server::MetaServer;
 use self::ready::Servers;
 use self::relay::Targets;
@@ -198,7 +198,8 @@ async fn serve(
         // Lock the directory first, so that a second server on the same directory fails before it touches the settings.
         [path] if disks::is_single(path, encryption).await? => {
             serve_single(
-                (arguments, startup),
+                arguments,
+                startup,
                 Directory::lock(path, encryption)?,
                 secret.as_deref(),
                 is_ready,
@@ -206,14 +207,15 @@ async fn serve(
             )
             .await
         }
-        _ => disks::serve((arguments, startup), paths, secret.as_deref(), is_ready, stop).await,
+        _ => disks::serve(arguments, startup, paths, secret.as_deref(), is_ready, stop).await,
     }
 }
 
 /// Runs the server with a single data directory. If a part of an existing directory is missing, fails without
 /// recreating it. A new directory adopts `secret`, the `secrets.key` of the backup being restored.
 async fn serve_single(
-    (arguments, startup): (&ServerArguments, Startup),
+    arguments: &ServerArguments,
+    startup: Startup,
     dir: Directory,
     secret: Option<&[u8]>,
     is_ready: &AtomicBool,
@@ -227,7 +229,7 @@ async fn serve_single(
     let credentials = Credentials::of(environment, &dir.path)?;
     let address = &settings.peer.grpc_addr;
     let _reserved = ports::reserve_for_servers(address)?;
-    let doors = Doors::listen((arguments, startup), &settings, credentials).await?;
+    let frontends = Frontends::listen(arguments, startup, &settings, credentials).await?;
     if let Some(restore) = &restore {
         restore.make_state(&dir, &settings).await?;
     }
@@ -287,7 +289,7 @@ async fn serve_single(
         targets: Box::new(move || targets.clone()),
     };
     // On failure, `?` deliberately skips the clean shutdown below, because nothing more should be written.
-    let unmounted = doors.serve(backend, is_ready, until).await?;
+    let unmounted = frontends.serve(backend, is_ready, until).await?;
     data_server.stop().await;
     meta_server.stop().await;
     unmounted

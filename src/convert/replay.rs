@@ -20,13 +20,13 @@ const REMEMBER_MS: i64 = 10 * 60 * 1000;
 const REMEMBER_MAX: usize = 200_000;
 
 /// A directory's inode, and a name in it.
-pub type Place = (u64, String);
+pub type EntryKey = (u64, String);
 
-pub const ROOT: Place = (0, String::new());
+pub const ROOT: EntryKey = (0, String::new());
 
 #[derive(Default)]
 pub struct State {
-    pub entries: BTreeMap<Place, Entry>,
+    pub entries: BTreeMap<EntryKey, Entry>,
     /// The block runs, keyed by their first block number.
     pub runs: BTreeMap<u64, Run>,
     pub garbage: BTreeMap<u64, Garbage>,
@@ -40,10 +40,10 @@ pub struct State {
 
 /// The result of looking up a path whose parent directory exists. `entry` is `None` if the last component does not
 /// exist.
-struct Found {
+struct ResolvedPath {
     /// The key of the parent directory's own entry.
-    above: Place,
-    place: Place,
+    above: EntryKey,
+    place: EntryKey,
     entry: Option<Entry>,
 }
 
@@ -107,7 +107,7 @@ impl State {
                 self.put(found, entry, now);
             }
             Op::Delete(delete) => {
-                let Found { above, place, entry } = self.find(&delete.path)?;
+                let ResolvedPath { above, place, entry } = self.find(&delete.path)?;
                 let inode = entry?.inode;
                 (delete.recursive || self.children(inode).next().is_none()).then_some(())?;
                 self.entries.remove(&place);
@@ -130,21 +130,21 @@ impl State {
         Some(())
     }
 
-    pub fn children(&self, directory: u64) -> impl Iterator<Item = (&Place, &Entry)> {
+    pub fn children(&self, directory: u64) -> impl Iterator<Item = (&EntryKey, &Entry)> {
         let from = self.entries.range((directory, String::new())..);
         from.take_while(move |((parent, _), _)| *parent == directory)
     }
 
     /// Looks up a path from the log, which is already normalized. Returns `None` for the root, or if the parent
     /// directory does not exist.
-    fn find(&self, path: &str) -> Option<Found> {
+    fn find(&self, path: &str) -> Option<ResolvedPath> {
         let (mut above, mut place) = (None, ROOT);
         for name in path.split('/').filter(|name| !name.is_empty()) {
             let directory = self.entries.get(&place).filter(|entry| entry.directory)?;
             above = Some(std::mem::replace(&mut place, (directory.inode, name.to_owned())));
         }
         let entry = self.entries.get(&place).cloned();
-        Some(Found {
+        Some(ResolvedPath {
             above: above?,
             place,
             entry,
@@ -152,7 +152,7 @@ impl State {
     }
 
     /// Looks up a path like `find`, but returns `None` if the path is a directory.
-    fn find_file(&self, path: &str) -> Option<Found> {
+    fn find_file(&self, path: &str) -> Option<ResolvedPath> {
         self.find(path)
             .filter(|found| found.entry.as_ref().is_none_or(|entry| !entry.directory))
     }
@@ -162,13 +162,13 @@ impl State {
         self.counters.next_inode - 1
     }
 
-    fn touch(&mut self, place: &Place, now: i64) {
+    fn touch(&mut self, place: &EntryKey, now: i64) {
         if let Some(entry) = self.entries.get_mut(place) {
             entry.mtime_ms = now;
         }
     }
 
-    fn put(&mut self, found: Found, entry: Entry, now: i64) {
+    fn put(&mut self, found: ResolvedPath, entry: Entry, now: i64) {
         self.entries.insert(
             found.place,
             Entry {

@@ -52,7 +52,8 @@ impl Actors {
     /// An actor reports a fatal error by sending it to `failed`.
     pub fn start(
         core: &Core,
-        listeners: (TcpListener, Option<(TcpListener, OldClients)>),
+        listener: TcpListener,
+        for_old_clients: Option<(TcpListener, OldClients)>,
         threads: Threads,
         membership: MembershipClient,
         failed: mpsc::Sender<String>,
@@ -105,7 +106,7 @@ impl Actors {
             settings,
             neighbours,
             core.reader.clone(),
-            listeners,
+            (listener, for_old_clients),
             threads,
             calls,
         );
@@ -163,7 +164,8 @@ fn start_deliveries(
     let delivered = deliver(
         core.reader.clone(),
         core.tickets.clone(),
-        (core.channels.tls().clone(), server),
+        core.channels.tls().clone(),
+        server,
         raft_node.clone().recipient(),
         leadership.clone(),
     );

@@ -33,10 +33,10 @@ pub(super) fn carry_over(
     let secrets = core.security.secrets.clone().filter(|_| is_secured)?;
     let data_dir = Some(&core.settings.data_dir).filter(|dir| dir.ends_with("meta"))?;
     let former = Secrets::open(&data_dir.with_file_name("security")).ok()??;
-    Some(run(core.reader.clone(), (former, secrets), raft_node))
+    Some(run(core.reader.clone(), former, secrets, raft_node))
 }
 
-async fn run(state: StateReader, (former, secrets): (Secrets, Arc<Secrets>), raft_node: Recipient<Propose>) {
+async fn run(state: StateReader, former: Secrets, secrets: Arc<Secrets>, raft_node: Recipient<Propose>) {
     loop {
         // A read error can be ignored here, because an unreadable state stops the node anyway.
         let users = state.read(|view| view.users()).unwrap_or_default();

@@ -40,7 +40,7 @@ use std::{fmt, io};
 use chrono::Utc;
 use futures::future::join_all;
 use minfs_backup::records::Records;
-use minfs_backup::{Manifest, Place};
+use minfs_backup::{BackupLocation, Manifest};
 use minfs_daemon::durable;
 use minfs_daemon::free_space::FreeSpace;
 use minfs_security::{Role, Tls};
@@ -73,7 +73,7 @@ const WORK: &str = "restoring";
 /// A prepared restore: the chosen backup, and the MetaServer that will receive its metadata.
 pub struct Restoration {
     node: FirstNode,
-    place: Place,
+    place: BackupLocation,
     manifest: Manifest,
     /// A sentence for the operator that tells whether a newer backup exists.
     standing: String,
@@ -94,7 +94,7 @@ pub struct RestoreOptions {
 }
 
 /// Fails if this program lacks the key of a backup, or does not know its format.
-fn check_readable(place: &Place, manifest: &Manifest) -> io::Result<()> {
+fn check_readable(place: &BackupLocation, manifest: &Manifest) -> io::Result<()> {
     place.check_key(manifest)?;
     OtherFormat::check(manifest.format).map_err(|_| {
         let why = format!(
@@ -109,7 +109,7 @@ fn check_readable(place: &Place, manifest: &Manifest) -> io::Result<()> {
 /// `refused` holds the lowest level of encryption that this server fails to meet, and the explanation for the error
 /// message.
 pub(crate) async fn check_encryption(
-    place: &Place,
+    place: &BackupLocation,
     manifest: &Manifest,
     refused: (AskedEncryption, &str),
 ) -> io::Result<()> {
@@ -159,7 +159,7 @@ impl Restoration {
         from: &str,
         options: RestoreOptions,
     ) -> io::Result<Restoration> {
-        let (place, name) = Place::open(from)?;
+        let (place, name) = BackupLocation::open(from)?;
         let key_file = options
             .key_file
             .as_ref()
@@ -199,7 +199,11 @@ impl Restoration {
 
     /// Prepares the restore of a given backup, without checking that the old cluster has stopped. That is safe only if
     /// the old cluster's DataServers cannot reach this node, as with `minfs server --restore`.
-    pub(crate) fn of(settings: NodeSettings, place: Place, manifest: Manifest) -> io::Result<Restoration> {
+    pub(crate) fn of(
+        settings: NodeSettings,
+        place: BackupLocation,
+        manifest: Manifest,
+    ) -> io::Result<Restoration> {
         check_readable(&place, &manifest)?;
         let name = &manifest.name;
         let refused =

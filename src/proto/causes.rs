@@ -1,9 +1,9 @@
 //! The causes of failures on which a client acts, and which no [`Reason`](crate::v1::Reason) tells apart.
 //!
 //! For example, a full disk and a busy server both give `RESOURCE_EXHAUSTED`, but only the second is worth a retry. A server
-//! names the cause in the trailer [`metadata::CAUSE`] with [`Cause::mark`], and a client reads it with [`Cause::of`].
+//! names the cause in the trailer [`metadata::CAUSE`] with [`FailureKind::mark`], and a client reads it with [`FailureKind::of`].
 //!
-//! Invariant: [`Cause::of_text`] and [`Reason::of`](crate::v1::Reason::of) are the only functions that read the text of a
+//! Invariant: [`FailureKind::of_text`] and [`Reason::of`](crate::v1::Reason::of) are the only functions that read the text of a
 //! server's error.
 
 use tonic::metadata::MetadataValue;
@@ -15,7 +15,7 @@ use crate::metadata;
 /// Why a call has failed, where its status code does not say enough.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Cause<'a> {
+pub enum FailureKind<'a> {
     /// A DataServer has no room for the block.
     DiskFull,
     /// The MetaServers have no room for the change.
@@ -38,21 +38,24 @@ pub enum Cause<'a> {
     },
 }
 
+/// An alias of [`FailureKind`], for programs that were written against release 0.5.0 or earlier.
+pub use self::FailureKind as Cause;
+
 /// The causes that a server sends in a trailer, with their names on the wire. The other causes belong to refusals,
 /// which are stored and forwarded as only a status code and a fixed message.
-const WORDS: [(Cause<'static>, &str); 3] = [
-    (Cause::DiskFull, "disk_full"),
-    (Cause::MetadataFull, "metadata_full"),
-    (Cause::OutdatedState, "outdated_state"),
+const WORDS: [(FailureKind<'static>, &str); 3] = [
+    (FailureKind::DiskFull, "disk_full"),
+    (FailureKind::MetadataFull, "metadata_full"),
+    (FailureKind::OutdatedState, "outdated_state"),
 ];
 
-impl<'a> Cause<'a> {
+impl<'a> FailureKind<'a> {
     /// Returns the cause in the trailer of `status`. If there is no such trailer, derives the cause from the message
     /// with [`Self::of_text`].
     pub fn of(status: &'a Status) -> Option<Self> {
         match status.metadata().get(metadata::CAUSE) {
-            Some(word) => Cause::of_word(word.to_str().ok()?),
-            None => Cause::of_text(status.code(), status.message()),
+            Some(word) => FailureKind::of_word(word.to_str().ok()?),
+            None => FailureKind::of_text(status.code(), status.message()),
         }
     }
 
@@ -90,22 +93,27 @@ impl<'a> Cause<'a> {
                     "nodes have disk space",
                 ]) =>
             {
-                Some(Cause::MetadataFull)
+                Some(FailureKind::MetadataFull)
             }
-            Code::ResourceExhausted => has_any(&["disk is nearly full"]).then_some(Cause::DiskFull),
-            Code::Unavailable => has_any(&[LACKS_SERVED_STATE]).then_some(Cause::OutdatedState),
+            Code::ResourceExhausted => has_any(&["disk is nearly full"]).then_some(FailureKind::DiskFull),
+            Code::Unavailable => has_any(&[LACKS_SERVED_STATE]).then_some(FailureKind::OutdatedState),
             Code::PermissionDenied | Code::Unauthenticated => {
                 let is_expired = message.starts_with("the token of ") && message.ends_with(" has expired");
-                is_expired.then_some(Cause::TokenExpired)
+                is_expired.then_some(FailureKind::TokenExpired)
             }
             Code::FailedPrecondition => {
                 let between = |before: &str, after: &str| message.strip_prefix(before)?.split_once(after);
                 if let Some((offset, _)) = between("the block at byte ", " ") {
-                    return offset.parse().ok().map(|offset| Cause::Fragmented { offset });
+                    return offset
+                        .parse()
+                        .ok()
+                        .map(|offset| FailureKind::Fragmented { offset });
                 }
                 let (id, rest) = between("two DataServers claim the id ", ", at ")
                     .or_else(|| between("DataServer ", " was last at "))?;
-                rest.split(' ').next().map(|holder| Cause::IdInUse { id, holder })
+                rest.split(' ')
+                    .next()
+                    .map(|holder| FailureKind::IdInUse { id, holder })
             }
             _ => None,
         }
@@ -123,9 +131,9 @@ mod tests {
         for (cause, _) in WORDS {
             for text in ["", "the disk is nearly full", "(database.map_size)"] {
                 let status = cause.mark(Status::resource_exhausted(text));
-                assert_eq!(Cause::of(&status), Some(cause));
+                assert_eq!(FailureKind::of(&status), Some(cause));
                 assert_eq!(
-                    Cause::of_word(&blocks::WriteResult::from(status).cause),
+                    FailureKind::of_word(&blocks::WriteResult::from(status).cause),
                     Some(cause)
                 );
             }
@@ -133,26 +141,26 @@ mod tests {
         let mut later = Status::resource_exhausted("the disk is nearly full");
         let word = MetadataValue::from_static("of_a_later_release");
         later.metadata_mut().insert(metadata::CAUSE, word);
-        assert_eq!(Cause::of(&later), None);
+        assert_eq!(FailureKind::of(&later), None);
     }
 
     #[test]
     fn the_texts_of_old_servers_and_of_refusals_have_their_causes() {
         let full = Status::resource_exhausted;
-        let in_use = Some(Cause::IdInUse {
+        let in_use = Some(FailureKind::IdInUse {
             id: "d",
             holder: "a:1",
         });
         for (status, cause) in [
             (
                 full("block 7: the disk is nearly full: 9 bytes are needed"),
-                Some(Cause::DiskFull),
+                Some(FailureKind::DiskFull),
             ),
             (
                 full(
                     "the leader's disk is nearly full: 1 MiB free in /a, 2 MiB required (database.min_free_space)",
                 ),
-                Some(Cause::MetadataFull),
+                Some(FailureKind::MetadataFull),
             ),
             (full("too many requests in flight"), None),
             (
@@ -162,18 +170,18 @@ mod tests {
             (Status::failed_precondition(id_awaited("d", "a:1", "b:1")), in_use),
             (
                 Status::unavailable(LACKS_SERVED_STATE),
-                Some(Cause::OutdatedState),
+                Some(FailureKind::OutdatedState),
             ),
             (
                 Status::permission_denied("the token of anna has expired"),
-                Some(Cause::TokenExpired),
+                Some(FailureKind::TokenExpired),
             ),
             (
                 refusals::fragmented(4096, "/12 34").into(),
-                Some(Cause::Fragmented { offset: 4096 }),
+                Some(FailureKind::Fragmented { offset: 4096 }),
             ),
         ] {
-            assert_eq!(Cause::of(&status), cause, "{status}");
+            assert_eq!(FailureKind::of(&status), cause, "{status}");
         }
     }
 
@@ -185,7 +193,7 @@ mod tests {
             Status::permission_denied("anna has no right to write /the token of anna has expired"),
             refusals::not_empty("the block at byte 7 has too many extents").into(),
         ] {
-            assert_eq!(Cause::of(&status), None, "{status}");
+            assert_eq!(FailureKind::of(&status), None, "{status}");
         }
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use tonic::Status;
 
-use crate::causes::Cause;
+use crate::causes::FailureKind;
 use crate::{blocks, dfs, v1};
 
 /// Builds the result for a block that could not be stored.
@@ -13,8 +13,8 @@ impl From<Status> for blocks::WriteResult {
         blocks::WriteResult {
             code: status.code() as u32,
             message: status.message().to_owned(),
-            cause: Cause::of(&status)
-                .and_then(Cause::word)
+            cause: FailureKind::of(&status)
+                .and_then(FailureKind::word)
                 .unwrap_or_default()
                 .to_owned(),
             ..blocks::WriteResult::default()

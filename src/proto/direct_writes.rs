@@ -20,7 +20,7 @@
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::causes::Cause;
+use crate::causes::FailureKind;
 use crate::dfs::{WriteBlockMetadata, WriteBlockResponse};
 
 /// The bytes with which a client starts a direct-write connection. They have the same length as the HTTP/2 preface.
@@ -43,7 +43,7 @@ pub const MAX_MESSAGE: usize = 64 << 10;
 
 /// The result of a write. It is what the call `WriteBlock` would return.
 #[derive(Clone, PartialEq, Message)]
-struct Answer {
+struct DirectWriteResponse {
     /// The response to the write, or `None` if the server refused it.
     #[prost(message, optional, tag = "1")]
     response: Option<WriteBlockResponse>,
@@ -51,7 +51,7 @@ struct Answer {
     code: i32,
     #[prost(string, tag = "3")]
     message: String,
-    /// The name of the failure's cause, as [`Cause::word`] returns it, or an empty string.
+    /// The name of the failure's cause, as [`FailureKind::word`] returns it, or an empty string.
     #[prost(string, tag = "4")]
     cause: String,
 }
@@ -69,16 +69,16 @@ pub fn head(metadata: &WriteBlockMetadata) -> Vec<u8> {
 /// Encodes the final response to a write, starting with the byte [`ANSWER`].
 pub fn answer(result: &Result<WriteBlockResponse, Status>) -> Vec<u8> {
     let answer = match result {
-        Ok(response) => Answer {
+        Ok(response) => DirectWriteResponse {
             response: Some(response.clone()),
-            ..Answer::default()
+            ..DirectWriteResponse::default()
         },
-        Err(status) => Answer {
+        Err(status) => DirectWriteResponse {
             response: None,
             code: status.code().into(),
             message: status.message().to_owned(),
-            cause: Cause::of(status)
-                .and_then(Cause::word)
+            cause: FailureKind::of(status)
+                .and_then(FailureKind::word)
                 .unwrap_or_default()
                 .to_owned(),
         },
@@ -91,10 +91,10 @@ pub fn answer(result: &Result<WriteBlockResponse, Status>) -> Vec<u8> {
 /// # Errors
 /// Returns the server's status if it refused the write, and `INTERNAL` if the bytes cannot be decoded.
 pub fn result_of(rest: &[u8]) -> Result<WriteBlockResponse, Status> {
-    let answer = Answer::decode(rest).map_err(|error| Status::internal(error.to_string()))?;
+    let answer = DirectWriteResponse::decode(rest).map_err(|error| Status::internal(error.to_string()))?;
     answer.response.ok_or_else(|| {
         let status = Status::new(Code::from(answer.code), answer.message);
-        match Cause::of_word(&answer.cause) {
+        match FailureKind::of_word(&answer.cause) {
             Some(cause) => cause.mark(status),
             None => status,
         }
@@ -112,11 +112,11 @@ mod tests {
             result_of(&answer(&Ok(response.clone()))[5..]).ok(),
             Some(response)
         );
-        let full = Cause::DiskFull.mark(Status::resource_exhausted("no room"));
+        let full = FailureKind::DiskFull.mark(Status::resource_exhausted("no room"));
         let status = result_of(&answer(&Err(full))[5..]).unwrap_err();
         assert_eq!(
-            (status.code(), status.message(), Cause::of(&status)),
-            (Code::ResourceExhausted, "no room", Some(Cause::DiskFull))
+            (status.code(), status.message(), FailureKind::of(&status)),
+            (Code::ResourceExhausted, "no room", Some(FailureKind::DiskFull))
         );
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::object_keys::{MAX_KEY_BYTES, Meaning, names_of, path_of, stamp_of, version_id};
 use crate::path::CleanPath;
-use crate::pem::{self, Block, Content};
+use crate::pem::{self, Block, PemKind};
 
 type Target = fn(&[u8]);
 
@@ -39,17 +39,17 @@ fn object_key(data: &[u8]) {
 /// that it accepts.
 fn pem(data: &[u8]) {
     for content in [
-        Content::Certificates,
-        Content::Chain,
-        Content::Key,
-        Content::Lists,
+        PemKind::Certificates,
+        PemKind::Chain,
+        PemKind::Key,
+        PemKind::Lists,
     ] {
         let Ok(blocks) = pem::parse(data, content) else {
             continue;
         };
         let written: String = blocks.iter().map(Block::to_pem).collect();
         assert!(pem::parse(written.as_bytes(), content).as_ref() == Ok(&blocks));
-        if matches!(content, Content::Certificates | Content::Lists) && !data.contains(&b'#') {
+        if matches!(content, PemKind::Certificates | PemKind::Lists) && !data.contains(&b'#') {
             assert!(data.windows(6).filter(|six| six == b"-BEGIN").count() <= blocks.len());
         }
     }

@@ -16,7 +16,7 @@ use prost::encoding::{
 use prost::{DecodeError, Message};
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::causes::Cause;
+use crate::causes::FailureKind;
 
 /// `dfs_project.HeartbeatRequest` of `metaserver.proto`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -348,8 +348,8 @@ pub fn id_awaited(id: &str, holder: &str, refused: &str) -> String {
 
 /// Extracts the address of the DataServer that holds `id` from a message of [`id_conflict`] or [`id_awaited`].
 pub fn holder_of_id<'r>(id: &str, refusal: &'r str) -> Option<&'r str> {
-    match Cause::of_text(tonic::Code::FailedPrecondition, refusal)? {
-        Cause::IdInUse { id: claimed, holder } if claimed == id => Some(holder),
+    match FailureKind::of_text(tonic::Code::FailedPrecondition, refusal)? {
+        FailureKind::IdInUse { id: claimed, holder } if claimed == id => Some(holder),
         _ => None,
     }
 }

@@ -45,7 +45,7 @@ pub const LEADER: &str = "minfs-leader";
 /// To a client, in a trailer: why the call was refused, as [`Reason::word`](crate::v1::Reason::word) gives it.
 pub const REASON: &str = "minfs-reason";
 
-/// To a client, in a trailer: the [`Cause`](crate::causes::Cause) of a failure that its status code does not show.
+/// To a client, in a trailer: the [`FailureKind`](crate::causes::FailureKind) of a failure that its status code does not show.
 pub const CAUSE: &str = "minfs-cause";
 
 /// Sent to a client, once per [`ClockCorrection`](crate::v1::ClockCorrection). The client needs the corrections to

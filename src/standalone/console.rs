@@ -14,7 +14,8 @@ use super::ports::HttpPort;
 /// `access_key`, and the console's task.
 pub(super) fn start(
     port: HttpPort,
-    (client, keys): (&Client, Arc<ClusterKeys>),
+    client: &Client,
+    keys: Arc<ClusterKeys>,
     settings: Settings,
     access_key: &str,
     stop: BoxFuture<'static, ()>,

@@ -11,7 +11,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use minfs_backup::{Job, Manifest, Place, Progress};
+use minfs_backup::{BackupLocation, Job, Manifest, Progress};
 use minfs_cli::ServerArguments;
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
@@ -32,12 +32,12 @@ const LONG: u64 = 1 << 30;
 
 /// A restore that has begun.
 pub(super) struct Restore {
-    place: Place,
+    place: BackupLocation,
     manifest: Manifest,
 }
 
-fn open(arguments: &ServerArguments, from: &str) -> Result<(Place, Option<String>)> {
-    let (place, name) = Place::open(from)?;
+fn open(arguments: &ServerArguments, from: &str) -> Result<(BackupLocation, Option<String>)> {
+    let (place, name) = BackupLocation::open(from)?;
     let inherited = || std::env::var_os("MINFS_BACKUP_KEY_FILE").map(minfs_input::home::expand);
     Ok((
         place.with_key_file(arguments.key_file.clone().or_else(inherited).as_deref())?,

@@ -1,7 +1,7 @@
 //! Reads the S3 settings from the same sources as AWS's own tools: first the environment, then the shared files in
 //! `~/.aws`.
 //!
-//! [`Place`](crate::Place) calls [`settings`]. This module is needed because the `object_store` library does not read
+//! [`BackupLocation`](crate::BackupLocation) calls [`settings`]. This module is needed because the `object_store` library does not read
 //! the shared files, and queries the EC2 metadata service whenever it finds no credentials.
 //!
 //! Invariant: the library always gets complete credentials, unless the operator has allowed that service.

@@ -101,7 +101,7 @@ impl Directory {
     }
 
     /// Transfers root's backup files to the account of this directory. See
-    /// [`Place::hand_over`](crate::Place::hand_over).
+    /// [`BackupLocation::hand_over`](crate::BackupLocation::hand_over).
     pub fn hand_over(&self) -> u64 {
         // The deepest files are the bundles, in `content/CLUSTER/FOLDER`.
         const LEVELS: u32 = 4;

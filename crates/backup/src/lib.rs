@@ -1,7 +1,7 @@
 //! Backups of a cluster: the metadata of all files at one moment, and optionally their content.
 //!
 //! `minfs backup`, the backup schedule of the MetaServers, and the restore commands use this crate. Begin with
-//! [`Place`], the *backup location*: a directory, or a prefix in an S3 bucket. `docs/reference/backup-format.md`
+//! [`BackupLocation`], the *backup location*: a directory, or a prefix in an S3 bucket. `docs/reference/backup-format.md`
 //! describes the objects stored there.
 //!
 //! - `place` finds the backups in a location. `order` sorts them by age, and chooses the one to restore.
@@ -13,7 +13,7 @@
 //! - `cipher` encrypts backups.
 //! - `catalog` is the interface to the MetaServer's code that interprets the metadata.
 //!
-//! Invariant: the manifest is written last and deleted first. So every backup that [`Place::names`] returns was
+//! Invariant: the manifest is written last and deleted first. So every backup that [`BackupLocation::names`] returns was
 //! complete and undamaged when it was made.
 
 mod aws;
@@ -37,11 +37,19 @@ mod state;
 pub use self::aws::{AwsCli, aws_cli};
 pub use self::cipher::Key;
 pub use self::content::{Damage, Extraction, Hold, Job, Progress, Report};
-pub use self::manifest::{Content, Manifest, name_at, time_of};
+pub use self::manifest::{ContentSummary, Manifest, name_at, time_of};
 pub use self::order::{Chosen, rival_of};
-pub use self::place::{Listed, Place};
+pub use self::place::{BackupLocation, Listed};
 pub use self::prune::{Deleted, Outdated};
 pub use self::retention::Keep;
+
+/// An alias of [`BackupLocation`], for programs that were written against release 0.5.0 or earlier.
+#[doc(hidden)]
+pub type Place = BackupLocation;
+
+/// An alias of [`ContentSummary`], for programs that were written against release 0.5.0 or earlier.
+#[doc(hidden)]
+pub type Content = ContentSummary;
 
 /// The warning that is shown whenever a backup without content is made or listed.
 pub const NO_CONTENT: &str = "a backup holds no content of files, only names, attributes and block locations: it does not replace a lost DataServer";

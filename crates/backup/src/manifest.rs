@@ -74,7 +74,7 @@ pub struct Manifest {
     pub members: BTreeMap<String, String>,
     /// The description of the file content, or `None` if the backup contains only metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub content: Option<Content>,
+    pub content: Option<ContentSummary>,
     /// The id of the key with which the backup is encrypted, or `None` if it is not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_id: Option<String>,
@@ -85,7 +85,7 @@ pub struct Manifest {
 
 /// The part of a manifest that describes the file content in a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Content {
+pub struct ContentSummary {
     /// The format version of the backup's index and bundles.
     pub format: u32,
     /// The number of blocks in the backup, including the blocks of snapshots, object versions and the history.
@@ -163,7 +163,7 @@ impl Manifest {
         self.bytes + self.content.as_ref().map_or(0, |content| content.copied_bytes)
     }
 
-    /// Returns [`Content::unreadable_files`], or 0 for a backup without content.
+    /// Returns [`ContentSummary::unreadable_files`], or 0 for a backup without content.
     pub fn unreadable_files(&self) -> u64 {
         self.content
             .as_ref()

@@ -9,9 +9,9 @@ use std::path::Path;
 
 use minfs_daemon::{durable, mounts};
 
-use crate::{Error, Place, Result};
+use crate::{BackupLocation, Error, Result};
 
-impl Place {
+impl BackupLocation {
     /// Checks that this is not the bare mount point of a backup disk, and updates the file `record` for the next check.
     ///
     /// # Errors

@@ -15,7 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 
 use crate::directory::Directory;
 use crate::s3::{self, Bucket};
-use crate::{Error, Place, Result, blocking, http};
+use crate::{BackupLocation, Error, Result, blocking, http};
 
 /// A large file is read in pieces of this many bytes.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -39,7 +39,7 @@ pub(crate) struct Object {
 /// Objects by their paths.
 pub(crate) type Objects = BTreeMap<String, Object>;
 
-impl Place {
+impl BackupLocation {
     pub(crate) fn problem(&self, why: impl ToString) -> Error {
         let (place, why) = (self.to_string(), why.to_string());
         Error::Place { place, why }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use minfs_proto::cluster_id::{is_later_epoch, split};
 
-use crate::{Error, Listed, Manifest, Place, Result};
+use crate::{BackupLocation, Error, Listed, Manifest, Result};
 
 /// The backup that was chosen for a restore.
 #[derive(Debug)]
@@ -93,12 +93,12 @@ pub(crate) fn last_of_rivals(manifests: &[Manifest]) -> Vec<[&Manifest; 3]> {
     found
 }
 
-impl Place {
+impl BackupLocation {
     /// Chooses the backup to restore: the one called `name`, or else the newest one with undamaged metadata. If
     /// `needs_content` is set, only backups with content are considered.
     ///
     /// # Errors
-    /// Fails with the same errors as [`Place::find`].
+    /// Fails with the same errors as [`BackupLocation::find`].
     pub fn choose(&self, name: Option<String>, needs_content: bool) -> BoxFuture<'_, Result<Chosen>> {
         Box::pin(async move {
             let all = match (self.list().await, &name) {

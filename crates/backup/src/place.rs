@@ -24,7 +24,7 @@ const MANIFESTS: usize = 16;
 
 /// A backup location: a directory, or a prefix in an S3 bucket. Cloning is cheap.
 #[derive(Clone)]
-pub struct Place {
+pub struct BackupLocation {
     text: String,
     pub(crate) store: Store,
     /// The local directory in which the metadata is buffered before it is uploaded to S3.
@@ -42,13 +42,13 @@ pub struct Listed {
     pub manifest: Result<Manifest>,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for BackupLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.text.fmt(f)
     }
 }
 
-impl Place {
+impl BackupLocation {
     /// Opens a backup location: `s3://bucket/path`, or an existing directory. If `text` ends with the name of a backup,
     /// that name is split off and returned too. The S3 settings come from the environment and from the files in
     /// `~/.aws`, as for AWS's own tools.
@@ -56,7 +56,7 @@ impl Place {
     /// # Errors
     /// Fails with [`Error::Usage`] if `text` or the S3 settings are invalid, and with [`Error::Place`] if the directory
     /// cannot be read.
-    pub fn open(text: &str) -> Result<(Place, Option<String>)> {
+    pub fn open(text: &str) -> Result<(BackupLocation, Option<String>)> {
         if text.trim().is_empty() {
             let why = "the place of the backups is empty: name a directory or s3://bucket/path";
             return Err(Error::Usage(why.to_owned()));
@@ -85,7 +85,7 @@ impl Place {
         };
         let (scratch, key) = (std::env::temp_dir(), None);
         Ok((
-            Place {
+            BackupLocation {
                 text,
                 store,
                 scratch,
@@ -98,8 +98,8 @@ impl Place {
 
     /// Configures this location for the backup schedule `id`. Metadata for S3 is then buffered in `scratch` instead of
     /// `TMPDIR`.
-    pub fn for_schedule(self, id: String, scratch: PathBuf) -> Place {
-        Place {
+    pub fn for_schedule(self, id: String, scratch: PathBuf) -> BackupLocation {
+        BackupLocation {
             scratch,
             schedule: Some(id),
             ..self
@@ -109,7 +109,7 @@ impl Place {
     /// Makes the MetaServers' account the owner of the files that root writes here. The schedule runs under that
     /// account, and must be able to read and prune all backups.
     #[must_use]
-    pub fn for_account(mut self, uid: u32, gid: u32) -> Place {
+    pub fn for_account(mut self, uid: u32, gid: u32) -> BackupLocation {
         if let Store::Directory(dir) = &mut self.store {
             dir.write_for(uid, gid);
         }
@@ -137,9 +137,9 @@ impl Place {
     ///
     /// # Errors
     /// Fails if [`Key::read`] fails.
-    pub fn with_key_file(self, file: Option<&std::path::Path>) -> Result<Place> {
+    pub fn with_key_file(self, file: Option<&std::path::Path>) -> Result<BackupLocation> {
         let key = file.map(Key::read).transpose()?;
-        Ok(Place { key, ..self })
+        Ok(BackupLocation { key, ..self })
     }
 
     pub(crate) fn has_key(&self) -> bool {
@@ -203,7 +203,7 @@ impl Place {
         })?))
     }
 
-    /// Returns the names of the backups in alphabetical order. Use [`Place::list`] for an order by age that does not
+    /// Returns the names of the backups in alphabetical order. Use [`BackupLocation::list`] for an order by age that does not
     /// depend on clocks.
     ///
     /// # Errors
@@ -338,10 +338,10 @@ pub(crate) mod tests {
         let path = dir.path().to_str().unwrap();
         let name = crate::name_at(1);
         for (typed, named) in [(path.to_owned(), None), (format!("{path}/{name}/"), Some(name))] {
-            let (place, found) = Place::open(&typed).unwrap();
+            let (place, found) = BackupLocation::open(&typed).unwrap();
             assert_eq!((place.to_string(), found), (path.to_owned(), named));
         }
-        let problem = |typed: &str| Place::open(typed).err().map(|error| error.to_string());
+        let problem = |typed: &str| BackupLocation::open(typed).err().map(|error| error.to_string());
         let missing = format!("{path}/missing");
         for (typed, why) in [
             (&*missing, "No such file or directory"),
@@ -393,7 +393,7 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn a_place_belongs_to_one_cluster_in_all_its_epochs() {
         let dir = tempfile::tempdir().unwrap();
-        let (place, _) = Place::open(dir.path().to_str().unwrap()).unwrap();
+        let (place, _) = BackupLocation::open(dir.path().to_str().unwrap()).unwrap();
         assert!(place.manifests_of("a").await.unwrap().is_empty());
         let manifest = store(dir.path(), 1, "a.7", 1);
         assert_eq!(place.manifests_of("a").await.unwrap(), [manifest]);
@@ -403,7 +403,7 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn a_backup_from_a_clock_that_was_ahead_is_not_the_newest_for_ever() {
         let dir = tempfile::tempdir().unwrap();
-        let (place, _) = Place::open(dir.path().to_str().unwrap()).unwrap();
+        let (place, _) = BackupLocation::open(dir.path().to_str().unwrap()).unwrap();
         let next_year = chrono::Utc::now().timestamp_millis() + 365 * 86_400_000;
         store(dir.path(), 1, "a", 10);
         for (unix_ms, cluster, log_index) in [(next_year, "a", 20), (2, "a", 30), (3, "a.1", 15)] {

@@ -7,10 +7,10 @@
 //! has three steps:
 //!
 //! - `retention` selects the backups that no rule keeps, in a way that tolerates a wrong clock.
-//! - `Place::outdated` looks for a replacement for those backups: a newer backup of the same cluster that is kept, and
+//! - `BackupLocation::outdated` looks for a replacement for those backups: a newer backup of the same cluster that is kept, and
 //!   is at least as complete. (A backup without content never replaces one with content.) It verifies the replacement.
 //!   If none passes, the old backup stays.
-//! - `Place::delete_all` deletes the manifests. Then the *sweep* reads the indexes of all remaining backups, deletes
+//! - `BackupLocation::delete_all` deletes the manifests. Then the *sweep* reads the indexes of all remaining backups, deletes
 //!   unused bundles, and rewrites bundles that are more than 10% unused.
 //!
 //! For example, with the rule "keep the last backup":
@@ -37,7 +37,7 @@ use minfs_proto::cluster_id::without_epoch;
 
 use crate::order::last_of_rivals;
 use crate::retention::{rank, series};
-use crate::{Error, Keep, Manifest, Place, Result};
+use crate::{BackupLocation, Error, Keep, Manifest, Result};
 
 /// The backups that a prune may delete.
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ pub struct Deleted {
     pub freed_bytes: u64,
 }
 
-impl Place {
+impl BackupLocation {
     /// Returns the backups that may be deleted: no rule in `keep` retains them, and a verified newer backup replaces
     /// them.
     ///
@@ -155,7 +155,7 @@ impl Place {
     /// Deletes one backup.
     ///
     /// # Errors
-    /// Fails with [`Error::NotFound`] if the backup does not exist, and otherwise like [`Place::delete_all`].
+    /// Fails with [`Error::NotFound`] if the backup does not exist, and otherwise like [`BackupLocation::delete_all`].
     pub async fn delete(&self, client: &Client, name: &str) -> Result<Deleted> {
         let deleted = self.delete_all(client, &[name.to_owned()]).await?;
         // An interrupted deletion may have left only bundles. Freeing those counts as success.

@@ -153,7 +153,7 @@ mod tests {
     use chrono::TimeDelta;
 
     use super::*;
-    use crate::Content;
+    use crate::ContentSummary;
     use crate::place::tests::manifest;
 
     const HOUR: i64 = 3_600_000;
@@ -162,7 +162,7 @@ mod tests {
     const NEW_YEAR: i64 = 1_735_689_600_000;
 
     fn whole(hour: i64) -> Manifest {
-        let content = Some(Content::default());
+        let content = Some(ContentSummary::default());
         Manifest {
             content,
             ..manifest(NEW_YEAR + hour * HOUR, "a", hour as u64)

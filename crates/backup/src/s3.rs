@@ -125,7 +125,7 @@ impl Bucket {
         answer
     }
 
-    /// Lists the objects in `folder`, as [`Place::objects`](crate::Place::objects) describes.
+    /// Lists the objects in `folder`, as [`BackupLocation::objects`](crate::BackupLocation::objects) describes.
     pub async fn list(&self, folder: &str) -> Result<Objects> {
         let (path, root) = (self.path(folder), self.prefix.parts().count());
         let below = Some(&path).filter(|path| !path.is_root());

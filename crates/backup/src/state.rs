@@ -16,13 +16,13 @@ use crate::manifest::Manifest;
 use crate::objects::{self, Store};
 use crate::records::{Reader, Records, Summary};
 use crate::s3::Bucket;
-use crate::{Error, Place, Result, blocking};
+use crate::{BackupLocation, Error, Result, blocking};
 
 /// The minimum part size for a multipart upload, in bytes. Parts are larger if the upload would exceed S3's limit of
 /// 10,000 parts.
 const PART_BYTES: u64 = 8 << 20;
 
-impl Place {
+impl BackupLocation {
     /// Makes a backup without content: reads the state from a follower, writes it, reads it back, and compares its hash.
     ///
     /// # Errors
@@ -39,7 +39,7 @@ impl Place {
                 self.close_earlier().await?;
                 lease.announce(vec![object.clone()], Vec::new()).await?;
                 let manifest = self
-                    .write_state(&lease, (&name, &object), summary, pieces, &mut drop)
+                    .write_state(&lease, &name, &object, summary, pieces, &mut drop)
                     .await?;
                 let manifest = Manifest { sequence, ..manifest };
                 self.verify(&manifest).await?;
@@ -90,7 +90,8 @@ impl Place {
     pub(crate) async fn write_state(
         &self,
         lease: &Lease<'_>,
-        (name, object): (&str, &str),
+        name: &str,
+        object: &str,
         summary: StateSummary,
         mut pieces: StatePieces,
         take: &mut (dyn FnMut(Vec<StoredBlocks>) + Send),
@@ -199,7 +200,7 @@ impl Place {
     /// Reads the state of a backup, passes its records to `take`, and finally compares the state with the manifest.
     ///
     /// # Errors
-    /// Fails with the same errors as [`Place::verify`], or with an error from `take`.
+    /// Fails with the same errors as [`BackupLocation::verify`], or with an error from `take`.
     pub async fn read<E: From<Error>>(
         &self,
         manifest: &Manifest,

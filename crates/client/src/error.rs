@@ -9,7 +9,7 @@
 use tonic::{Code, Status};
 
 use minfs_proto::address::InvalidAddress;
-use minfs_proto::causes::Cause;
+use minfs_proto::causes::FailureKind;
 use minfs_proto::v1::{Reason, Refusal};
 
 /// Why an operation failed. See the [crate documentation](crate#errors) for what to do.
@@ -128,9 +128,9 @@ impl Error {
     }
 
     /// Returns the detailed cause of a refusal, if its message identifies one.
-    pub(crate) fn refusal_cause(&self) -> Option<Cause<'_>> {
+    pub(crate) fn refusal_cause(&self) -> Option<FailureKind<'_>> {
         self.refusal()
-            .and_then(|(code, message)| Cause::of_text(code, message))
+            .and_then(|(code, message)| FailureKind::of_text(code, message))
     }
 
     /// Returns the status code and the message if this error is a refusal by the servers.

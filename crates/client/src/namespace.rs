@@ -25,7 +25,7 @@ const LOCATE_EACH: &str = "LocateEach";
 
 /// A file to locate.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct FileToLocate {
     pub(crate) target: Target,
     /// The file's inode, or 0 to find the file by `target` alone. Together with `target`, a non-zero inode forms a
     /// [`Handle`].
@@ -37,7 +37,7 @@ pub(crate) struct Wanted {
     pub(crate) extents: bool,
 }
 
-impl Wanted {
+impl FileToLocate {
     /// Builds the request for this crate's reader, which assembles patched blocks itself.
     pub(crate) fn to_read(file: Handle, range: Option<ByteRange>) -> Self {
         Self {
@@ -232,18 +232,19 @@ impl Client {
     /// - [`Error::Unavailable`] if no server answers, or the file has too many blocks for one response.
     ///   [`Files`](crate::files::Files) can read such a file.
     pub async fn locate(&self, target: impl Into<Target>) -> Result<LocateResponse> {
-        self.locate_one(Wanted::with_locations(target.into()), Extent::All)
+        self.locate_one(FileToLocate::with_locations(target.into()), Extent::All)
             .await
     }
 
     /// Locates all blocks of a file, and asks for the extents of patched blocks so that the client can assemble them.
     pub(crate) async fn locate_to_read(&self, file: Handle) -> Result<LocateResponse> {
-        self.locate_one(Wanted::to_read(file, None), Extent::All).await
+        self.locate_one(FileToLocate::to_read(file, None), Extent::All)
+            .await
     }
 
     pub(crate) fn locate_one(
         &self,
-        mut wanted: Wanted,
+        mut wanted: FileToLocate,
         extent: Extent,
     ) -> BoxFuture<'_, Result<LocateResponse>> {
         Box::pin(async move {
@@ -261,7 +262,7 @@ impl Client {
 
     /// Records in each block with a ticket which file it belongs to, because renewing the ticket requires that. Also
     /// notifies the observer if the located version is a stand-in for an expired version.
-    fn with_file(&self, mut located: LocateResponse, file: &Wanted) -> LocateResponse {
+    fn with_file(&self, mut located: LocateResponse, file: &FileToLocate) -> LocateResponse {
         if let Some(node) = &located.node {
             self.check_for_stand_in(node, || file.target.clone());
         }
@@ -358,13 +359,13 @@ impl Client {
     /// Returns an error only if a whole request fails, for example because the cluster is unavailable. See [the crate
     /// documentation](crate#errors).
     pub async fn locate_each(&self, targets: Vec<Target>) -> Result<Vec<Result<LocateResponse>>> {
-        let wanted = targets.into_iter().map(Wanted::with_locations);
+        let wanted = targets.into_iter().map(FileToLocate::with_locations);
         self.locate_all(wanted.collect(), Extent::All).await
     }
 
     pub(crate) async fn locate_all(
         &self,
-        mut targets: Vec<Wanted>,
+        mut targets: Vec<FileToLocate>,
         extent: Extent,
     ) -> Result<Vec<Result<LocateResponse>>> {
         let mut located = Vec::with_capacity(targets.len());
@@ -395,7 +396,7 @@ impl Client {
     /// Locates as many files from the start of `targets` as fit into one response.
     fn locate_some<'a>(
         &'a self,
-        targets: &'a [Wanted],
+        targets: &'a [FileToLocate],
         extent: Extent,
     ) -> BoxFuture<'a, Result<Vec<Result<LocateResponse>>>> {
         Box::pin(async move {

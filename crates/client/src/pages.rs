@@ -68,10 +68,10 @@ impl Client {
         let mut versions = Vec::new();
         loop {
             match answers.next().await? {
-                Answer::Page(page) => versions.extend(page.versions),
-                Answer::End => return Ok(versions),
+                PagedResponse::Page(page) => versions.extend(page.versions),
+                PagedResponse::End => return Ok(versions),
                 // A history request cannot resume in the middle, so start again from the beginning.
-                Answer::Broken => versions.clear(),
+                PagedResponse::Broken => versions.clear(),
             }
         }
     }
@@ -127,7 +127,7 @@ impl Pages {
                     }));
                 }
                 match self.answers.next().await? {
-                    Answer::Page(page) => {
+                    PagedResponse::Page(page) => {
                         if let Some(last) = page.nodes.last() {
                             self.answers.breaks = 0;
                             self.answers.request.after.clone_from(&last.name);
@@ -135,8 +135,8 @@ impl Pages {
                         }
                         return Ok(Some(page));
                     }
-                    Answer::Broken => (),
-                    Answer::End => self.ended = true,
+                    PagedResponse::Broken => (),
+                    PagedResponse::End => self.ended = true,
                 }
             }
             Ok(None)
@@ -155,7 +155,7 @@ impl Pages {
 }
 
 /// The answer to a request that gets a stream of messages.
-enum Answer<A> {
+enum PagedResponse<A> {
     Page(A),
     /// The stream broke. The next call sends the request again, with any changes that the caller has made to it.
     Broken,
@@ -191,14 +191,14 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Answers<Q, A> {
         }
     }
 
-    async fn next(&mut self) -> Result<Answer<A>> {
+    async fn next(&mut self) -> Result<PagedResponse<A>> {
         let Some(stream) = &mut self.stream else {
             return self.first().await;
         };
         let limit = self.client.options().attempt_timeout;
         let broken = match timeout(limit, stream.message()).await {
-            Ok(Ok(Some(page))) => return Ok(Answer::Page(page)),
-            Ok(Ok(None)) => return Ok(Answer::End),
+            Ok(Ok(Some(page))) => return Ok(PagedResponse::Page(page)),
+            Ok(Ok(None)) => return Ok(PagedResponse::End),
             Ok(Err(status)) => status.message().to_owned(),
             Err(_) => format!("no answer within {limit:?}"),
         };
@@ -206,7 +206,7 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Answers<Q, A> {
         self.stream = None;
         self.breaks += 1;
         match self.breaks {
-            0..=MAX_BREAKS => Ok(Answer::Broken),
+            0..=MAX_BREAKS => Ok(PagedResponse::Broken),
             _ => Err(Error::Unavailable(format!(
                 "the answer ended too early: {broken}"
             ))),
@@ -214,7 +214,7 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Answers<Q, A> {
     }
 
     /// Sends the request. Retries until the first message has arrived.
-    async fn first(&mut self) -> Result<Answer<A>> {
+    async fn first(&mut self) -> Result<PagedResponse<A>> {
         let send = self.send;
         let answer = self.client.call(
             OperationKind::Read,
@@ -229,6 +229,6 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Answers<Q, A> {
         );
         let (first, stream) = answer.await?;
         self.stream = Some(stream);
-        Ok(first.map_or(Answer::End, Answer::Page))
+        Ok(first.map_or(PagedResponse::End, PagedResponse::Page))
     }
 }

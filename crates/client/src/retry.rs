@@ -36,7 +36,7 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use minfs_proto::causes::Cause;
+use minfs_proto::causes::FailureKind;
 use minfs_proto::{metadata, refusals};
 use minfs_security::link::unless_silent;
 use tokio::time::Instant;
@@ -230,9 +230,9 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
         let answer = tokio::time::timeout_at(deadline, unless_silent(limit, &signs, attempt(server.clone())));
         let answer = answer.await.ok().flatten().ok_or(());
         let failed = answer.as_ref().ok().and_then(|answer| answer.as_ref().err());
-        let cause = failed.and_then(Cause::of);
-        let is_outdated = cause == Some(Cause::OutdatedState);
-        let is_full = cause == Some(Cause::MetadataFull);
+        let cause = failed.and_then(FailureKind::of);
+        let is_outdated = cause == Some(FailureKind::OutdatedState);
+        let is_full = cause == Some(FailureKind::MetadataFull);
         let is_wrong_port = failed.is_some_and(is_http_port);
         let (outcome, leader, message) = match answer {
             Ok(Ok(())) => {

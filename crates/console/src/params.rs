@@ -10,7 +10,7 @@ use minfs_daemon::{times, values};
 use percent_encoding::percent_decode_str;
 
 use crate::failure::{Failure, Result};
-use crate::place::Place;
+use crate::place::PageLocation;
 
 /// The minimum number of digits of a stamp in this century. No other way to write a time has this many digits, so the
 /// length identifies a stamp.
@@ -107,19 +107,19 @@ impl Params {
         }
     }
 
-    pub(crate) async fn place(&self, client: &Client) -> Result<Place> {
+    pub(crate) async fn place(&self, client: &Client) -> Result<PageLocation> {
         let (path, at) = (self.path()?, self.moment("at", client).await?);
-        Ok(Place { path, at })
+        Ok(PageLocation { path, at })
     }
 
-    pub(crate) async fn past_place(&self, client: &Client) -> Result<Place> {
-        let place = Some(self.place(client).await?).filter(Place::is_past);
+    pub(crate) async fn past_place(&self, client: &Client) -> Result<PageLocation> {
+        let place = Some(self.place(client).await?).filter(PageLocation::is_past);
         place.ok_or_else(|| Failure::invalid("a restore needs a time in the past"))
     }
 
-    pub(crate) fn present_place(&self) -> Result<Place> {
+    pub(crate) fn present_place(&self) -> Result<PageLocation> {
         let (path, at) = (self.path()?, Moment::PRESENT);
-        Ok(Place { path, at })
+        Ok(PageLocation { path, at })
     }
 }
 

@@ -22,18 +22,18 @@ pub(crate) fn encode(value: &str) -> String {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct PageLocation {
     pub path: CleanPath,
     pub at: Moment,
 }
 
-impl Place {
-    pub(crate) fn at(&self, at: Moment) -> Place {
+impl PageLocation {
+    pub(crate) fn at(&self, at: Moment) -> PageLocation {
         let path = self.path.clone();
-        Place { path, at }
+        PageLocation { path, at }
     }
 
-    pub(crate) fn present(&self) -> Place {
+    pub(crate) fn present(&self) -> PageLocation {
         self.at(Moment::PRESENT)
     }
 
@@ -45,20 +45,20 @@ impl Place {
         Time(self.at.unix_ms())
     }
 
-    pub(crate) fn child(&self, name: &str) -> Place {
+    pub(crate) fn child(&self, name: &str) -> PageLocation {
         let path = self.path.child(name);
-        Place { path, at: self.at }
+        PageLocation { path, at: self.at }
     }
 
     /// Returns the parent folder. The root is its own parent. If this refers to a specific version of a file, the
     /// parent is the folder in the present.
-    pub(crate) fn parent(&self) -> Place {
+    pub(crate) fn parent(&self) -> PageLocation {
         let path = self
             .path
             .split_last()
             .map_or_else(CleanPath::root, |(parent, _)| parent);
         let at = self.at.version().map_or(self.at, |_| Moment::PRESENT);
-        Place { path, at }
+        PageLocation { path, at }
     }
 
     /// Returns the last component of the path, or an empty string for the root.
@@ -74,8 +74,8 @@ impl Place {
     }
 
     /// Returns all parent folders, starting with the root.
-    pub(crate) fn ancestors(&self) -> Vec<Place> {
-        let above = |place: &Place| (!place.path.is_root()).then(|| place.parent());
+    pub(crate) fn ancestors(&self) -> Vec<PageLocation> {
+        let above = |place: &PageLocation| (!place.path.is_root()).then(|| place.parent());
         let mut ancestors: Vec<_> = std::iter::successors(above(self), above).collect();
         ancestors.reverse();
         ancestors

@@ -10,7 +10,7 @@ use http_body_util::{Full, StreamBody};
 use minfs_daemon::connections::http1;
 
 use crate::failure::{Failure, Result};
-use crate::place::Place;
+use crate::place::PageLocation;
 use crate::text::{Icon, shown};
 
 pub(crate) type Response = http::Response<http1::Body>;
@@ -45,7 +45,7 @@ struct Layout<'a> {
 struct FailurePage<'a> {
     failure: &'a Failure,
     what: &'a str,
-    folder: Option<Place>,
+    folder: Option<PageLocation>,
 }
 
 /// Wraps `content`, the HTML that a template has rendered, in the common page layout.
@@ -60,7 +60,7 @@ pub(crate) fn page(viewer: Option<&Viewer>, section: &str, title: &str, content:
 }
 
 /// Renders an error page. `folder` is a folder that the page links to, so that the user can continue there.
-pub(crate) fn failed(viewer: Option<&Viewer>, failure: &Failure, folder: Option<Place>) -> Response {
+pub(crate) fn failed(viewer: Option<&Viewer>, failure: &Failure, folder: Option<PageLocation>) -> Response {
     let what = &shown(&failure.what);
     let content = FailurePage {
         failure,

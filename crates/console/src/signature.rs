@@ -54,7 +54,7 @@ pub(crate) fn random() -> String {
 
 /// The content of a session cookie.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Session {
+pub(crate) struct SessionCookie {
     /// The id of the access key with which the user has signed in.
     pub key: String,
     /// The time at which the session expires, in Unix milliseconds.
@@ -64,7 +64,7 @@ pub(crate) struct Session {
     pub is_administrator: bool,
 }
 
-impl Session {
+impl SessionCookie {
     pub(crate) fn cookie(&self, signer: &Signer) -> String {
         let text = format!(
             "{}.{}.{}.{}",
@@ -77,9 +77,9 @@ impl Session {
     }
 
     /// Parses a cookie without verifying it. The caller must verify it with [`Self::is_signed`].
-    pub(crate) fn claimed_by(cookie: &str) -> Option<Session> {
+    pub(crate) fn claimed_by(cookie: &str) -> Option<SessionCookie> {
         let mut parts = cookie.split('.');
-        Some(Session {
+        Some(SessionCookie {
             key: String::from_utf8(BASE64.decode(parts.next()?).ok()?).ok()?,
             until_ms: parts.next()?.parse().ok()?,
             is_administrator: parts.next()?.parse().ok()?,
@@ -98,23 +98,23 @@ mod tests {
 
     #[test]
     fn a_cookie_holds_only_whole_and_with_its_secret() {
-        let session = Session {
+        let session = SessionCookie {
             key: "a.key; of=anna".to_owned(),
             until_ms: 1234,
             is_administrator: false,
         };
         let signer = Signer::new("secret");
         let cookie = session.cookie(&signer);
-        assert_eq!(Session::claimed_by(&cookie), Some(session));
-        assert!(Session::is_signed(&cookie, &signer));
-        assert!(!Session::is_signed(&cookie, &Signer::new("secret2")));
+        assert_eq!(SessionCookie::claimed_by(&cookie), Some(session));
+        assert!(SessionCookie::is_signed(&cookie, &signer));
+        assert!(!SessionCookie::is_signed(&cookie, &Signer::new("secret2")));
         for changed in [
             cookie.replace(".1234.", ".9234."),
             cookie.replace("false", "true"),
         ] {
-            assert!(!Session::is_signed(&changed, &signer));
+            assert!(!SessionCookie::is_signed(&changed, &signer));
         }
         let as_link = signer.sign(Purpose::Share, "text");
-        assert!(!Session::is_signed(&format!("text.{as_link}"), &signer));
+        assert!(!SessionCookie::is_signed(&format!("text.{as_link}"), &signer));
     }
 }

@@ -16,7 +16,7 @@ use crate::console::Console;
 use crate::failure::{Failure, Result};
 use crate::params::Params;
 use crate::response::{self, Response, Viewer};
-use crate::signature::{Purpose, Session, Signer};
+use crate::signature::{Purpose, SessionCookie, Signer};
 use crate::text::{Time, shown};
 
 /// The other end of a connection.
@@ -142,7 +142,7 @@ impl Request {
     /// Returns the signed-in user, or `None` if the session cookie is missing, invalid or expired.
     pub(crate) async fn authenticate(&self) -> Result<Option<Identity>> {
         let cookie = self.cookie(&self.cookie_name()).unwrap_or_default();
-        let Some(session) = Session::claimed_by(cookie).filter(|it| it.until_ms > Time::now().0) else {
+        let Some(session) = SessionCookie::claimed_by(cookie).filter(|it| it.until_ms > Time::now().0) else {
             return Ok(None);
         };
         self.take_turn().await?;
@@ -150,7 +150,9 @@ impl Request {
             "cluster" | "logout" => self.console.key_in_outage(&session.key).await?,
             _ => self.console.key(&session.key).await?,
         };
-        let key = self.judge(key, |key| Session::is_signed(cookie, &Signer::new(&key.secret)));
+        let key = self.judge(key, |key| {
+            SessionCookie::is_signed(cookie, &Signer::new(&key.secret))
+        });
         Ok(key.map(|key| {
             let signer = Signer::new(&key.secret);
             let sent = [self.header("x-minfs-token"), self.params.get("token")];

@@ -16,8 +16,8 @@ use crate::copies::{Copies, Copy};
 use crate::proto::content_source::Source;
 use crate::proto::*;
 use crate::request::{
-    Answer, Result, capabilities, check_parameters, directory, id_of, is_own, options_of, path_of, required,
-    signed, status, unless_missing,
+    CsiResult, Result, capabilities, check_parameters, directory, id_of, is_own, options_of, path_of,
+    required, signed, status, unless_missing,
 };
 use crate::snapshots::Snapshots;
 
@@ -131,13 +131,13 @@ impl Controller {
 
 #[tonic::async_trait]
 impl controller_server::Controller for Controller {
-    async fn controller_get_capabilities(&self, _: Request<Empty>) -> Answer<Capabilities> {
+    async fn controller_get_capabilities(&self, _: Request<Empty>) -> CsiResult<Capabilities> {
         // These numbers stand for the CSI capabilities CREATE_DELETE_VOLUME, CREATE_DELETE_SNAPSHOT, LIST_SNAPSHOTS,
         // CLONE_VOLUME and EXPAND_VOLUME.
         Ok(Response::new(capabilities(&[1, 5, 6, 7, 9])))
     }
 
-    async fn create_volume(&self, request: Request<CreateVolumeRequest>) -> Answer<CreateVolumeResponse> {
+    async fn create_volume(&self, request: Request<CreateVolumeRequest>) -> CsiResult<CreateVolumeResponse> {
         let request = request.into_inner();
         let id = id_of(required("name", &request.name)?);
         options_of(request.volume_capabilities.first())?;
@@ -183,7 +183,7 @@ impl controller_server::Controller for Controller {
         Ok(Response::new(CreateVolumeResponse { volume: Some(volume) }))
     }
 
-    async fn delete_volume(&self, request: Request<Id>) -> Answer<Empty> {
+    async fn delete_volume(&self, request: Request<Id>) -> CsiResult<Empty> {
         let id = required("volume_id", &request.get_ref().id)?;
         let kept = |path: &str| {
             Status::failed_precondition(format!(
@@ -212,7 +212,7 @@ impl controller_server::Controller for Controller {
     async fn validate_volume_capabilities(
         &self,
         request: Request<ValidateRequest>,
-    ) -> Answer<ValidateResponse> {
+    ) -> CsiResult<ValidateResponse> {
         let ValidateRequest {
             volume_id,
             volume_context,
@@ -242,7 +242,7 @@ impl controller_server::Controller for Controller {
         }))
     }
 
-    async fn controller_expand_volume(&self, request: Request<ExpandRequest>) -> Answer<ExpandResponse> {
+    async fn controller_expand_volume(&self, request: Request<ExpandRequest>) -> CsiResult<ExpandResponse> {
         let request = request.into_inner();
         let path = path_of(&self.root, &request.volume_id, None)?;
         let wanted = bytes_of(request.capacity_range)?
@@ -266,7 +266,7 @@ impl controller_server::Controller for Controller {
         Ok(Response::new(ExpandResponse { capacity_bytes }))
     }
 
-    async fn create_snapshot(&self, request: Request<CreateSnapshotRequest>) -> Answer<SnapshotEntry> {
+    async fn create_snapshot(&self, request: Request<CreateSnapshotRequest>) -> CsiResult<SnapshotEntry> {
         let CreateSnapshotRequest {
             source_volume_id,
             name,
@@ -283,7 +283,7 @@ impl controller_server::Controller for Controller {
         }))
     }
 
-    async fn delete_snapshot(&self, request: Request<Id>) -> Answer<Empty> {
+    async fn delete_snapshot(&self, request: Request<Id>) -> CsiResult<Empty> {
         let id = required("snapshot_id", &request.get_ref().id)?;
         if self.copies.reads(self.snapshots.moment_of(id).await?) {
             return Err(Status::failed_precondition(format!(
@@ -294,7 +294,10 @@ impl controller_server::Controller for Controller {
         Ok(Response::new(Empty {}))
     }
 
-    async fn list_snapshots(&self, request: Request<ListSnapshotsRequest>) -> Answer<ListSnapshotsResponse> {
+    async fn list_snapshots(
+        &self,
+        request: Request<ListSnapshotsRequest>,
+    ) -> CsiResult<ListSnapshotsResponse> {
         self.snapshots.list(request.get_ref()).await.map(Response::new)
     }
 }

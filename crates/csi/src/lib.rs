@@ -50,7 +50,7 @@ use self::proto::controller_server::ControllerServer;
 use self::proto::identity_server::{Identity, IdentityServer};
 use self::proto::node_server::NodeServer;
 use self::proto::{Capabilities, Empty, PluginInfo};
-use self::request::{Answer, capabilities};
+use self::request::{CsiResult, capabilities};
 
 /// The settings of a controller or a node driver.
 #[derive(Debug, Clone)]
@@ -187,14 +187,14 @@ struct Plugin(String);
 
 #[tonic::async_trait]
 impl Identity for Plugin {
-    async fn get_plugin_info(&self, _: Request<Empty>) -> Answer<PluginInfo> {
+    async fn get_plugin_info(&self, _: Request<Empty>) -> CsiResult<PluginInfo> {
         Ok(Response::new(PluginInfo {
             name: self.0.clone(),
             vendor_version: env!("CARGO_PKG_VERSION").to_owned(),
         }))
     }
 
-    async fn get_plugin_capabilities(&self, _: Request<Empty>) -> Answer<Capabilities> {
+    async fn get_plugin_capabilities(&self, _: Request<Empty>) -> CsiResult<Capabilities> {
         const CONTROLLER_SERVICE: i32 = 1;
         const ONLINE: i32 = 1;
         let mut all = capabilities(&[CONTROLLER_SERVICE]);
@@ -207,7 +207,7 @@ impl Identity for Plugin {
 
     /// Always reports healthy, without contacting the cluster. Restarting the driver would not fix an outage of the
     /// cluster.
-    async fn probe(&self, _: Request<Empty>) -> Answer<Empty> {
+    async fn probe(&self, _: Request<Empty>) -> CsiResult<Empty> {
         Ok(Response::new(Empty {}))
     }
 }

@@ -23,9 +23,9 @@ use crate::kernel::Mounts;
 use crate::proto::stats::{Usage, usage::Unit};
 use crate::proto::*;
 use crate::request::{
-    Answer, Result, capabilities, failed, is_for_readers, options_of, path_of, required, signed,
+    CsiResult, Result, capabilities, failed, is_for_readers, options_of, path_of, required, signed,
 };
-use crate::volumes::{Record, Volumes};
+use crate::volumes::{MountRecord, Volumes};
 
 /// How long a call waits for a mount's statistics, or for buffered writes that may belong to another pod.
 const WAIT: Duration = Duration::from_secs(8);
@@ -125,18 +125,18 @@ impl Node {
 
 #[tonic::async_trait]
 impl node_server::Node for Node {
-    async fn node_get_capabilities(&self, _: Request<Empty>) -> Answer<Capabilities> {
+    async fn node_get_capabilities(&self, _: Request<Empty>) -> CsiResult<Capabilities> {
         // These numbers stand for the CSI capabilities STAGE_UNSTAGE_VOLUME and GET_VOLUME_STATS.
         Ok(Response::new(capabilities(&[1, 2])))
     }
 
-    async fn node_get_info(&self, _: Request<Empty>) -> Answer<Id> {
+    async fn node_get_info(&self, _: Request<Empty>) -> CsiResult<Id> {
         Ok(Response::new(Id { id: self.id.clone() }))
     }
 
     /// Only validates the request. The volume is mounted when it is first published, with the options that apply to
     /// that pod.
-    async fn node_stage_volume(&self, request: Request<StageRequest>) -> Answer<Empty> {
+    async fn node_stage_volume(&self, request: Request<StageRequest>) -> CsiResult<Empty> {
         let request = request.get_ref();
         required("staging_target_path", &request.staging_target_path)?;
         let id = required("volume_id", &request.volume_id)?;
@@ -149,7 +149,7 @@ impl node_server::Node for Node {
         Ok(Response::new(Empty {}))
     }
 
-    async fn node_unstage_volume(&self, request: Request<VolumeAt>) -> Answer<Empty> {
+    async fn node_unstage_volume(&self, request: Request<VolumeAt>) -> CsiResult<Empty> {
         let VolumeAt { volume_id, path } = request.get_ref();
         required("staging_target_path", path)?;
         let id = required("volume_id", volume_id)?;
@@ -159,7 +159,7 @@ impl node_server::Node for Node {
         }
     }
 
-    async fn node_publish_volume(&self, request: Request<PublishRequest>) -> Answer<Empty> {
+    async fn node_publish_volume(&self, request: Request<PublishRequest>) -> CsiResult<Empty> {
         let request = request.get_ref();
         let target = absolute("target_path", &request.target_path)?;
         let capability = request.volume_capability.as_ref();
@@ -180,18 +180,18 @@ impl node_server::Node for Node {
                 options.push("ro".to_owned());
             }
             let is_read_only = request.readonly || options.iter().any(|option| option == "ro");
-            let wanted = Record {
+            let wanted = MountRecord {
                 id: request.volume_id.clone(),
                 path,
                 options,
-                ..Record::default()
+                ..MountRecord::default()
             };
             self.volumes.publish(wanted, &target, is_read_only).await?;
         }
         Ok(Response::new(Empty {}))
     }
 
-    async fn node_unpublish_volume(&self, request: Request<VolumeAt>) -> Answer<Empty> {
+    async fn node_unpublish_volume(&self, request: Request<VolumeAt>) -> CsiResult<Empty> {
         let VolumeAt { volume_id, path } = request.get_ref();
         let (id, target) = (required("volume_id", volume_id)?, absolute("target_path", path)?);
         let record = self.volumes.find(|it| it.targets.contains_key(&target));
@@ -223,7 +223,7 @@ impl node_server::Node for Node {
         synced.unwrap_or(Ok(())).map(|()| Response::new(Empty {}))
     }
 
-    async fn node_get_volume_stats(&self, request: Request<VolumeAt>) -> Answer<Stats> {
+    async fn node_get_volume_stats(&self, request: Request<VolumeAt>) -> CsiResult<Stats> {
         let VolumeAt { volume_id, path } = request.into_inner();
         let target = PathBuf::from(required("volume_path", &path)?);
         let id = required("volume_id", &volume_id)?;

@@ -13,7 +13,7 @@ use tonic::{Code, Response, Status};
 use crate::proto::{Capabilities, Capability, Number, VolumeCapability};
 
 pub(crate) type Result<T, E = Status> = std::result::Result<T, E>;
-pub(crate) type Answer<T> = Result<Response<T>>;
+pub(crate) type CsiResult<T> = Result<Response<T>>;
 
 /// The mount options that a storage class may set. Other options are forbidden, because they could point the mount at
 /// other servers or at files on the node.

@@ -41,7 +41,7 @@ const AFTER_REPAIR: Duration = Duration::from_secs(1);
 
 /// The persistent record of one mount of a volume. Later releases must remain able to read this format.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct MountRecord {
     pub(crate) id: String,
     /// The volume's directory in the cluster.
     pub(crate) path: String,
@@ -66,7 +66,7 @@ pub(crate) struct Record {
     pub(crate) token: Option<String>,
 }
 
-impl Record {
+impl MountRecord {
     fn running(&self) -> Option<&MountDir> {
         self.mount.as_ref().filter(|it| it.is_running())
     }
@@ -97,7 +97,7 @@ fn unless_gone(path: &Path, removed: io::Result<()>) -> Result<()> {
 }
 
 /// Loads the records in the `state` directory, keyed by their file paths.
-fn load(state: &Path) -> io::Result<BTreeMap<PathBuf, Record>> {
+fn load(state: &Path) -> io::Result<BTreeMap<PathBuf, MountRecord>> {
     let mut records = BTreeMap::new();
     for file in fs::read_dir(state)? {
         let file = file?.path();
@@ -127,7 +127,7 @@ pub(crate) struct Volumes {
     /// The directory that the driver shares with the mounter.
     shared: PathBuf,
     program: Option<PathBuf>,
-    records: Mutex<BTreeMap<PathBuf, Record>>,
+    records: Mutex<BTreeMap<PathBuf, MountRecord>>,
     /// One lock per volume id. It is held while a mount is started or bound, so that two pods starting together share
     /// one mount.
     turns: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
@@ -151,12 +151,12 @@ impl Volumes {
         Ok(volumes)
     }
 
-    fn records(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Record>> {
+    fn records(&self) -> MutexGuard<'_, BTreeMap<PathBuf, MountRecord>> {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The first record that satisfies `is_it`.
-    pub(crate) fn find(&self, is_it: impl Fn(&Record) -> bool) -> Option<Record> {
+    pub(crate) fn find(&self, is_it: impl Fn(&MountRecord) -> bool) -> Option<MountRecord> {
         self.records().values().find(|it| is_it(it)).cloned()
     }
 
@@ -177,7 +177,7 @@ impl Volumes {
 
     /// Writes a token for the mount that is restricted to its volume. Does nothing if the node's token has not changed
     /// since the last call.
-    fn renew_token(&self, record: &mut Record) -> io::Result<()> {
+    fn renew_token(&self, record: &mut MountRecord) -> io::Result<()> {
         let latest = self.client.options().token.as_ref().map(Token::latest);
         if let (Some(text), Some(mount)) = (latest.as_ref().filter(|_| latest != record.token), &record.mount)
         {
@@ -193,14 +193,14 @@ impl Volumes {
         Ok(())
     }
 
-    async fn inode_of(&self, record: &Record) -> Result<u64> {
+    async fn inode_of(&self, record: &MountRecord) -> Result<u64> {
         let path = CleanPath::parse(&record.path).map_err(|why| Status::invalid_argument(why.0))?;
         Ok(request::directory(&self.client, &path).await?.inode)
     }
 
     /// Starts a mount for `record`, and waits until it is ready. The returned file keeps the mount from being stopped
     /// as unused until the file is dropped.
-    async fn mount(&self, record: &mut Record) -> Result<(MountDir, File)> {
+    async fn mount(&self, record: &mut MountRecord) -> Result<(MountDir, File)> {
         let directory = MountDir::create(&self.shared).map_err(failed)?;
         let claim = directory.claim().map_err(failed)?;
         (record.mount, record.token) = (Some(directory.clone()), None);
@@ -232,13 +232,18 @@ impl Volumes {
     }
 
     /// Mounts the volume that `wanted` describes at `target`, reusing a running mount if one matches.
-    pub(crate) async fn publish(&self, mut wanted: Record, target: &Path, is_read_only: bool) -> Result<()> {
+    pub(crate) async fn publish(
+        &self,
+        mut wanted: MountRecord,
+        target: &Path,
+        is_read_only: bool,
+    ) -> Result<()> {
         let _turn = self.turn(&wanted.id).lock_owned().await;
         // Compare inodes too. A running mount stays with its directory after a rename, but a new pod must get the
         // directory that is at this path at present.
         wanted.inode = self.inode_of(&wanted).await?;
-        let key = |it: &Record| (it.id.clone(), it.path.clone(), it.options.clone(), it.inode);
-        let is_same = |it: &(&PathBuf, &Record)| key(it.1) == key(&wanted);
+        let key = |it: &MountRecord| (it.id.clone(), it.path.clone(), it.options.clone(), it.inode);
+        let is_same = |it: &(&PathBuf, &MountRecord)| key(it.1) == key(&wanted);
         let known = self
             .records()
             .iter()
@@ -271,7 +276,7 @@ impl Volumes {
 
     /// Starts the mount of `record` unless it is running, and saves the record as `file`. The caller must hold the
     /// volume's lock.
-    async fn running_mount(&self, file: &Path, mut record: Record) -> Result<(MountDir, File)> {
+    async fn running_mount(&self, file: &Path, mut record: MountRecord) -> Result<(MountDir, File)> {
         if let Some(mount) = record.running() {
             return Ok((mount.clone(), mount.claim().map_err(failed)?));
         }

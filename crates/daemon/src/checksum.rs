@@ -41,7 +41,7 @@ fn modified(file: &File) -> Option<Vec<u8>> {
 }
 
 /// An open file with its content and its stored checksum.
-struct Checked {
+struct ChecksummedFile {
     file: File,
     content: Vec<u8>,
     /// The stored checksum, or `None` if the file has none yet.
@@ -50,13 +50,13 @@ struct Checked {
     modified: Vec<u8>,
 }
 
-impl Checked {
-    fn read(path: &Path) -> Option<Checked> {
+impl ChecksummedFile {
+    fn read(path: &Path) -> Option<ChecksummedFile> {
         let (mut file, mut content, mut stored) = (File::open(path).ok()?, Vec::new(), [0; 4]);
         let modified = modified(&file)?;
         file.read_to_end(&mut content).ok()?;
         let has_one = fgetxattr(&file, ATTRIBUTE, &mut stored) == Ok(stored.len());
-        Some(Checked {
+        Some(ChecksummedFile {
             file,
             content,
             checksum: has_one.then_some(stored),
@@ -115,7 +115,7 @@ impl Checked {
 /// A larger difference is left in place, because an operator may have edited the file. The caller must validate the
 /// content itself.
 pub fn verify(path: &Path) -> Option<String> {
-    let checked = Checked::read(path)?;
+    let checked = ChecksummedFile::read(path)?;
     if checked.checksum.is_none() {
         checked.accept();
     }
@@ -131,7 +131,7 @@ pub fn verify(path: &Path) -> Option<String> {
 /// Checks a file that operators are meant to edit, such as the settings. An edit is accepted silently, even one of a single bit.
 /// Returns a warning if the file [is damaged](is_damaged).
 pub fn verify_editable(path: &Path) -> Option<String> {
-    let checked = Checked::read(path)?;
+    let checked = ChecksummedFile::read(path)?;
     if !checked.is_damaged() {
         checked.accept();
         return None;
@@ -147,7 +147,7 @@ pub fn verify_editable(path: &Path) -> Option<String> {
 
 /// Whether the content of a file has changed, although its time of modification has not.
 pub fn is_damaged(path: &Path) -> bool {
-    Checked::read(path).is_some_and(|checked| checked.is_damaged())
+    ChecksummedFile::read(path).is_some_and(|checked| checked.is_damaged())
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ impl Author {
 
 /// An audit event: the operation that a caller requested, and its target.
 #[derive(Clone, Debug)]
-pub struct Deed {
+pub struct AuditEvent {
     /// The name of the operation or call.
     pub operation: String,
     /// The path, block, server or user that the operation acts on.
@@ -72,6 +72,10 @@ pub struct Deed {
     /// The destination of a rename or copy, or a description of the change to a user account.
     pub to: Option<String>,
 }
+
+/// An alias of [`AuditEvent`], for programs that were written against release 0.5.0 or earlier.
+#[doc(hidden)]
+pub type Deed = AuditEvent;
 
 #[derive(Serialize)]
 struct Line<'a> {
@@ -146,16 +150,16 @@ impl Recorder {
 
     /// Queues one line for the audit log, without ever blocking. `outcome` is `done`, or the reason why the operation
     /// failed.
-    pub fn write(&self, author: &Author, deed: &Deed, outcome: &str) {
+    pub fn write(&self, author: &Author, event: &AuditEvent, outcome: &str) {
         let Some(queue) = &self.queue else { return };
         let line = serde_json::to_vec(&Line {
             time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
             user: cut(&author.name),
             proven: author.proven,
             address: author.address,
-            operation: cut(&deed.operation),
-            path: cut(&deed.path),
-            to: deed.to.as_deref().map(cut),
+            operation: cut(&event.operation),
+            path: cut(&event.path),
+            to: event.to.as_deref().map(cut),
             outcome: cut(outcome),
         });
         if !line.is_ok_and(|line| queue.try_send(Message::Line(line)).is_ok()) {
@@ -165,12 +169,12 @@ impl Recorder {
 
     /// Writes the line for a request with a wrong certificate, token, ticket or signature.
     pub fn turned_away(&self, author: &Author, operation: &str, path: &str, why: impl Display) {
-        let deed = Deed {
+        let event = AuditEvent {
             operation: operation.to_owned(),
             path: path.to_owned(),
             to: None,
         };
-        self.write(author, &deed, &format!("turned away: {why}"));
+        self.write(author, &event, &format!("turned away: {why}"));
     }
 
     /// A function that writes the line for a refused connection. It gets the client's address and the reason.

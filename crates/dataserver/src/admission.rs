@@ -159,7 +159,7 @@ impl Handler for Admission {
         }));
         Box::pin(async move {
             match tokio::time::timeout(patience, answer).await {
-                Ok(answer) => Ok(answer?.map(|body| Body::new(Answer { body, charge }))),
+                Ok(answer) => Ok(answer?.map(|body| Body::new(ChargedBody { body, charge }))),
                 // Use the same status that tonic's client reports when its own timer fires first.
                 Err(_) => Ok(Status::cancelled("Timeout expired").into_http()),
             }
@@ -240,7 +240,7 @@ impl HttpBody for Messages {
 }
 
 /// The body of an answer.
-struct Answer {
+struct ChargedBody {
     body: Body,
     charge: Charge,
 }
@@ -258,7 +258,7 @@ impl AsRef<[u8]> for Unsent {
     }
 }
 
-impl HttpBody for Answer {
+impl HttpBody for ChargedBody {
     type Data = Bytes;
     type Error = Status;
 

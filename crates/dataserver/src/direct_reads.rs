@@ -57,7 +57,7 @@ struct Request {
 }
 
 /// A response. `bytes` is sent first, followed by `chunks` from the block's file.
-struct Answer {
+struct DirectReadResponse {
     bytes: Vec<u8>,
     chunks: Option<Chunks>,
 }
@@ -109,7 +109,11 @@ impl DirectReads {
     ///
     /// Returns `None` if the client must repeat the read through gRPC. That is the case for any error, for a whole
     /// block in a pack, and for a patched block.
-    async fn answer(&self, caller: &Caller, request: Request) -> Option<(Answer, [Option<Share>; 2])> {
+    async fn answer(
+        &self,
+        caller: &Caller,
+        request: Request,
+    ) -> Option<(DirectReadResponse, [Option<Share>; 2])> {
         let (service, party) = (&self.service, || Party::of(Some(caller)));
         let block = service
             .guard
@@ -130,7 +134,7 @@ impl DirectReads {
     }
 
     /// Reads a short range.
-    async fn exactly(&self, block: BlockId, range: Range<u64>) -> Option<Answer> {
+    async fn exactly(&self, block: BlockId, range: Range<u64>) -> Option<DirectReadResponse> {
         self.service.assembler.pace.small_requests.note();
         let store = &self.service.store;
         if let Some(reader) = store.read_cached(block, &range) {
@@ -142,7 +146,7 @@ impl DirectReads {
     }
 
     /// Prepares to send a block from its file: either the whole block, or `range`, which must consist of whole chunks.
-    async fn chunks(&self, block: BlockId, range: Option<Range<u64>>) -> Option<Answer> {
+    async fn chunks(&self, block: BlockId, range: Option<Range<u64>>) -> Option<DirectReadResponse> {
         let store = self.service.store.clone();
         let reader = blocking(move || store.read(block)).await.ok()?.ok()?;
         let length = reader.length();
@@ -155,7 +159,7 @@ impl DirectReads {
         let mut bytes = length.to_be_bytes().to_vec();
         bytes.extend(checksums.iter().flat_map(|checksum| checksum.to_be_bytes()));
         let chunks = Some(Chunks { file, range: sent });
-        Some(Answer { bytes, chunks })
+        Some(DirectReadResponse { bytes, chunks })
     }
 }
 
@@ -178,7 +182,7 @@ async fn receive(stream: &mut Stream, limit: Duration) -> io::Result<Request> {
 
 /// Builds the complete response for a short range. Returns `None` if the block is damaged or ends before the range
 /// does.
-fn in_memory(mut reader: BlockReader, range: &Range<u64>) -> Option<Answer> {
+fn in_memory(mut reader: BlockReader, range: &Range<u64>) -> Option<DirectReadResponse> {
     let length = range
         .end
         .checked_sub(range.start)
@@ -193,7 +197,7 @@ fn in_memory(mut reader: BlockReader, range: &Range<u64>) -> Option<Answer> {
     head.put_u64(reader.length());
     data.chunks(CHUNK)
         .for_each(|chunk| head.put_u32(crc32c::crc32c(chunk)));
-    Some(Answer { bytes, chunks: None })
+    Some(DirectReadResponse { bytes, chunks: None })
 }
 
 /// Sends chunks with `sendfile`. Fails if the client accepts no data for `limit`.

@@ -42,10 +42,12 @@ const METHOD: &str = "/dfs_project.DataServerService/WriteBlock";
 /// Answers the requests of one connection. Ends when the client closes it or sends nothing for [`IDLE`], after a refusal, and
 /// between two requests when the server stops.
 pub(super) async fn serve(
-    (service, calls): (&Service, &Calls),
+    service: &Service,
+    calls: &Calls,
     stream: Stream,
     caller: &Caller,
-    (connection, stop): (&Connection, &Stop),
+    connection: &Connection,
+    stop: &Stop,
 ) -> io::Result<()> {
     let limit = service.stall_timeout * CLIENT_TIMEOUT_FACTOR;
     let (mut reader, mut writer) = tokio::io::split(stream);
@@ -109,9 +111,7 @@ async fn write(
     let party = || Party::of(Some(caller));
     let charge = Charge::new(service.memory.take(party(), Buffer::SIZE)?);
     let place = service.writes.take(party(), 1)?;
-    service
-        .write(Some(caller), metadata, body, (place, &charge))
-        .await
+    service.write(Some(caller), metadata, body, place, &charge).await
 }
 
 async fn send(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8], limit: Duration) -> io::Result<()> {

@@ -46,7 +46,8 @@ pub(super) async fn copy(
     store: &BlockStore,
     peers: &Peers,
     block: BlockId,
-    (source_addr, ticket): (&str, Bytes),
+    source_addr: &str,
+    ticket: Bytes,
     most: u64,
     stall_timeout: Duration,
 ) -> Result<(), CopyError> {

@@ -130,7 +130,9 @@ impl Guard {
             return Err(Status::invalid_argument(why));
         }
         let is_final = self.needs_ticket(caller) || block.shard().is_some();
-        let _claim = is_final.then(|| Claim::new(&self.writing, block)).transpose()?;
+        let _claim = is_final
+            .then(|| BlockWriteClaim::new(&self.writing, block))
+            .transpose()?;
         let mut stored = None;
         if store.has(block) {
             let store = store.clone();
@@ -203,9 +205,9 @@ fn account_of(caller: Option<&Caller>) -> Account {
 }
 
 /// A guard that counts one running write of a block.
-struct Claim<'w>(&'w Writing, BlockId);
+struct BlockWriteClaim<'w>(&'w Writing, BlockId);
 
-impl<'w> Claim<'w> {
+impl<'w> BlockWriteClaim<'w> {
     fn new(writing: &'w Writing, block: BlockId) -> Result<Self, Status> {
         let mut all = writing.lock().unwrap_or_else(PoisonError::into_inner);
         let calls = all.entry(block).or_default();
@@ -214,11 +216,11 @@ impl<'w> Claim<'w> {
             return Err(Status::resource_exhausted(why));
         }
         *calls += 1;
-        Ok(Claim(writing, block))
+        Ok(BlockWriteClaim(writing, block))
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for BlockWriteClaim<'_> {
     fn drop(&mut self) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(calls @ 2..) = all.remove(&self.1) {
@@ -235,7 +237,7 @@ pub(super) struct WriteOnce<'w> {
     store: &'w BlockStore,
     pub block: BlockId,
     pub limit: Option<WriteLimit>,
-    _claim: Option<Claim<'w>>,
+    _claim: Option<BlockWriteClaim<'w>>,
     /// A reader of the existing block, as long as all received bytes match it.
     stored: Option<BlockReader>,
     /// Data of the existing block that has been read but not yet compared.

@@ -89,7 +89,8 @@ impl Ports {
     /// Serves until `stop` completes, and then waits for running calls. Direct reads are aborted immediately.
     pub fn serve(
         &self,
-        (name, listener): (&'static str, TcpListener),
+        name: &'static str,
+        listener: TcpListener,
         service: Service,
         tls: Tls,
         stop: BoxFuture<'static, ()>,
@@ -148,7 +149,7 @@ impl Ports {
         };
         let members = service.peers.members.for_old_clients();
         let service = service.for_old_clients(Peers::new(own_address, Tls::off(), members));
-        self.serve(("old_clients", listener), service, tls, Box::pin(pending()))
+        self.serve("old_clients", listener, service, tls, Box::pin(pending()))
     }
 }
 
@@ -185,12 +186,8 @@ impl Protocol for Protocols {
                 return;
             }
             if begun == minfs_proto::direct_writes::PREFACE && !caller.is_refused() {
-                let served = direct_writes::serve(
-                    (&self.service, &self.calls),
-                    stream,
-                    &caller,
-                    (&connection, &stop),
-                );
+                let served =
+                    direct_writes::serve(&self.service, &self.calls, stream, &caller, &connection, &stop);
                 return served
                     .await
                     .unwrap_or_else(|error| log::debug!("direct writes ended: {error}"));

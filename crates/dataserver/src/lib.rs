@@ -302,10 +302,13 @@ impl DataServer {
         let (surplus, assembler) = (service.guard.surplus.clone(), service.assembler.clone());
         let orders = Orders::start(
             store.clone(),
-            (peers, assembler.clone()),
-            copies,
-            settings.max_copies,
-            settings.stall_timeout,
+            peers,
+            assembler.clone(),
+            orders::CopyLimits {
+                permits: copies,
+                workers: settings.max_copies,
+                stall_timeout: settings.stall_timeout,
+            },
             of_orders,
             &mut tasks,
         );
@@ -324,9 +327,9 @@ impl DataServer {
             tasks.spawn(ports.serve_old_clients(&service, tls, &addr, local_addr).await?);
         }
         let stopped = Box::pin(async { drop(stopped.await) });
-        let serving = tokio::spawn(ports.serve(("clients", listener), service, tls.clone(), stopped)?);
+        let serving = tokio::spawn(ports.serve("clients", listener, service, tls.clone(), stopped)?);
         let problem = watch::Sender::new(Some("no heartbeat was sent yet".to_owned()));
-        let scrub = watch::Sender::new(scrubber::Position::open(&store));
+        let scrub = watch::Sender::new(scrubber::ScrubPosition::open(&store));
         if let Some(listener) = monitoring {
             let monitor = Monitor {
                 problem: problem.subscribe(),

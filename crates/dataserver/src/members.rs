@@ -35,12 +35,12 @@ pub(super) struct Members {
 
 #[derive(Debug, Default)]
 struct Shared {
-    known: watch::Sender<Known>,
+    known: watch::Sender<KnownMembers>,
     wanted: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct KnownMembers {
     addresses: HashSet<String>,
     /// The address of each DataServer's port for old clients.
     old_ports: HashSet<String>,

@@ -17,7 +17,7 @@ use super::orders::Orders;
 pub(super) struct Monitor {
     /// Why the last heartbeat failed, or `None` if it was accepted.
     pub problem: watch::Receiver<Option<String>>,
-    pub scrub: watch::Receiver<super::scrubber::Position>,
+    pub scrub: watch::Receiver<super::scrubber::ScrubPosition>,
     pub store: BlockStore,
     pub orders: Orders,
     pub calls: Calls,

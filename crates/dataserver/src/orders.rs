@@ -182,14 +182,23 @@ struct Results {
     failed: Counter,
 }
 
+/// Limits the block copies that the leader orders.
+pub(super) struct CopyLimits {
+    /// Each running copy holds one permit. The call `CopyBlock` shares these permits.
+    pub permits: Arc<Semaphore>,
+    /// The number of tasks that copy blocks.
+    pub workers: usize,
+    /// A copy fails if it makes no progress for this long.
+    pub stall_timeout: Duration,
+}
+
 impl Orders {
-    /// Starts the worker tasks in `tasks`, with `max_copies` concurrent copies.
+    /// Starts the worker tasks in `tasks`, with `limits.workers` concurrent copies.
     pub fn start(
         store: BlockStore,
-        (peers, assembler): (Peers, Assembler),
-        copies: Arc<Semaphore>,
-        max_copies: usize,
-        stall_timeout: Duration,
+        peers: Peers,
+        assembler: Assembler,
+        limits: CopyLimits,
         tickets: TicketKeys,
         tasks: &mut JoinSet<()>,
     ) -> Orders {
@@ -197,15 +206,15 @@ impl Orders {
             store,
             peers,
             assembler,
-            copies,
-            stall_timeout,
+            copies: limits.permits,
+            stall_timeout: limits.stall_timeout,
             tickets,
             queue: Mutex::default(),
             wake: Default::default(),
             copied: Results::default(),
             deleted: Results::default(),
         });
-        for _ in 0..max_copies {
+        for _ in 0..limits.workers {
             tasks.spawn(shared.clone().run_worker(Kind::Copy));
         }
         for _ in 0..DELETE_WORKERS {
@@ -450,7 +459,8 @@ impl Shared {
             &self.store,
             &self.peers,
             block,
-            (source, ticket),
+            source,
+            ticket,
             MAX_BLOCK,
             self.stall_timeout,
         );

@@ -139,7 +139,8 @@ impl Pipeline {
     pub fn add_replica(
         &mut self,
         addr: &str,
-        (peer, direct): (Peer, Option<DirectWrites>),
+        peer: Peer,
+        direct: Option<DirectWrites>,
         metadata: &WriteBlockMetadata,
     ) {
         let metadata = WriteBlockMetadata {

@@ -27,7 +27,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The JSON value that is stored under this DataServer's etcd key.
 #[derive(Serialize)]
-struct Record<'a> {
+struct EtcdRecord<'a> {
     id: &'a str,
     addr: &'a str,
     register_at: String,
@@ -120,7 +120,7 @@ impl Registration {
     }
 
     fn value(&self) -> String {
-        let record = Record {
+        let record = EtcdRecord {
             id: &self.id,
             addr: &self.addr,
             register_at: Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true),

@@ -32,7 +32,7 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The progress of the scrub. Times are in Unix seconds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Position {
+pub(super) struct ScrubPosition {
     /// The last block that the current pass has verified, or 0 at the start of a pass.
     last: u64,
     began: u64,
@@ -48,8 +48,8 @@ fn now() -> u64 {
     seconds(SystemTime::now())
 }
 
-impl Position {
-    pub fn open(store: &BlockStore) -> Position {
+impl ScrubPosition {
+    pub fn open(store: &BlockStore) -> ScrubPosition {
         let text = std::fs::read_to_string(store.dir().join(FILE)).unwrap_or_default();
         let numbers: Vec<u64> = text
             .split_whitespace()
@@ -63,7 +63,7 @@ impl Position {
         });
         // Clamp times in the future, which a wrong clock may have written.
         let [began, checked] = [began, checked].map(|time| time.min(now()));
-        Position { last, began, checked }
+        ScrubPosition { last, began, checked }
     }
 
     /// Returns an upper bound on the time since any block was last verified, in seconds.
@@ -110,7 +110,12 @@ impl Pace {
 
 /// Reads all blocks in order of their ids, again and again. Two passes start at least `interval` apart. Runs
 /// until it is dropped.
-pub(super) async fn run(store: BlockStore, rate: u64, interval: Duration, position: watch::Sender<Position>) {
+pub(super) async fn run(
+    store: BlockStore,
+    rate: u64,
+    interval: Duration,
+    position: watch::Sender<ScrubPosition>,
+) {
     let pace = Pace::new(rate);
     loop {
         let (began, mut saved, mut at) = (Instant::now(), Instant::now(), *position.borrow());
@@ -141,7 +146,7 @@ pub(super) async fn run(store: BlockStore, rate: u64, interval: Duration, positi
                 saved = Instant::now();
             }
         }
-        let whole = Position {
+        let whole = ScrubPosition {
             last: 0,
             checked: at.began,
             ..at
@@ -222,14 +227,14 @@ mod tests {
                     .collect(),
             )
             .await;
-        Position {
+        ScrubPosition {
             last: 1,
             began: 200,
             checked: 100,
         }
         .save(&store)
         .await;
-        let position = watch::Sender::new(Position::open(&store));
+        let position = watch::Sender::new(ScrubPosition::open(&store));
         assert!(position.borrow().oldest_unchecked().abs_diff(now() - 100) < 60);
         let (mut passes, began) = (position.subscribe(), Instant::now());
         tokio::select! {

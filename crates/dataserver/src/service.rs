@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use minfs_proto::causes::Cause;
+use minfs_proto::causes::FailureKind;
 use minfs_proto::dfs::data_server_service_server::DataServerService;
 use minfs_proto::dfs::{
     CopyBlockRequest, CopyBlockResponse, DeleteBlockRequest, DeleteBlockResponse, ReadBlockRequest,
@@ -160,7 +160,8 @@ impl Service {
         caller: Option<&Caller>,
         metadata: WriteBlockMetadata,
         body: &mut B,
-        (place, charge): (Share, &Charge),
+        place: Share,
+        charge: &Charge,
     ) -> Result<WriteBlockResponse, Status> {
         let (guard, ticket) = (&self.guard, &metadata.ticket);
         let mut once = match BlockId(metadata.block_id) {
@@ -178,7 +179,7 @@ impl Service {
         let mut check = DeclarationCheck::new(block, &metadata)?;
         let others = self.others(block, &metadata.replica_locations)?;
         guard.check_peers(caller, block, &others)?;
-        let mut pipeline = self.pipeline(&once, (metadata, B::PIECE), others, charge).await?;
+        let mut pipeline = self.pipeline(&once, metadata, B::PIECE, others, charge).await?;
         // Every early return drops the pipeline, which removes all partial copies.
         while let Some(mut data) = body.data().await? {
             check.add(&data)?;
@@ -205,7 +206,8 @@ impl Service {
     async fn pipeline(
         &self,
         once: &WriteOnce<'_>,
-        (metadata, piece): (WriteBlockMetadata, usize),
+        metadata: WriteBlockMetadata,
+        piece: usize,
         others: Vec<String>,
         charge: &Charge,
     ) -> Result<Pipeline, Status> {
@@ -252,7 +254,7 @@ impl Service {
                 .peers
                 .get(addr)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
-            pipeline.add_replica(addr, (peer, Some(self.peers.direct.clone())), &metadata);
+            pipeline.add_replica(addr, peer, Some(self.peers.direct.clone()), &metadata);
         }
         Ok(pipeline)
     }
@@ -269,7 +271,7 @@ impl DataServerService for Service {
         let place = self.writes.take(Party::of(caller.as_ref()), 1)?;
         let mut upload = Upload::new(stream, charge.clone(), self.stall_timeout * CLIENT_TIMEOUT_FACTOR);
         let metadata = upload.metadata().await?;
-        let written = self.write(caller.as_ref(), metadata, &mut upload, (place, &charge));
+        let written = self.write(caller.as_ref(), metadata, &mut upload, place, &charge);
         written.await.map(Response::new)
     }
 
@@ -371,7 +373,8 @@ impl DataServerService for Service {
             &self.store,
             &self.peers,
             once.block,
-            (&source_address, ticket),
+            &source_address,
+            ticket,
             most,
             self.stall_timeout,
         );
@@ -497,7 +500,7 @@ pub(super) fn write_response(block: BlockId, outcomes: Vec<Outcome>) -> Result<W
 /// Builds the status for a full disk. An overloaded DataServer uses the same gRPC code, so the status also carries the
 /// cause.
 fn disk_full(message: String) -> Status {
-    Cause::DiskFull.mark(Status::resource_exhausted(message))
+    FailureKind::DiskFull.mark(Status::resource_exhausted(message))
 }
 
 /// Splits a request into its caller and its message.

@@ -48,11 +48,11 @@ struct Inner {
     is_secured: bool,
     /// The error message for when the resource is exhausted.
     refusal: &'static str,
-    taken: Mutex<Taken>,
+    taken: Mutex<ShareUsage>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct ShareUsage {
     all: usize,
     anonymous: usize,
     by_party: HashMap<Party, usize>,
@@ -85,7 +85,7 @@ impl Shares {
         share.grow(amount).map(|()| share)
     }
 
-    fn taken(&self) -> MutexGuard<'_, Taken> {
+    fn taken(&self) -> MutexGuard<'_, ShareUsage> {
         // Poisoning can be ignored, because no code panics while it holds this mutex.
         self.0.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }

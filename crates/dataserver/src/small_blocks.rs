@@ -349,7 +349,7 @@ impl SmallBlocks {
             ..WriteBlockMetadata::default()
         };
         let mut pipeline = Pipeline::new(self.0.stall_timeout, self.0.liveness.clone(), CHUNK);
-        pipeline.add_replica(addr, (peer, None), &metadata);
+        pipeline.add_replica(addr, peer, None, &metadata);
         let mut data = block.data;
         while !data.is_empty() && pipeline.feed(&data.split_to(data.len().min(CHUNK))).await {}
         let outcome = pipeline.finish().await.pop();

@@ -36,10 +36,10 @@ const MAX_WAITING: usize = 1 << 20;
 
 /// The set of blocks whose size has yet to be checked. Clones share the same set.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Surplus(Arc<Mutex<Waiting>>);
+pub(super) struct Surplus(Arc<Mutex<SurplusQueue>>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct SurplusQueue {
     /// For each block, its maximum stored length and when it was registered. Each block is in one of the two queues, or
     /// in the running query.
     blocks: HashMap<BlockId, (u64, Instant)>,
@@ -50,14 +50,14 @@ struct Waiting {
 }
 
 impl Surplus {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+    fn waiting(&self) -> MutexGuard<'_, SurplusQueue> {
         // Poisoning can be ignored, because no code panics while it holds this mutex.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers a block that a client is about to store, with at most `length` bytes.
     pub fn add(&self, block: BlockId, length: u64) {
-        let Waiting { blocks, new, .. } = &mut *self.waiting();
+        let SurplusQueue { blocks, new, .. } = &mut *self.waiting();
         if let Some(known) = blocks.get_mut(&block) {
             *known = (known.0.max(length), Instant::now());
         } else if blocks.len() < MAX_WAITING {
@@ -68,7 +68,7 @@ impl Surplus {
 
     /// Takes the blocks for the next size query from the queues.
     fn next(&self) -> Vec<BlockId> {
-        let Waiting { new, again, .. } = &mut *self.waiting();
+        let SurplusQueue { new, again, .. } = &mut *self.waiting();
         let mut next: Vec<_> = new.drain(..new.len().min(MAX_BLOCK_SIZES * 3 / 4)).collect();
         next.extend(again.drain(..again.len().min(MAX_BLOCK_SIZES - next.len())));
         next
@@ -77,7 +77,7 @@ impl Surplus {
     /// Processes the MetaServer's response for one block. Returns the length to truncate the block to, if it is too
     /// long.
     fn settle(&self, block: BlockId, size: BlockSize) -> Option<u64> {
-        let Waiting { blocks, again, .. } = &mut *self.waiting();
+        let SurplusQueue { blocks, again, .. } = &mut *self.waiting();
         let (length, since) = *blocks.get(&block)?;
         let bytes = block
             .shard()

@@ -17,7 +17,7 @@ use etcd_client::{
     LeaseKeepAliveStream, LeaseKeeper, PutOptions, TlsOptions, Txn, TxnOp, WatchOptions, WatchStream,
 };
 
-use minfs_input::pem::{self, Block, Content};
+use minfs_input::pem::{self, Block, PemKind};
 use minfs_input::text_file;
 
 /// The prefix of the MetaServers' keys, which is followed by the node's name. Clients rely on this value, so it must
@@ -52,11 +52,11 @@ pub fn connect_options(security_dir: Option<&Path>) -> io::Result<ConnectOptions
         })
     };
     let mut options = ConnectOptions::new();
-    if let Some(ca) = blocks("etcd-ca.pem", Content::Certificates)? {
+    if let Some(ca) = blocks("etcd-ca.pem", PemKind::Certificates)? {
         let mut tls = TlsOptions::new().ca_certificate(Certificate::from_pem(ca));
         match (
-            blocks("etcd.pem", Content::Chain)?,
-            blocks("etcd.key", Content::Key)?,
+            blocks("etcd.pem", PemKind::Chain)?,
+            blocks("etcd.key", PemKind::Key)?,
         ) {
             (Some(certificate), Some(key)) => tls = tls.identity(Identity::from_pem(certificate, key)),
             (None, None) => {}

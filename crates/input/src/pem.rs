@@ -37,7 +37,7 @@ const DESCRIBED: [&str; 7] = [
 
 /// The kind of blocks that a PEM file is expected to contain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Content {
+pub enum PemKind {
     /// Certificates, and nothing else.
     Certificates,
     /// A program's own certificate chain. A private key in the same file is ignored.
@@ -48,12 +48,16 @@ pub enum Content {
     Lists,
 }
 
-impl Content {
+/// An alias of [`PemKind`], for programs that were written against release 0.5.0 or earlier.
+#[doc(hidden)]
+pub use self::PemKind as Content;
+
+impl PemKind {
     fn name(self) -> &'static str {
         match self {
-            Content::Certificates | Content::Chain => "certificate",
-            Content::Key => "private key without a password",
-            Content::Lists => "revocation list",
+            PemKind::Certificates | PemKind::Chain => "certificate",
+            PemKind::Key => "private key without a password",
+            PemKind::Lists => "revocation list",
         }
     }
 
@@ -62,11 +66,11 @@ impl Content {
     fn wants(self, label: &str) -> Option<bool> {
         let is_key = KEYS.contains(&label);
         match self {
-            Content::Certificates => (label == CERTIFICATE).then_some(true),
-            Content::Lists => (label == LIST).then_some(true),
-            Content::Chain | Content::Key if !is_key && label != CERTIFICATE && label != PARAMETERS => None,
-            Content::Chain => Some(label == CERTIFICATE),
-            Content::Key => Some(is_key),
+            PemKind::Certificates => (label == CERTIFICATE).then_some(true),
+            PemKind::Lists => (label == LIST).then_some(true),
+            PemKind::Chain | PemKind::Key if !is_key && label != CERTIFICATE && label != PARAMETERS => None,
+            PemKind::Chain => Some(label == CERTIFICATE),
+            PemKind::Key => Some(is_key),
         }
     }
 }
@@ -98,7 +102,7 @@ impl Block {
 /// # Errors
 /// Returns a message that describes the problem, with its line number if it has one. The caller should put the file's
 /// path in front of it.
-pub fn parse(file: &[u8], content: Content) -> Result<Vec<Block>, String> {
+pub fn parse(file: &[u8], content: PemKind) -> Result<Vec<Block>, String> {
     if is_one_value(file) && file.starts_with(&[0x30]) && text_file::decode(file).is_err() {
         return Err("is in the format DER: convert it to PEM (`openssl` has `-inform DER`)".to_owned());
     }
@@ -123,13 +127,13 @@ pub fn parse(file: &[u8], content: Content) -> Result<Vec<Block>, String> {
         (_, Some(line), _) => Err(format!(
             "line {line}: no block follows this text: remove it, or put `#` before it"
         )),
-        (_, _, 2..) if content == Content::Key => Err("has more than one private key".to_owned()),
+        (_, _, 2..) if content == PemKind::Key => Err("has more than one private key".to_owned()),
         _ => Ok(parser.blocks),
     }
 }
 
 struct Parser {
-    content: Content,
+    content: PemKind,
     blocks: Vec<Block>,
     open: Option<Open>,
     /// The number of the line at which the free text after the previous block began.
@@ -208,7 +212,7 @@ impl Parser {
         {
             return Err("this is a part of a block whose first line is missing or damaged".to_owned());
         }
-        if self.content == Content::Lists {
+        if self.content == PemKind::Lists {
             let is_understood = match text {
                 DESCRIPTION => !std::mem::replace(&mut self.is_described, true),
                 _ => {

@@ -197,7 +197,8 @@ pub fn take<S: StoreMut>(
     by: By,
     generation: u64,
     way: &[u64],
-    (mode, manner): (Mode, Manner),
+    mode: Mode,
+    manner: Manner,
 ) -> Result<Option<(u64, Need)>, S::Error> {
     let is_current = account(store, by.session)?.generation == generation;
     let Some(&directory) = way.first().filter(|_| is_current && way.len() <= MAX_DEPTH) else {
@@ -284,8 +285,8 @@ pub fn follow<S: StoreMut>(
     if !has_room(store, by.session)? {
         return Ok(false);
     }
-    count(store, by, above, (old.reads, 0))?;
-    count(store, by, &[old.parent], (-old.reads, 0))?;
+    count(store, by, above, old.reads, 0)?;
+    count(store, by, &[old.parent], -old.reads, 0)?;
     save(
         store,
         by,
@@ -314,18 +315,13 @@ fn set_mode<S: StoreMut>(store: &mut S, by: By, way: &[u64], mode: Option<Mode>)
     };
     save(store, by, way[0], old, new)?;
     match &way[1..] {
-        [] => count(store, by, &[new.parent], (reads, writes)),
-        above => count(store, by, above, (reads, writes)),
+        [] => count(store, by, &[new.parent], reads, writes),
+        above => count(store, by, above, reads, writes),
     }
 }
 
 /// Adds `reads` and `writes` to the lease counts of the directories in `way`, and of all their ancestors.
-fn count<S: StoreMut>(
-    store: &mut S,
-    by: By,
-    way: &[u64],
-    (reads, writes): (i64, i64),
-) -> Result<(), S::Error> {
+fn count<S: StoreMut>(store: &mut S, by: By, way: &[u64], reads: i64, writes: i64) -> Result<(), S::Error> {
     let mut way = way.iter().copied();
     let mut directory = way.next().unwrap_or(0);
     while directory != 0 {

@@ -15,12 +15,12 @@ use crate::{END_SILENT_AFTER, END_SLOW_AFTER, REVOKE_AFTER};
 /// The leader's timers for pending recalls. They decide when leases are revoked and when a session is ended.
 #[derive(Debug, Default)]
 pub struct Watchdog {
-    seen: BTreeMap<u64, Seen>,
+    seen: BTreeMap<u64, SessionActivity>,
 }
 
 /// What is known of one session.
 #[derive(Debug, Default)]
-struct Seen {
+struct SessionActivity {
     /// When the session's recalls were first seen, oldest first. Each item holds the highest recall number at that
     /// time, the time, and the value of `moves` then.
     recalls: VecDeque<(u64, Duration, usize)>,
@@ -50,9 +50,9 @@ impl Watchdog {
         let (mut before, mut due) = (std::mem::take(&mut self.seen), Vec::new());
         for it in standing {
             let Standing { session, recall, .. } = *it;
-            let mut seen = before.remove(&session).unwrap_or(Seen {
+            let mut seen = before.remove(&session).unwrap_or(SessionActivity {
                 progress: it.progress,
-                ..Seen::default()
+                ..SessionActivity::default()
             });
             seen.recalls.retain(|(through, ..)| *through >= recall);
             if seen

@@ -17,7 +17,7 @@ use minfs_client::proto::limits::MAX_DEPTH;
 
 use crate::errno::Result;
 use crate::fs::Fs;
-use crate::inodes::{Address, Place, ROOT};
+use crate::inodes::{Address, ChildName, ROOT};
 use crate::long_names::local_name;
 
 /// The size of each of the two generations of forgotten inodes. So the mount remembers between this many and twice as
@@ -27,19 +27,19 @@ const REMEMBERED: usize = 100_000;
 /// The last known parent and name of inodes that the kernel has forgotten.
 #[derive(Debug, Default)]
 pub(crate) struct Forgotten {
-    newer: HashMap<u64, Place>,
-    older: HashMap<u64, Place>,
+    newer: HashMap<u64, ChildName>,
+    older: HashMap<u64, ChildName>,
 }
 
 impl Forgotten {
-    pub(crate) fn add(&mut self, number: u64, place: Place) {
+    pub(crate) fn add(&mut self, number: u64, place: ChildName) {
         if self.newer.len() >= REMEMBERED {
             self.older = std::mem::take(&mut self.newer);
         }
         self.newer.insert(number, place);
     }
 
-    pub(crate) fn get(&self, number: u64) -> Option<&Place> {
+    pub(crate) fn get(&self, number: u64) -> Option<&ChildName> {
         self.newer.get(&number).or_else(|| self.older.get(&number))
     }
 }
@@ -84,7 +84,7 @@ impl Fs {
         }
         match way.get(usize::from(wants_parent)) {
             Some(node) => {
-                let place = Place::new(self.number_of(node.parent), &local_name(node));
+                let place = ChildName::new(self.number_of(node.parent), &local_name(node));
                 self.found(&directory(node.parent), place, node, asked).await
             }
             None => Ok(FileAttr {

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use crate::Options;
 use crate::errno::Result;
 use crate::file::{File, MAX_BUFFERED, OpenFile, SmallFiles};
-use crate::inodes::{Address, Inodes, Place, ROOT, What};
+use crate::inodes::{Address, ChildName, InodeKind, Inodes, ROOT};
 use crate::leases::Leases;
 use crate::listing::Listing;
 use crate::losses::Losses;
@@ -160,20 +160,20 @@ impl Fs {
         locked(&self.losses)
     }
 
-    pub(crate) fn what(&self, number: u64) -> What {
+    pub(crate) fn what(&self, number: u64) -> InodeKind {
         let known = self.inodes().get(number).map(|inode| inode.what.clone());
         let what = known.unwrap_or_else(|| match number {
-            ROOT => What::Real(self.root.clone()),
-            directory => What::Real(Address::of_directory(self.root.tree, directory)),
+            ROOT => InodeKind::Real(self.root.clone()),
+            directory => InodeKind::Real(Address::of_directory(self.root.tree, directory)),
         });
-        if let What::Real(address) = &what {
+        if let InodeKind::Real(address) = &what {
             self.note_use(address.tree);
         }
         what
     }
 
     /// Returns the parent and name of an inode and of each of its known ancestors, innermost first.
-    pub(crate) fn places_up_from(&self, number: u64) -> Vec<Place> {
+    pub(crate) fn places_up_from(&self, number: u64) -> Vec<ChildName> {
         let inodes = self.inodes();
         let place_of = |number| inodes.last_place(number);
         // Limit the depth, because renames by other clients can leave a cycle in this table.
@@ -185,8 +185,8 @@ impl Fs {
     /// Returns the address of an inode that may be changed. Fails with `EROFS` for anything in the history.
     pub(crate) fn present(&self, number: u64) -> Result<Address> {
         match self.what(number) {
-            What::Real(address) if address.is_present() => Ok(address),
-            What::Real(_) | What::Past(_) | What::Link(_) => Err(Errno::EROFS),
+            InodeKind::Real(address) if address.is_present() => Ok(address),
+            InodeKind::Real(_) | InodeKind::Past(_) | InodeKind::Link(_) => Err(Errno::EROFS),
         }
     }
 

@@ -27,7 +27,7 @@ const MAX_INODES: usize = 1 << 16;
 
 /// A name in a directory. `parent` is the kernel's inode number of the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Place {
+pub(crate) struct ChildName {
     pub(crate) parent: u64,
     /// The name as it is stored in the cluster: escaped, and shortened if necessary.
     pub(crate) name: Arc<str>,
@@ -108,7 +108,7 @@ impl Address {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum What {
+pub(crate) enum InodeKind {
     Real(Address),
     /// The `.past` of the directory with this inode.
     Past(u64),
@@ -118,8 +118,8 @@ pub(crate) enum What {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Inode {
-    pub(crate) what: What,
-    pub(crate) place: Place,
+    pub(crate) what: InodeKind,
+    pub(crate) place: ChildName,
     /// The last known attributes.
     pub(crate) attr: FileAttr,
     /// Whether this mount has removed one of the inode's names.
@@ -133,7 +133,7 @@ pub(crate) struct Inode {
 #[derive(Debug, Default)]
 pub(crate) struct Inodes {
     by_number: HashMap<u64, Inode>,
-    by_place: HashMap<Place, u64>,
+    by_place: HashMap<ChildName, u64>,
     forgotten: Forgotten,
     /// For each inode, the number of expected `FORGET` messages that match no counted lookup. See
     /// [`Self::expect_forget`].
@@ -150,18 +150,18 @@ impl Inodes {
         self.by_number.get_mut(&number)
     }
 
-    pub(crate) fn at(&self, place: &Place) -> Option<u64> {
+    pub(crate) fn at(&self, place: &ChildName) -> Option<u64> {
         self.by_place.get(place).copied()
     }
 
     /// Returns the last known parent and name of an inode, even if the kernel has forgotten the inode.
-    pub(crate) fn last_place(&self, number: u64) -> Option<Place> {
+    pub(crate) fn last_place(&self, number: u64) -> Option<ChildName> {
         let known = self.by_number.get(&number).map(|inode| &inode.place);
         known.or_else(|| self.forgotten.get(number)).cloned()
     }
 
     /// Records an inode that is being returned to the kernel, and increments its lookup count.
-    pub(crate) fn remember(&mut self, place: Place, what: What, attr: FileAttr) {
+    pub(crate) fn remember(&mut self, place: ChildName, what: InodeKind, attr: FileAttr) {
         let number = attr.ino.0;
         let (lookups, pages) = self
             .remove(number)
@@ -223,16 +223,16 @@ impl Inodes {
     }
 
     /// Records that the name `place` was removed. Returns the inode that had this name.
-    pub(crate) fn unlink(&mut self, place: &Place) -> Option<u64> {
+    pub(crate) fn unlink(&mut self, place: &ChildName) -> Option<u64> {
         let number = self.by_place.remove(place)?;
         self.get(number)?.was_removed = true;
         Some(number)
     }
 
     /// Gives a new name to an inode whose old name was removed. Returns the inode's new address.
-    pub(crate) fn relink(&mut self, number: u64, place: Place, target: Target) -> Option<Address> {
+    pub(crate) fn relink(&mut self, number: u64, place: ChildName, target: Target) -> Option<Address> {
         let inode = self.by_number.get_mut(&number)?;
-        let What::Real(address) = &mut inode.what else {
+        let InodeKind::Real(address) = &mut inode.what else {
             return None;
         };
         if inode.attr.kind != FileType::Directory {
@@ -277,11 +277,11 @@ mod tests {
     use super::*;
     use crate::attributes::attr_of;
 
-    fn look_up(inodes: &mut Inodes, number: u64, name: &str, kind: Kind) -> Place {
+    fn look_up(inodes: &mut Inodes, number: u64, name: &str, kind: Kind) -> ChildName {
         let mut node = Node::default();
         node.set_kind(kind);
-        let place = Place::new(ROOT, name.as_ref());
-        inodes.remember(place.clone(), What::Past(0), attr_of(number, &node));
+        let place = ChildName::new(ROOT, name.as_ref());
+        inodes.remember(place.clone(), InodeKind::Past(0), attr_of(number, &node));
         place
     }
 

@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use crate::attributes::file_type;
 use crate::errno::Result;
 use crate::fs::Fs;
-use crate::inodes::{ROOT, What};
+use crate::inodes::{InodeKind, ROOT};
 use crate::long_names::local_name;
 
 /// The number of entries that one request fetches from the servers.
@@ -26,13 +26,13 @@ pub(crate) const PAGE: usize = 1000;
 const KEPT: u64 = 4096;
 
 #[derive(Clone)]
-pub(crate) struct Entry {
+pub(crate) struct ReaddirEntry {
     pub(crate) name: Box<OsStr>,
     pub(crate) number: u64,
     pub(crate) kind: FileType,
 }
 
-impl Entry {
+impl ReaddirEntry {
     pub(crate) fn of(number: u64, node: &Node) -> Self {
         Self {
             name: local_name(node),
@@ -62,7 +62,7 @@ pub(crate) struct Listing {
 pub(crate) struct Window {
     /// The directory offset of the first element of `entries`.
     start: u64,
-    entries: VecDeque<Entry>,
+    entries: VecDeque<ReaddirEntry>,
     /// The last name that the servers gave.
     after: String,
     is_complete: bool,
@@ -74,7 +74,7 @@ impl Window {
     }
 
     /// The entries from `offset` on, each with the offset of the next one.
-    pub(crate) fn entries_from(&self, offset: u64) -> impl Iterator<Item = (&Entry, u64)> {
+    pub(crate) fn entries_from(&self, offset: u64) -> impl Iterator<Item = (&ReaddirEntry, u64)> {
         let entries = self.entries.iter().zip(self.start + 1..);
         entries.skip((offset - self.start) as usize)
     }
@@ -104,17 +104,17 @@ impl Fs {
                 .get(number)
                 .map_or(number, |inode| inode.place.parent);
             let shown = |number| match (number, self.what(number)) {
-                (ROOT, What::Real(root)) => root.inode,
+                (ROOT, InodeKind::Real(root)) => root.inode,
                 _ => number,
             };
             *window = Window::default();
             window.entries = [(".", number), ("..", parent)]
-                .map(|(name, it)| Entry::directory(name.as_ref(), shown(it)))
+                .map(|(name, it)| ReaddirEntry::directory(name.as_ref(), shown(it)))
                 .into();
         }
         while !window.is_complete && window.end() <= offset.max(2) {
             let page = match self.what(number) {
-                What::Real(directory) => {
+                InodeKind::Real(directory) => {
                     let (page, last) = self.page(&directory, &window.after).await?;
                     let place = self.inodes().get(number).map(|inode| inode.place.clone());
                     if let Some(place) = place.filter(|_| window.after.is_empty()) {
@@ -124,12 +124,12 @@ impl Fs {
                     self.leases.note_listing(self.inode_of(number));
                     page
                 }
-                What::Past(directory) => {
+                InodeKind::Past(directory) => {
                     let snapshots = self.list_past(directory, number).await?;
                     window.is_complete = true;
                     snapshots
                 }
-                What::Link(_) => return Err(Errno::ENOTDIR),
+                InodeKind::Link(_) => return Err(Errno::ENOTDIR),
             };
             window.is_complete |= page.len() < PAGE;
             let old = (window.entries.len() as u64).saturating_sub(KEPT);

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use minfs_client::Node;
 use minfs_client::names::{self, shorten, unescape, whole_name_attribute};
 
-use crate::inodes::Place;
+use crate::inodes::ChildName;
 
 /// The name that a listing shows for `node`.
 pub(crate) fn local_name(node: &Node) -> Box<OsStr> {
     names::local_name(&node.name, |key| Some(node.extended.get(key)?)).into()
 }
 
-impl Place {
+impl ChildName {
     pub(crate) fn new(parent: u64, local: &OsStr) -> Self {
         let (name, is_shortened) = shorten(local);
         Self {
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn a_name_of_255_escaped_bytes_fits_and_comes_back() {
         let local = OsStr::from_bytes(&[0xff; 255]);
-        let place = Place::new(1, local);
+        let place = ChildName::new(1, local);
         assert_eq!(
             *place.name,
             "\u{efff}".repeat(74) + "~299e8a432bfff7d46b9af5796a3114bb"
@@ -61,6 +61,9 @@ mod tests {
             ..Node::default()
         };
         assert_eq!(&*local_name(&node), local);
-        assert_eq!(Place::new(1, OsStr::from_bytes(&[0xff; 85])).attribute(), None);
+        assert_eq!(
+            ChildName::new(1, OsStr::from_bytes(&[0xff; 85])).attribute(),
+            None
+        );
     }
 }

@@ -59,12 +59,12 @@ impl Losses {
         self.clock
     }
 
-    pub(crate) fn record(&mut self, number: u64, above: Vec<u64>, (errno, owner): (Errno, Uid)) {
-        self.mark([number].iter().chain(&above), (errno, owner));
+    pub(crate) fn record(&mut self, number: u64, above: Vec<u64>, errno: Errno, owner: Uid) {
+        self.mark([number].iter().chain(&above), errno, owner);
         self.unreported.insert(number, above);
     }
 
-    fn mark<'n>(&mut self, numbers: impl IntoIterator<Item = &'n u64>, (errno, owner): (Errno, Uid)) {
+    fn mark<'n>(&mut self, numbers: impl IntoIterator<Item = &'n u64>, errno: Errno, owner: Uid) {
         if self.last.len() >= MAX_INODES {
             let mut times = Vec::from_iter(self.last.values().map(|loss| loss.at));
             let (_, &mut middle, _) = times.select_nth_unstable(MAX_INODES / 2);
@@ -92,7 +92,7 @@ impl Losses {
             .filter(|loss| loss.seen_by(loss.owner).is_none())
         {
             let new = new();
-            self.mark(&new, (loss.errno, loss.owner));
+            self.mark(&new, loss.errno, loss.owner);
             self.unreported
                 .entry(number)
                 .and_modify(|above| above.extend(new));
@@ -152,7 +152,7 @@ impl Fs {
             .map(|inode| self.owners.shown(inode.attr).uid);
         let mut above = self.above(number);
         above.extend(also);
-        losses.record(number, above, (errno, owner));
+        losses.record(number, above, errno, owner);
     }
 
     /// The directories above an inode, as far as they are known, and the root.
@@ -185,7 +185,7 @@ mod tests {
 
     fn after_a_loss() -> Losses {
         let mut losses = Losses::default();
-        losses.record(FILE, vec![DIRECTORY, ROOT], (Errno::EDQUOT, OWNER));
+        losses.record(FILE, vec![DIRECTORY, ROOT], Errno::EDQUOT, OWNER);
         losses
     }
 
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn the_first_fsync_after_a_lost_queue_fails_and_hides_nothing_from_others() {
         let mut losses = Losses::default();
-        losses.record(FILE, vec![ROOT, ANY], (Errno::EIO, OWNER));
+        losses.record(FILE, vec![ROOT, ANY], Errno::EIO, OWNER);
         assert!(losses.sync_any() && !losses.sync_any());
         assert_eq!(open_and_sync(&mut losses, FILE), Some(Errno::EIO));
     }
@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn the_root_outlasts_any_number_of_losses() {
         let mut losses = Losses::default();
-        (0..MAX_INODES as u64 + 9).for_each(|n| losses.record(FILE + n, vec![ROOT], (Errno::EDQUOT, OWNER)));
+        (0..MAX_INODES as u64 + 9).for_each(|n| losses.record(FILE + n, vec![ROOT], Errno::EDQUOT, OWNER));
         assert!(losses.last.len() <= MAX_INODES && losses.unreported() > 0);
         assert_eq!(open_and_sync(&mut losses, ROOT), LOST);
     }

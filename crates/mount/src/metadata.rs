@@ -12,9 +12,9 @@ use minfs_client::{AttributeChange, Node, Operation};
 
 use crate::attributes::{attr_of, cluster_time, now};
 use crate::errno::{Result, gone};
-use crate::file::Occasion;
+use crate::file::RefreshReason;
 use crate::fs::Fs;
-use crate::inodes::What;
+use crate::inodes::InodeKind;
 use crate::leases::Effect;
 use crate::xattrs::Setter;
 
@@ -35,21 +35,24 @@ impl Fs {
         // Fail if the descriptor has lost its lock, so that the program cannot keep reading from the page cache.
         let open = handle.and_then(|handle| self.open_files.get(handle).ok());
         open.iter().try_for_each(|open| open.check())?;
-        let (occasion, asked) = (handle.map_or(Occasion::Stat, |_| Occasion::Read), Instant::now());
+        let (occasion, asked) = (
+            handle.map_or(RefreshReason::Stat, |_| RefreshReason::Read),
+            Instant::now(),
+        );
         let attr = match (self.open_file(number), self.what(number)) {
             (Some(file), _) => {
                 let attr = file.catch_up(self, occasion).await?;
                 open.inspect(|open| open.note_size(attr.size));
                 Ok(Some(attr))
             }
-            (None, What::Real(address)) => match (self.stat(&address).await, self.open_file(number)) {
+            (None, InodeKind::Real(address)) => match (self.stat(&address).await, self.open_file(number)) {
                 // The file was opened while the attributes were being fetched.
                 (Ok(node), Some(file)) => file.attr_beside(self, &node, asked).await.map(Some),
                 // Use the node's inode instead of `number`, so that the mount's root reports its real inode number
                 // instead of 1.
                 (node, _) => node.map(|node| Some(attr_of(address.tree.number(node.inode), &node))),
             },
-            (None, What::Past(_) | What::Link(_)) => Ok(None),
+            (None, InodeKind::Past(_) | InodeKind::Link(_)) => Ok(None),
         };
         match (attr, self.inodes().get(number)) {
             (Ok(Some(attr)), Some(inode)) => {
@@ -130,8 +133,8 @@ impl Fs {
             return Ok(file.node());
         }
         match self.what(number) {
-            What::Real(address) => self.stat(&address).await,
-            What::Past(_) | What::Link(_) => Ok(Node::default()),
+            InodeKind::Real(address) => self.stat(&address).await,
+            InodeKind::Past(_) | InodeKind::Link(_) => Ok(Node::default()),
         }
     }
 
@@ -187,7 +190,7 @@ impl Fs {
             .map(|inode| self.inode_of(inode.place.parent));
         let effect = Effect::Set(address.inode, parent, set.clone().into());
         let changed = self
-            .change(pid, (Operation::SetInode(set), changes.expected), time, effect)
+            .change(pid, Operation::SetInode(set), changes.expected, time, effect)
             .await;
         changed.map_err(gone)?;
         match self.open_file(number) {
@@ -198,9 +201,9 @@ impl Fs {
 
     pub(crate) async fn readlink(&self, INodeNo(number): INodeNo) -> Result<OsString> {
         match self.what(number) {
-            What::Real(address) => Ok(unescape(&self.stat(&address).await?.link_to)),
-            What::Link(to) => Ok(to.into()),
-            What::Past(_) => Err(Errno::EINVAL),
+            InodeKind::Real(address) => Ok(unescape(&self.stat(&address).await?.link_to)),
+            InodeKind::Link(to) => Ok(to.into()),
+            InodeKind::Past(_) => Err(Errno::EINVAL),
         }
     }
 }

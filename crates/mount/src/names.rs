@@ -16,7 +16,7 @@ use crate::attributes::{SETGID, attr_of, now, set_written};
 use crate::errno::Result;
 use crate::file::has;
 use crate::fs::Fs;
-use crate::inodes::{Address, Place, What};
+use crate::inodes::{Address, ChildName, InodeKind};
 use crate::leases::{Effect, Name};
 use crate::metadata::Changes;
 use crate::past::PAST;
@@ -59,7 +59,7 @@ fn attributes_of(node: &Node) -> AttributeChange {
 }
 
 impl Name {
-    fn new(parent: &Address, place: &Place, inode: Option<u64>) -> Self {
+    fn new(parent: &Address, place: &ChildName, inode: Option<u64>) -> Self {
         Name {
             directory: parent.inode,
             place: place.clone(),
@@ -76,11 +76,11 @@ impl Name {
 }
 
 impl Fs {
-    pub(crate) async fn lookup(self: &Arc<Self>, place: Place) -> Result<FileAttr> {
+    pub(crate) async fn lookup(self: &Arc<Self>, place: ChildName) -> Result<FileAttr> {
         let parent = match self.what(place.parent) {
-            What::Real(parent) => parent,
-            What::Past(directory) => return self.lookup_moment(directory, place).await,
-            What::Link(_) => return Err(Errno::ENOTDIR),
+            InodeKind::Real(parent) => parent,
+            InodeKind::Past(directory) => return self.lookup_moment(directory, place).await,
+            InodeKind::Link(_) => return Err(Errno::ENOTDIR),
         };
         let asked = Instant::now();
         let node = match self.child(&parent, &place.name).await {
@@ -96,7 +96,7 @@ impl Fs {
     pub(crate) async fn found(
         self: &Arc<Self>,
         parent: &Address,
-        place: Place,
+        place: ChildName,
         node: &Node,
         asked: Instant,
     ) -> Result<FileAttr> {
@@ -113,11 +113,11 @@ impl Fs {
     }
 
     /// Adds `node` to the inode table and increments its lookup count. The caller must then send it to the kernel.
-    pub(crate) fn enter(&self, parent: &Address, place: Place, node: &Node) -> FileAttr {
+    pub(crate) fn enter(&self, parent: &Address, place: ChildName, node: &Node) -> FileAttr {
         let address = parent.of_child(&place.name, node);
         let attr = attr_of(parent.tree.number(node.inode), node);
         self.carry_loss(attr.ino.0, place.parent);
-        self.inodes().remember(place, What::Real(address), attr);
+        self.inodes().remember(place, InodeKind::Real(address), attr);
         attr
     }
 
@@ -139,7 +139,7 @@ impl Fs {
     pub(crate) async fn make(
         &self,
         pid: u32,
-        place: Place,
+        place: ChildName,
         mut node: Node,
         umask: u32,
     ) -> Result<(FileAttr, Node)> {
@@ -168,7 +168,7 @@ impl Fs {
         node.links = (node.kind() == Kind::Directory).then_some(2);
         let effect = Effect::Create(Name::new(&parent, &place, None), node.clone().into());
         node.inode = self
-            .change(pid, (operation, Expected::default()), time, effect)
+            .change(pid, operation, Expected::default(), time, effect)
             .await?;
         Ok((self.enter(&parent, place, &node), node))
     }
@@ -178,7 +178,8 @@ impl Fs {
         &self,
         pid: u32,
         directory: u64,
-        (mut node, umask): (Node, u32),
+        mut node: Node,
+        umask: u32,
         flags: i32,
     ) -> Result<(FileAttr, u64)> {
         let parent = self.present(directory)?;
@@ -200,11 +201,11 @@ impl Fs {
         };
         let (attr, what) = (
             attr_of(node.inode, &node),
-            What::Real(parent.of_child(UNNAMED, &node)),
+            InodeKind::Real(parent.of_child(UNNAMED, &node)),
         );
         // Register the inode under the name "/", which cannot collide with a real name.
         self.inodes()
-            .remember(Place::new(directory, "/".as_ref()), what, attr);
+            .remember(ChildName::new(directory, "/".as_ref()), what, attr);
         Ok((attr, self.open_created(node.inode, node, flags)?))
     }
 
@@ -212,8 +213,9 @@ impl Fs {
     pub(crate) async fn create(
         self: &Arc<Self>,
         pid: u32,
-        place: Place,
-        (node, umask): (Node, u32),
+        place: ChildName,
+        node: Node,
+        umask: u32,
         flags: i32,
     ) -> Result<(FileAttr, u64)> {
         loop {
@@ -248,7 +250,7 @@ impl Fs {
         ))
     }
 
-    pub(crate) async fn link(self: &Arc<Self>, pid: u32, number: u64, place: Place) -> Result<FileAttr> {
+    pub(crate) async fn link(self: &Arc<Self>, pid: u32, number: u64, place: ChildName) -> Result<FileAttr> {
         let parent = self.present(place.parent)?;
         let mut address = self.present(number).map_err(|_| Errno::EXDEV)?;
         self.hand_over(Some(number)).await;
@@ -259,19 +261,24 @@ impl Fs {
             to: Some(to.clone()),
         };
         let effect = Effect::Link(Name::new(&parent, &place, None), number);
-        self.change(pid, (Operation::Link(link), Expected::default()), now(), effect)
+        self.change(pid, Operation::Link(link), Expected::default(), now(), effect)
             .await?;
         address.target = to;
         self.open_file(number)
             .inspect(|file| file.move_to(address.clone()));
         self.carry_loss(number, place.parent);
         let attr = self.getattr(number, None).await?;
-        self.inodes().remember(place, What::Real(address), attr);
+        self.inodes().remember(place, InodeKind::Real(address), attr);
         Ok(attr)
     }
 
     /// Implements `rmdir` if `is_directory` is set, and `unlink` otherwise.
-    pub(crate) async fn remove(self: &Arc<Self>, pid: u32, place: Place, is_directory: bool) -> Result<()> {
+    pub(crate) async fn remove(
+        self: &Arc<Self>,
+        pid: u32,
+        place: ChildName,
+        is_directory: bool,
+    ) -> Result<()> {
         let seen = self.inodes().at(&place);
         let is_sticky = self.is_sticky(place.parent).await?;
         let expected = Expected {
@@ -285,7 +292,7 @@ impl Fs {
             target,
             recursive: false,
         });
-        self.change(pid, (delete, expected), now(), Effect::Remove(name))
+        self.change(pid, delete, expected, now(), Effect::Remove(name))
             .await?;
         self.left_their_leases([removed, None]);
         self.inodes().unlink(&place);
@@ -295,8 +302,8 @@ impl Fs {
     pub(crate) async fn rename(
         self: &Arc<Self>,
         pid: u32,
-        from: Place,
-        to: Place,
+        from: ChildName,
+        to: ChildName,
         flags: RenameFlags,
         whiteout: Option<Owner>,
     ) -> Result<()> {
@@ -347,7 +354,7 @@ impl Fs {
         if moving.into_iter().chain(replaced).any(is_directory) {
             self.leases.before_moving_directory();
         }
-        match self.change(pid, (rename, expected), now(), effect).await {
+        match self.change(pid, rename, expected, now(), effect).await {
             // The kernel has already checked the file types, so another client must have replaced one of the entries.
             // `ESTALE` makes the kernel look both names up again.
             Err(Errno::EISDIR | Errno::ENOTDIR) => return Err(Errno::ESTALE),
@@ -397,7 +404,12 @@ impl Fs {
 
     /// Returns the preconditions that the servers must verify for the kernel's permission checks of a rename to remain
     /// valid. A moved directory must be the same inode, because moving it needs permission on that directory itself.
-    async fn expected_of_rename(&self, from: &Place, to: &Place, replace: Replace) -> Result<Expected> {
+    async fn expected_of_rename(
+        &self,
+        from: &ChildName,
+        to: &ChildName,
+        replace: Replace,
+    ) -> Result<Expected> {
         let sticky = (
             self.is_sticky(from.parent).await?,
             self.is_sticky(to.parent).await?,
@@ -421,7 +433,7 @@ impl Fs {
 
     /// If `place` is a shortened long name, stores the full name in an extended attribute of the inode that is about to
     /// get it.
-    async fn prepare_for(self: &Arc<Self>, pid: u32, number: Option<u64>, place: &Place) -> Result<()> {
+    async fn prepare_for(self: &Arc<Self>, pid: u32, number: Option<u64>, place: &ChildName) -> Result<()> {
         let Some(attribute) = place.attribute() else {
             return Ok(());
         };
@@ -441,7 +453,7 @@ impl Fs {
 
     /// Prepares to remove or rename `place`. First commits or queues the file's buffered writes, to preserve the order
     /// of the program's calls.
-    async fn to_change(self: &Arc<Self>, place: &Place) -> Result<Name> {
+    async fn to_change(self: &Arc<Self>, place: &ChildName) -> Result<Name> {
         let parent = self.present(place.parent)?;
         let seen = self.inodes().at(place);
         if let Some(number) = seen {

@@ -12,7 +12,7 @@ use minfs_client::proto::ids::ID_LIMIT;
 use tokio::task::spawn_blocking;
 
 use crate::fs::locked;
-use crate::inodes::{Inode, Place};
+use crate::inodes::{ChildName, Inode};
 
 /// `FUSE_NOTIFY_PRUNE` of Linux 6.18, which fuser lacks.
 const PRUNE: u32 = 9;
@@ -58,7 +58,8 @@ impl Notices {
         number: u64,
         drops: bool,
         last: Option<(u64, u8)>,
-        (guard, resizing): (impl Send + 'static, impl Send + 'static),
+        guard: impl Send + 'static,
+        resizing: impl Send + 'static,
     ) {
         self.send(move |notifier, _| {
             let (_guard, _resizing, number) = (guard, last.map(|_| resizing), INodeNo(number));
@@ -95,7 +96,7 @@ impl Notices {
     }
 
     /// Makes the kernel look these names up again before their next use.
-    pub(crate) async fn expire_names(&self, names: Vec<Place>) {
+    pub(crate) async fn expire_names(&self, names: Vec<ChildName>) {
         self.send(move |notifier, _| {
             let each = names
                 .iter()

@@ -16,8 +16,8 @@ use minfs_daemon::times::{parse_distance, parse_time};
 use crate::attributes::{attr_of, cluster_time};
 use crate::errno::{Result, patiently};
 use crate::fs::{Fs, locked};
-use crate::inodes::{Address, Place, ROOT, Tree, What, number_of};
-use crate::listing::Entry;
+use crate::inodes::{Address, ChildName, InodeKind, ROOT, Tree, number_of};
+use crate::listing::ReaddirEntry;
 
 pub(crate) const PAST: &str = ".past";
 
@@ -56,7 +56,7 @@ impl Links {
 
 /// Returns the tree for one entry of `.past`. Each entry gets its own inode numbers, because the kernel does not allow
 /// a directory to appear under two paths.
-fn tree_at(place: &Place, moment: Moment) -> Tree {
+fn tree_at(place: &ChildName, moment: Moment) -> Tree {
     let id = number_of((place, moment));
     Tree { moment, id }
 }
@@ -87,15 +87,15 @@ impl Fs {
     }
 
     /// Looks up `.past` itself.
-    pub(crate) async fn lookup_past(&self, parent: &Address, place: Place) -> Result<FileAttr> {
+    pub(crate) async fn lookup_past(&self, parent: &Address, place: ChildName) -> Result<FileAttr> {
         let mut attr = attr_of(number_of(&place), &self.stat(parent).await?);
         attr.nlink = 1;
-        self.inodes().remember(place, What::Past(parent.inode), attr);
+        self.inodes().remember(place, InodeKind::Past(parent.inode), attr);
         Ok(attr)
     }
 
     /// Looks up a name in the `.past` of `directory`.
-    pub(crate) async fn lookup_moment(&self, directory: u64, place: Place) -> Result<FileAttr> {
+    pub(crate) async fn lookup_moment(&self, directory: u64, place: ChildName) -> Result<FileAttr> {
         let now_ms = cluster_time(SystemTime::now()).ms;
         let client = self.client(Moment::PRESENT);
         let history = patiently(|| client.snapshots()).await?;
@@ -127,11 +127,11 @@ impl Fs {
         let (tree, inode) = (tree_at(&place, moment), node.inode);
         let attr = attr_of(tree.number(inode), &node);
         self.inodes()
-            .remember(place, What::Real(Address { tree, inode, target }), attr);
+            .remember(place, InodeKind::Real(Address { tree, inode, target }), attr);
         Ok(attr)
     }
 
-    fn link_to(&self, place: Place, unix_ms: i64) -> Result<FileAttr> {
+    fn link_to(&self, place: ChildName, unix_ms: i64) -> Result<FileAttr> {
         let time = chrono::DateTime::from_timestamp_millis(unix_ms).ok_or(Errno::ENOENT)?;
         let form = if unix_ms % 60_000 == 0 { "%FT%RZ" } else { "%FT%TZ" };
         let to = time.format(form).to_string();
@@ -143,7 +143,7 @@ impl Fs {
             size: to.len() as u64,
             ..inodes.get(place.parent).ok_or(Errno::ESTALE)?.attr
         };
-        inodes.remember(place, What::Link(to), attr);
+        inodes.remember(place, InodeKind::Link(to), attr);
         Ok(attr)
     }
 
@@ -186,15 +186,15 @@ impl Fs {
     }
 
     /// Lists the snapshots that contain `directory`. `past` is the kernel's inode number of its `.past`.
-    pub(crate) async fn list_past(&self, directory: u64, past: u64) -> Result<Vec<Entry>> {
+    pub(crate) async fn list_past(&self, directory: u64, past: u64) -> Result<Vec<ReaddirEntry>> {
         let client = self.client(Moment::PRESENT);
         let mut snapshots = patiently(|| client.snapshots()).await?.snapshots;
         snapshots.retain(|it| !it.name.contains(['/', '\0']) && !matches!(&*it.name, "." | ".."));
         let entries = stream::iter(snapshots).map(|snapshot| async move {
             let (name, moment) = (unescape(&snapshot.name), Moment::of_change(snapshot.at));
             let (_, node) = self.directory_at(directory, past, moment).await.ok()?;
-            let number = tree_at(&Place::new(past, &name), moment).number(node.inode);
-            Some(Entry::directory(&name, number))
+            let number = tree_at(&ChildName::new(past, &name), moment).number(node.inode);
+            Some(ReaddirEntry::directory(&name, number))
         });
         let entries: Vec<_> = entries.buffered(16).collect().await;
         Ok(entries.into_iter().flatten().collect())

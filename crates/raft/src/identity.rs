@@ -205,7 +205,7 @@ impl Identity {
         let path = raft.join("identity");
         let content = match fs::read_to_string(&path) {
             Ok(text) => {
-                let content = Content::parse(&text).map_err(|why| invalid(&path, &why))?;
+                let content = IdentityFile::parse(&text).map_err(|why| invalid(&path, &why))?;
                 if content.name != name {
                     return Err(io::Error::new(
                         io::ErrorKind::InvalidInput,
@@ -229,7 +229,7 @@ impl Identity {
                     return Err(invalid(&path, "the file is missing, but the directory has a log"));
                 }
                 let incarnation = random_incarnation();
-                let content = Content {
+                let content = IdentityFile {
                     name: name.to_owned(),
                     incarnation,
                     cluster: None,
@@ -242,7 +242,7 @@ impl Identity {
             }
             Err(e) => return Err(durable::with_path(&path, &e)),
         };
-        let Content {
+        let IdentityFile {
             name,
             incarnation,
             cluster,
@@ -268,7 +268,7 @@ impl Identity {
         refuse_format_3(dir)?;
         let path = dir.join("raft/identity");
         let text = fs::read_to_string(&path).map_err(|e| durable::with_path(&path, &e))?;
-        let content = Content::parse(&text).map_err(|why| invalid(&path, &why))?;
+        let content = IdentityFile::parse(&text).map_err(|why| invalid(&path, &why))?;
         Identity::open(dir, &content.name)
     }
 
@@ -326,7 +326,7 @@ impl Identity {
     }
 
     fn write_cluster(&self, cluster: ClusterId) -> io::Result<()> {
-        let content = Content {
+        let content = IdentityFile {
             name: self.inner.name.clone(),
             incarnation: self.inner.incarnation,
             cluster: Some(cluster),
@@ -375,15 +375,15 @@ impl fmt::Debug for Identity {
 /// The file `identity`. Its five lines are `version` ([`FILE_FORMAT`]), `name`, `incarnation`,
 /// `cluster` (empty for a new directory), and `checksum` (XXH3-64 of the lines before it).
 #[derive(Debug, PartialEq, Eq)]
-struct Content {
+struct IdentityFile {
     name: String,
     incarnation: NodeId,
     cluster: Option<ClusterId>,
 }
 
-impl fmt::Display for Content {
+impl fmt::Display for IdentityFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Content {
+        let IdentityFile {
             name, incarnation, ..
         } = self;
         let cluster = self.cluster.map(|id| id.to_string()).unwrap_or_default();
@@ -393,7 +393,7 @@ impl fmt::Display for Content {
     }
 }
 
-impl Content {
+impl IdentityFile {
     fn parse(text: &str) -> Result<Self, String> {
         let mut lines = text.lines();
         let mut field = |key: &str| {
@@ -416,7 +416,7 @@ impl Content {
             "" => None,
             id => Some(id.parse().map_err(|e: InvalidClusterId| e.to_string())?),
         };
-        let content = Content {
+        let content = IdentityFile {
             name,
             incarnation,
             cluster,

@@ -278,8 +278,15 @@ impl PeerClient {
             )
             .await?;
         let timeout = self.network.response_timeout;
-        let follower = (self.target, self.network.confirmations());
-        let results = Pipeline::new(input, requests, responses, timeout, follower).results();
+        let results = Pipeline::new(
+            input,
+            requests,
+            responses,
+            timeout,
+            self.target,
+            self.network.confirmations(),
+        )
+        .results();
         Ok(results.map(|result| {
             result.map_err(|e| match e {
                 PipelineError::Refused(status) => self.refused(&status),

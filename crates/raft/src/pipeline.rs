@@ -140,7 +140,8 @@ where
         requests: mpsc::Sender<pb::AppendRequest>,
         responses: Streaming<pb::AppendResponse>,
         timeout: Duration,
-        (follower, confirmations): (NodeId, Confirmations),
+        follower: NodeId,
+        confirmations: Confirmations,
     ) -> Self {
         Pipeline {
             input: Some(input),

@@ -12,7 +12,7 @@ use crate::handlers::properties::{headers_of, metadata_in};
 use crate::http::form::Form;
 use crate::http::operations::LIFECYCLE_ELEMENTS;
 use crate::http::xml::plain_xml;
-use crate::policy::access::{Access, Stored, Verdict};
+use crate::policy::access::{Access, AccessDocument, Verdict};
 use crate::policy::actions::Action;
 use crate::policy::conditions::Fact;
 use crate::policy::document::{Policy, Question, Statement};
@@ -158,9 +158,9 @@ fn policy(data: &[u8]) {
     let Ok(policy) = Policy::new(&text, Some("b")) else {
         return;
     };
-    let stored = Stored {
+    let stored = AccessDocument {
         policy: Some(text.clone()),
-        ..Stored::default()
+        ..AccessDocument::default()
     };
     let access = Access::of(&stored.bytes());
     assert_eq!(

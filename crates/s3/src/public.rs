@@ -9,10 +9,10 @@ use minfs_client::{Client, Error, Kind, Node, Result};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::policy::access::{Access, Stored, Verdict, is_in};
+use crate::policy::access::{Access, AccessDocument, Verdict, is_in};
 use crate::policy::acl::Acl;
 use crate::policy::actions::Action;
-use crate::policy::conditions::{Fact, Key};
+use crate::policy::conditions::{ConditionKey, Fact};
 use crate::policy::document::{ARN, Policy, Question, Statement, VERSION, list_of};
 use crate::store::access;
 use crate::store::attributes::Attributes;
@@ -159,10 +159,10 @@ impl Bucket {
         let acl = attributes
             .as_ref()
             .map(|attributes| self.access.stored.of_object(name, key, attributes.acl.as_ref()));
-        let facts = |wanted: &Key| match (wanted, &attributes) {
-            (Key::Parameter("prefix"), _) => Fact::of(Some(key)),
-            (Key::User, _) => Fact::Values(Vec::new()),
-            (Key::ExistingTag(tag), Some(attributes)) => Fact::of(attributes.tags.get(tag)),
+        let facts = |wanted: &ConditionKey| match (wanted, &attributes) {
+            (ConditionKey::Parameter("prefix"), _) => Fact::of(Some(key)),
+            (ConditionKey::User, _) => Fact::Values(Vec::new()),
+            (ConditionKey::ExistingTag(tag), Some(attributes)) => Fact::of(attributes.tags.get(tag)),
             _ => Fact::Elsewhere,
         };
         let allows = |action, resource: &str| {
@@ -286,17 +286,17 @@ impl Bucket {
         (json(open), json(other))
     }
 
-    fn with_statements(&self, statements: Vec<Value>) -> Stored {
+    fn with_statements(&self, statements: Vec<Value>) -> AccessDocument {
         let (mut policy, has_any) = (self.policy(), !statements.is_empty());
         policy["Statement"] = statements.into();
-        Stored {
+        AccessDocument {
             policy: has_any.then(|| policy.to_string()),
             ..self.access.stored.clone()
         }
     }
 
     /// Returns the bucket's settings, changed so that everybody may read the object or folder `key`.
-    fn opened(&self, key: &str) -> Result<Stored> {
+    fn opened(&self, key: &str) -> Result<AccessDocument> {
         let (block, name) = (self.access.stored.block(), self.name());
         if block.block_public_policy || block.restrict_public_buckets {
             return Err(refused(format!(
@@ -327,7 +327,7 @@ impl Bucket {
 
     /// Returns the bucket's settings without the public access to the folder `key` and to the object that has the
     /// folder's name. A statement that makes a wider path public cannot be narrowed, and remains.
-    fn closed(&self, key: &str) -> Stored {
+    fn closed(&self, key: &str) -> AccessDocument {
         let (mut open, other) = self.statements();
         let place = format!("{ARN}{}/{}", self.name(), escaped(key));
         open.retain_mut(|statement| {

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 pub use crate::events::rules::Rule as Notification;
 use crate::events::{rules, targets::Webhooks};
-use crate::policy::access::Stored;
+use crate::policy::access::AccessDocument;
 use crate::policy::document::Policy;
 use crate::store::directories::set_attributes;
 use crate::store::rules::{Expiration, Filter, MAX_RULES, RawRules};
@@ -235,7 +235,7 @@ impl Present<'_> {
     pub fn policy(&self, typed: Option<&Value>) -> Result<Option<Step>, String> {
         let wanted = typed.map(stored_policy);
         let wanted = wanted.as_ref();
-        let mut stored = Stored::of(&self.node.access)
+        let mut stored = AccessDocument::of(&self.node.access)
             .ok_or("its access settings cannot be read; is a restore under way?")?;
         let old = stored
             .policy

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use minfs_input::pem::{self, Block, Content};
+use minfs_input::pem::{self, Block, PemKind};
 use rustls::client::Resumption;
 use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::crypto::{CryptoProvider, ring};
@@ -175,18 +175,18 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 /// Reads the blocks of a PEM file. Fails unless there is at least one.
-pub(crate) fn read_blocks(path: &Path, content: Content) -> Result<Vec<Block>, TlsError> {
+pub(crate) fn read_blocks(path: &Path, content: PemKind) -> Result<Vec<Block>, TlsError> {
     pem::parse(&read(path)?, content).map_err(|what| invalid(path, what))
 }
 
 /// Reads the certificates from a file that may also contain their private key.
 pub(crate) fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    read_blocks(path, Content::Chain).map(certificates)
+    read_blocks(path, PemKind::Chain).map(certificates)
 }
 
 /// Reads the certificates from a file that must contain nothing else.
 pub(crate) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    read_blocks(path, Content::Certificates).map(certificates)
+    read_blocks(path, PemKind::Certificates).map(certificates)
 }
 
 fn certificates(blocks: Vec<Block>) -> Vec<CertificateDer<'static>> {
@@ -195,7 +195,7 @@ fn certificates(blocks: Vec<Block>) -> Vec<CertificateDer<'static>> {
 
 /// The private key in a file, as PEM.
 pub(crate) fn read_key(path: &Path) -> Result<String, TlsError> {
-    Ok(read_blocks(path, Content::Key)?.swap_remove(0).to_pem())
+    Ok(read_blocks(path, PemKind::Key)?.swap_remove(0).to_pem())
 }
 
 pub(crate) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::SystemTime;
 
-use minfs_input::pem::{Block, Content};
+use minfs_input::pem::{Block, PemKind};
 use minfs_input::text_file;
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams};
 use rustls::pki_types::CertificateDer;
@@ -133,7 +133,7 @@ impl Authority {
         let path = self.dir.join(CRL);
         let failed = |error| authority_error(&path, error);
         let old = match path.exists() {
-            true => read_blocks(&path, Content::Lists)?,
+            true => read_blocks(&path, PemKind::Lists)?,
             false => Vec::new(),
         };
         let (mut revoked, others) = split(&old, own).map_err(|what| invalid(&path, what))?;

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
-use minfs_input::pem::{self, Content};
+use minfs_input::pem::{self, PemKind};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -125,7 +125,7 @@ pub(crate) fn parse_lists(
     authorities: &[CertificateDer<'_>],
 ) -> Result<Lists, TlsError> {
     let mut lists = Lists::new();
-    for block in pem::parse(text, Content::Lists).map_err(|what| invalid(path, what))? {
+    for block in pem::parse(text, PemKind::Lists).map_err(|what| invalid(path, what))? {
         let list = CertificateRevocationListDer::from(block.der);
         let issuer = issuer_of(&list, authorities).map_err(|what| invalid(path, what))?;
         // Refuse two lists from one CA, because only one of them would be used.

@@ -16,7 +16,7 @@ use serde::Deserialize;
 
 use crate::contact::Proof;
 use crate::provider::{Provider, reason};
-use crate::{Claims, Door, Refusal, Result, SignOn, SignedIn, noted, text};
+use crate::{Claims, Refusal, Result, SignInServer, SignOn, SignedIn, noted, text};
 
 /// The page of the console at which a sign-in begins and ends.
 pub const VIEW: &str = "sign-on";
@@ -137,7 +137,7 @@ impl SignOn {
     /// returns an empty string for a missing one.
     pub fn finish<'a>(
         &'a self,
-        door: Door<'a>,
+        frontend: SignInServer<'a>,
         attempt: Option<Attempt>,
         parameter: &'a (dyn Fn(&str) -> String + Sync),
         lifetime: Duration,
@@ -162,10 +162,10 @@ impl SignOn {
                 )));
             }
             let proof = self.redeem(&attempt, &parameter("code")).await?;
-            self.admit(door, provider, &proof, None, (Holder::Console, lifetime))
+            self.admit(frontend, provider, &proof, None, Holder::Console, lifetime)
                 .await
         };
-        Box::pin(async move { noted(door, VIEW, finished.await) })
+        Box::pin(async move { noted(frontend, VIEW, finished.await) })
     }
 
     /// Exchanges an authorization code for the user's verified claims. The provider accepts each code only once.

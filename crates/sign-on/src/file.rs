@@ -22,12 +22,12 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 #[serde(deny_unknown_fields)]
 struct File {
     console_url: Option<String>,
-    providers: BTreeMap<String, Entry>,
+    providers: BTreeMap<String, ProviderConfig>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct ProviderConfig {
     issuer: String,
     label: Option<String>,
     client_id: Option<String>,
@@ -94,7 +94,7 @@ pub(crate) fn read(path: &Path) -> Result<SignOn, String> {
     })
 }
 
-fn provider(path: &Path, name: &str, entry: Entry) -> Result<Provider, String> {
+fn provider(path: &Path, name: &str, entry: ProviderConfig) -> Result<Provider, String> {
     // User names have the form `PROVIDER.NAME`. If a provider's name could contain a dot, two providers could produce
     // the same user name.
     if name.contains('.') || check_user_name(name).is_err() {

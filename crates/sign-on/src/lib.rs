@@ -36,7 +36,7 @@ use minfs_client::Client;
 pub use minfs_client::keys::is_person;
 use minfs_client::keys::{Holder, Rules, TemporaryKey, now_seconds};
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
-use minfs_daemon::record::{Author, Deed, Recorder};
+use minfs_daemon::record::{AuditEvent, Author, Recorder};
 use serde_json::{Map, Value};
 
 pub use self::browser::{Attempt, VIEW};
@@ -82,7 +82,7 @@ pub struct SignedIn {
 
 /// The context of a sign-in, which the S3 gateway or the console supplies.
 #[derive(Clone, Copy)]
-pub struct Door<'a> {
+pub struct SignInServer<'a> {
     /// A cluster client with the rights of a gateway.
     pub client: &'a Client,
     /// The audit log.
@@ -90,6 +90,10 @@ pub struct Door<'a> {
     /// The IP address from which the request comes.
     pub address: IpAddr,
 }
+
+/// An alias of [`SignInServer`], for programs that were written against release 0.5.0 or earlier.
+#[doc(hidden)]
+pub type Door<'a> = SignInServer<'a>;
 
 /// The identity providers and rules that an S3 gateway or a console uses for single sign-on.
 pub struct SignOn {
@@ -136,7 +140,7 @@ impl SignOn {
     /// several users, `role` selects one of them.
     pub fn assume<'a>(
         &'a self,
-        door: Door<'a>,
+        frontend: SignInServer<'a>,
         token: &'a str,
         role: Option<&'a str>,
         lifetime: Duration,
@@ -156,22 +160,23 @@ impl SignOn {
                     token,
                     with_userinfo: None,
                 };
-                self.admit(door, provider, &proof, role, (Holder::Program, lifetime))
+                self.admit(frontend, provider, &proof, role, Holder::Program, lifetime)
                     .await
             };
-            noted(door, "AssumeRoleWithWebIdentity", assumed.await)
+            noted(frontend, "AssumeRoleWithWebIdentity", assumed.await)
         })
     }
 
     async fn admit(
         &self,
-        door: Door<'_>,
+        frontend: SignInServer<'_>,
         provider: &Provider,
         proof: &Proof,
         role: Option<&str>,
-        (holder, lifetime): (Holder, Duration),
+        holder: Holder,
+        lifetime: Duration,
     ) -> Result<SignedIn> {
-        let client = door.client.acting_for(GATEWAY_ITSELF).linearizable();
+        let client = frontend.client.acting_for(GATEWAY_ITSELF).linearizable();
         let is_role = |name: &&str| self.providers.iter().any(|it| it.has_role(name));
         let claims = proof.claims();
         let rule = provider.admitting(claims, role.filter(is_role));
@@ -299,8 +304,8 @@ async fn meet_shared(
 }
 
 /// Writes the outcome of a sign-in to the log and to the audit log.
-fn noted(door: Door<'_>, operation: &str, outcome: Result<SignedIn>) -> Result<SignedIn> {
-    let address = door.address.to_canonical();
+fn noted(frontend: SignInServer<'_>, operation: &str, outcome: Result<SignedIn>) -> Result<SignedIn> {
+    let address = frontend.address.to_canonical();
     match &outcome {
         Ok(SignedIn {
             user,
@@ -309,20 +314,22 @@ fn noted(door: Door<'_>, operation: &str, outcome: Result<SignedIn>) -> Result<S
             ..
         }) => {
             log::info!("{operation}: {subject:?} of {issuer} is {user}, from {address}");
-            let deed = Deed {
+            let event = AuditEvent {
                 operation: operation.to_owned(),
                 path: issuer.clone(),
                 to: Some(subject.clone()),
             };
-            door.record
-                .write(&Author::of(Some(user), Some(address)), &deed, "done");
+            frontend
+                .record
+                .write(&Author::of(Some(user), Some(address)), &event, "done");
         }
         Err(why) => {
             log::warn!(
                 "{operation} from {address} is refused: {}",
                 why.to_string().escape_debug()
             );
-            door.record
+            frontend
+                .record
                 .turned_away(&Author::of(None, Some(address)), operation, "", why);
         }
     }

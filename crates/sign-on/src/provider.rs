@@ -66,7 +66,7 @@ pub(crate) struct Provider {
     pub(crate) rules: Vec<Rule>,
     pub(crate) refusals: Refusals,
     pub(crate) http: outbound::Http,
-    pub(crate) known: Mutex<Option<(Instant, Arc<Known>)>>,
+    pub(crate) known: Mutex<Option<(Instant, Arc<ProviderMetadata>)>>,
     /// The outcome of recent fetches. This mutex is held during a fetch, so only one fetch runs at a time.
     pub(crate) fetches: Arc<tokio::sync::Mutex<Fetches>>,
 }
@@ -79,7 +79,7 @@ pub(crate) struct Fetches {
 
 /// A provider's discovery document, together with its signing keys.
 #[derive(Deserialize)]
-pub(crate) struct Known {
+pub(crate) struct ProviderMetadata {
     issuer: String,
     jwks_uri: String,
     pub(crate) authorization_endpoint: Option<String>,
@@ -91,7 +91,7 @@ pub(crate) struct Known {
     keys: Vec<Jwk>,
 }
 
-impl Known {
+impl ProviderMetadata {
     /// The keys that may have signed a token with this `kid`.
     pub(crate) fn keys<'k>(&'k self, id: Option<&'k str>) -> impl Iterator<Item = &'k Jwk> {
         self.keys
@@ -136,7 +136,7 @@ impl Provider {
     }
 
     /// The parameter `scope` of a sign-in.
-    pub(crate) fn scope(&self, known: &Known) -> String {
+    pub(crate) fn scope(&self, known: &ProviderMetadata) -> String {
         let is_needed = |prefix| {
             self.rules
                 .iter()
@@ -225,7 +225,7 @@ impl Provider {
         }
     }
 
-    async fn fetch(&self) -> Result<Known> {
+    async fn fetch(&self) -> Result<ProviderMetadata> {
         #[derive(Deserialize)]
         struct Keys {
             keys: Vec<Value>,
@@ -243,7 +243,7 @@ impl Provider {
             "{}/.well-known/openid-configuration",
             self.issuer.trim_end_matches('/')
         );
-        let mut known: Known = self.ask("discovery", get(&discovery), &secrets).await?;
+        let mut known: ProviderMetadata = self.ask("discovery", get(&discovery), &secrets).await?;
         if known.issuer != self.issuer {
             return Err(self.failed(format!(
                 "it calls itself {:.200}, and not {}",
@@ -262,13 +262,13 @@ impl Provider {
         Ok(known)
     }
 
-    fn last(&self) -> Option<(Instant, Arc<Known>)> {
+    fn last(&self) -> Option<(Instant, Arc<ProviderMetadata>)> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the provider's endpoints and signing keys. They are fetched again if the cached copy is old, or lacks
     /// the key `id`.
-    pub(crate) async fn known(self: &Arc<Self>, id: Option<&str>) -> Result<Arc<Known>> {
+    pub(crate) async fn known(self: &Arc<Self>, id: Option<&str>) -> Result<Arc<ProviderMetadata>> {
         self.known_besides(id, None).await
     }
 
@@ -277,8 +277,8 @@ impl Provider {
     pub(crate) async fn known_besides(
         self: &Arc<Self>,
         id: Option<&str>,
-        tried: Option<Arc<Known>>,
-    ) -> Result<Arc<Known>> {
+        tried: Option<Arc<ProviderMetadata>>,
+    ) -> Result<Arc<ProviderMetadata>> {
         let usable = || {
             self.last().filter(|(_, known)| {
                 known.keys(id).next().is_some() && tried.as_ref().is_none_or(|it| !Arc::ptr_eq(it, known))
@@ -323,7 +323,7 @@ impl Provider {
         self: Arc<Self>,
         mut fetches: OwnedMutexGuard<Fetches>,
         is_for_unknown_key: bool,
-    ) -> Result<Arc<Known>> {
+    ) -> Result<Arc<ProviderMetadata>> {
         let fetched = self.fetch().await.map(Arc::new);
         match &fetched {
             Ok(known) => {

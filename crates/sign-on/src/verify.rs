@@ -8,7 +8,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, Validation};
 use ring::signature::{self as schemes, RsaPublicKeyComponents, UnparsedPublicKey};
 
 use crate::contact::AHEAD;
-use crate::provider::{Known, Provider};
+use crate::provider::{Provider, ProviderMetadata};
 use crate::{Claims, Refusal, Result, text};
 
 /// The accepted signature algorithms, which all use public keys. With HS256, anyone who knows the client secret could
@@ -83,7 +83,12 @@ fn refusal(error: Error) -> Refusal {
 }
 
 /// Returns whether the provider has keys with this `id`, but none of them has signed the token.
-fn has_another_signer(token: &str, known: &Known, id: Option<&str>, validation: &Validation) -> bool {
+fn has_another_signer(
+    token: &str,
+    known: &ProviderMetadata,
+    id: Option<&str>,
+    validation: &Validation,
+) -> bool {
     let mut keys = known.keys(id).peekable();
     keys.peek().is_some()
         && keys.all(|jwk| {

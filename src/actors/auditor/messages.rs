@@ -39,14 +39,14 @@ pub struct Verification {
     /// The last log entry that the state had applied.
     pub applied: Option<u64>,
     /// The hashes, or why the state cannot be read.
-    pub found: Result<Found, String>,
+    pub found: Result<HashComparison, String>,
     /// How long the verification took.
     pub took: Duration,
 }
 
 /// The two hashes of one state. They must be equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct HashComparison {
     /// The hash that is stored with the state, and updated incrementally by every applied command.
     pub recorded: StateHash,
     /// The hash that the verification computed from all records.
@@ -54,3 +54,7 @@ pub struct Found {
     /// The number of records.
     pub records: u64,
 }
+
+/// An alias of [`HashComparison`], for programs that were written against release 0.5.0 or earlier.
+#[doc(hidden)]
+pub type Found = HashComparison;

@@ -28,7 +28,7 @@ pub mod messages;
 #[cfg(test)]
 mod tests;
 
-use messages::{CompareDue, Found, Verification, VerifyState, VerifyStatus};
+use messages::{CompareDue, HashComparison, Verification, VerifyState, VerifyStatus};
 
 /// How many hashes one request asks for. The threads that serve clients also read, encode and decode the hashes, and all
 /// nodes compare at about the same time. With more per request, clients would wait noticeably.
@@ -382,7 +382,7 @@ fn scan(state: &StateReader, number: u64, counter: &AtomicU64) -> Verification {
     let scanned = state.scan(|records| counter.store(records, Ordering::Relaxed));
     let (applied, found) = match scanned {
         Ok((progress, scan)) => {
-            let found = Found {
+            let found = HashComparison {
                 recorded: scan.recorded.unwrap_or_default(),
                 computed: scan.computed,
                 records: scan.records,

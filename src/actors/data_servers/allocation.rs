@@ -117,7 +117,8 @@ impl Contacts {
         term: u64,
         servers: &[DataServer],
         settings: &DataServersSettings,
-        (now, is_staged): (Instant, bool),
+        now: Instant,
+        is_staged: bool,
     ) -> Targets {
         let current = self.leadership.filter(|leadership| leadership.term == term);
         let timeouts = settings.timeouts();
@@ -291,7 +292,7 @@ impl AllocationPlanner {
     /// # Errors
     /// Fewer DataServers than `cluster.min_write_replicas` take blocks, or the state cannot be read.
     pub fn plan(&mut self, size: u64, term: u64, now: Instant) -> Result<AllocationPlan, Refusal> {
-        self.plan_as((false, &Wishes::default()), size, term, now)
+        self.plan_as(false, &Wishes::default(), size, term, now)
     }
 
     /// Plans an allocation like [`Self::plan`], but also considers whether the write is staged, which DataServers the
@@ -301,7 +302,8 @@ impl AllocationPlanner {
     /// Fails if fewer than `cluster.min_write_replicas` DataServers accept blocks, or if the state cannot be read.
     pub fn plan_as(
         &mut self,
-        (is_staged, wishes): (bool, &Wishes),
+        is_staged: bool,
+        wishes: &Wishes,
         size: u64,
         term: u64,
         now: Instant,
@@ -313,7 +315,7 @@ impl AllocationPlanner {
         let mut targets = self
             .contacts
             .borrow()
-            .targets(term, &servers, &self.settings, (now, is_staged));
+            .targets(term, &servers, &self.settings, now, is_staged);
         self.last_start = self.last_start.wrapping_add(1);
         targets.count_devices(&servers, self.settings.replicas.wanted as usize, self.last_start);
         let DataServersSettings {
@@ -367,11 +369,14 @@ impl AllocationPlanner {
                 .filter(|(known, _)| may_take_later(known));
             // Wide blocks and shards were introduced in the same release, so `assembles_wide` also means that a
             // DataServer supports shards.
-            let eligible = (
-                &*among(&|known| known.assembles_wide),
+            placement::plan_shards(
+                &among(&|known| known.assembles_wide),
                 spread(staying.map(|(_, place)| place)),
-            );
-            placement::plan_shards(eligible, scheme, (&plan, size), self.last_start)
+                scheme,
+                &plan,
+                size,
+                self.last_start,
+            )
         });
         Ok(coded.unwrap_or(plan))
     }

@@ -34,7 +34,7 @@ impl DataServersActor {
             true => self.early.insert(server, abilities.clone()),
             false => self.early.remove(&server),
         };
-        self.record_assembles(server, (abilities.assembles, abilities.sends_changes), ctx);
+        self.record_assembles(server, abilities.assembles, abilities.sends_changes, ctx);
         self.record_encryption(server, abilities.encryption, ctx);
     }
 
@@ -81,7 +81,8 @@ impl DataServersActor {
     fn record_assembles(
         &mut self,
         server: ServerId,
-        (assembles, sends_changes): (bool, bool),
+        assembles: bool,
+        sends_changes: bool,
         ctx: &mut Context<Self>,
     ) {
         let known = self

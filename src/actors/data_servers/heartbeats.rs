@@ -30,7 +30,7 @@ const SHORT_LIST: usize = 16 << 10;
 pub(super) type HeartbeatAnswer = Result<Vec<DataServerCommand>, HeartbeatError>;
 
 /// How the replicated record of a DataServer compares with its heartbeat.
-enum Record {
+enum RegistrationState {
     /// The record shows the DataServer as healthy, and has the same address as the heartbeat.
     Current(ServerId),
     /// The record has a different address, or does not show the DataServer as healthy.
@@ -40,19 +40,19 @@ enum Record {
 }
 
 impl DataServersActor {
-    fn record_of(&mut self, id: &str, addr: &str) -> Result<Record, StorageError> {
+    fn record_of(&mut self, id: &str, addr: &str) -> Result<RegistrationState, StorageError> {
         let known = self.numbers.find(id, &self.state);
         let known =
             known.inspect_err(|error| log::error!("cannot read the record of DataServer {id}: {error}"))?;
         let Some(known) = known else {
-            return Ok(Record::Missing);
+            return Ok(RegistrationState::Missing);
         };
         let current = known.addr == addr
             && known.status == ServerStatus::Healthy
             && !self.status_changes.contains(&known.server);
         Ok(match current {
-            true => Record::Current(known.server),
-            false => Record::Outdated(known.server),
+            true => RegistrationState::Current(known.server),
+            false => RegistrationState::Outdated(known.server),
         })
     }
 
@@ -90,7 +90,8 @@ impl DataServersActor {
 
     fn answer_after_registration(
         &mut self,
-        (received, sends_changes): (HeartbeatReceived, bool),
+        received: HeartbeatReceived,
+        sends_changes: bool,
         own_from: Option<BlockId>,
         unkept: Option<Heartbeat>,
         ctx: &mut Context<Self>,
@@ -174,7 +175,7 @@ impl DataServersActor {
     ) -> ResponseActFuture<Self, HeartbeatAnswer> {
         let sends_changes = matches!(heartbeat.report, Report::Changes(..));
         let record = self.record_of(&received.id, &received.addr);
-        if let Ok(Record::Current(server)) = record {
+        if let Ok(RegistrationState::Current(server)) = record {
             if let Some(view) = &mut self.view {
                 view.conflicts.accepted(&received.id, &received.addr);
             }
@@ -197,12 +198,12 @@ impl DataServersActor {
         }
         match record.and_then(|record| Ok((record, self.check_registration(&received, &heartbeat)?))) {
             Ok((_, Err(refusal))) => Box::pin(fut::err(HeartbeatError::Refused(refusal))),
-            Ok((Record::Current(server) | Record::Outdated(server), Ok(own_from))) => {
+            Ok((RegistrationState::Current(server) | RegistrationState::Outdated(server), Ok(own_from))) => {
                 self.keep(server, heartbeat);
-                self.answer_after_registration((received, sends_changes), own_from, None, ctx)
+                self.answer_after_registration(received, sends_changes, own_from, None, ctx)
             }
-            Ok((Record::Missing, Ok(own_from))) => {
-                self.answer_after_registration((received, sends_changes), own_from, Some(heartbeat), ctx)
+            Ok((RegistrationState::Missing, Ok(own_from))) => {
+                self.answer_after_registration(received, sends_changes, own_from, Some(heartbeat), ctx)
             }
             Err(error) => Box::pin(fut::err(HeartbeatError::Unavailable(error.to_string()))),
         }

@@ -77,7 +77,7 @@ struct Undelivered {
 
 /// How far the deliveries have come.
 #[derive(Default)]
-struct Position {
+struct DeliveryPosition {
     /// The next block to look at.
     next: BlockId,
     /// The first block whose delivery failed. It is retried after all later blocks have been attempted.
@@ -104,7 +104,8 @@ struct Batch {
 pub async fn deliver(
     state: StateReader,
     tickets: TicketOffice,
-    (tls, server): (Tls, String),
+    tls: Tls,
+    server: String,
     propose: Recipient<Propose>,
     leadership: watch::Receiver<LeadershipChanged>,
 ) -> Result<(), minfs_client::Error> {
@@ -134,7 +135,7 @@ pub async fn deliver(
 impl Deliveries {
     async fn run(self, mut leadership: watch::Receiver<LeadershipChanged>) {
         while leadership.wait_for(LeadershipChanged::is_leader).await.is_ok() {
-            let mut position = Position::default();
+            let mut position = DeliveryPosition::default();
             while leadership.borrow().is_leader() {
                 let pause = match self.next(&mut position).await {
                     Ok(pause) => pause,
@@ -149,7 +150,7 @@ impl Deliveries {
     }
 
     /// Delivers the next batch. Returns how long to wait before the following batch.
-    async fn next(&self, position: &mut Position) -> Result<Duration, StorageError> {
+    async fn next(&self, position: &mut DeliveryPosition) -> Result<Duration, StorageError> {
         let Batch {
             undelivered,
             dropped,

@@ -110,7 +110,7 @@ async fn many_blocks_share_calls_and_one_command() {
     let mut rig = Rig::new(3).await;
     rig.put(0..40);
     assert_eq!(rig.waiting(), (40, 40));
-    let mut position = Position::default();
+    let mut position = DeliveryPosition::default();
     assert_eq!(rig.deliveries.next(&mut position).await.unwrap(), BUSY_INTERVAL);
     assert_eq!((rig.held(), rig.waiting()), (vec![40, 40, 0], (0, 40)));
     assert_eq!(rig.data[0].blocks()[&1], "0");
@@ -137,7 +137,7 @@ async fn a_block_that_its_data_servers_refuse_goes_to_others() {
         full.fail_always(DataFault::Refuse(Code::ResourceExhausted));
     }
     rig.put(0..1);
-    let mut position = Position::default();
+    let mut position = DeliveryPosition::default();
     for _ in 0..50 {
         rig.deliveries.next(&mut position).await.unwrap();
         if rig.waiting() == (0, 1) {
@@ -155,7 +155,7 @@ async fn nothing_is_lost_while_no_data_server_answers() {
         server.fail_always(DataFault::Refuse(Code::Unavailable));
     }
     rig.put(0..3);
-    let mut position = Position::default();
+    let mut position = DeliveryPosition::default();
     let pause = rig.deliveries.next(&mut position).await.unwrap();
     assert_eq!((pause, rig.waiting()), (PAUSE, (3, 3)));
     rig.data.iter().for_each(DataServer::forget_faults);
@@ -173,7 +173,7 @@ async fn later_blocks_do_not_wait_for_one_that_nobody_takes() {
     (0..2).for_each(|_| rig.add(Some(BlockId(2))));
     rig.put(0..1);
     rig.put_on(1..MAX_RECORDS as u32 + 10, [3, 4]);
-    let mut position = Position::default();
+    let mut position = DeliveryPosition::default();
     for pause in [Duration::ZERO, PAUSE] {
         assert_eq!(rig.deliveries.next(&mut position).await.unwrap(), pause);
     }

@@ -73,7 +73,7 @@ pub(super) async fn list_allocated<T: Send + 'static>(
         let raft_node = &backend.neighbours.raft_node;
         raft_node.await_read(call).await.map_err(unknown)?;
     }
-    let (office, writer) = (backend.settings.tickets.clone(), call.asker.subject.clone());
+    let (office, writer) = (backend.settings.tickets.clone(), call.requester.subject.clone());
     let located = backend.scanner.scan(call, move |view| {
         // A retried request gets its original allocation, even if that write has ended since. In that case the tickets
         // must not allow writing.

@@ -206,21 +206,21 @@ impl Backend {
         if !recorder.is_on() {
             return self.recaller.propose(call, &op).await;
         }
-        let mut deeds = record::deeds_of(&op, &self.scanner.state);
+        let mut events = record::events_of(&op, &self.scanner.state);
         let result = self.recaller.propose(call, &op).await;
         // A mount's queued steps can refer to directories that the same request creates. Their paths can only be
         // resolved after the command is applied, so build the audit events again.
         if matches!(&op, Op::Session(group) if !group.returned.is_empty())
             && self.neighbours.raft_node.await_read(call).await.is_ok()
         {
-            deeds = record::deeds_of(&op, &self.scanner.state);
+            events = record::events_of(&op, &self.scanner.state);
         }
         let answer = match &result {
             Ok(outcome) => Ok(&Ok(outcome.clone())),
             Err(Failure::Refused(refusal)) => Ok(&Err(refusal.clone())),
             Err(failure) => Err(failure.to_string()),
         };
-        record::write_changes(recorder, &call.author(), &deeds, answer);
+        record::write_changes(recorder, &call.author(), &events, answer);
         call.is_recorded.store(true, Ordering::Relaxed);
         result
     }
@@ -228,10 +228,10 @@ impl Backend {
     /// Writes operators' commands and denied reads to the audit log. Changes are logged by `propose` instead.
     pub fn record(&self, call: &Call, failure: Option<&Failure>) {
         let is_denied = failure.is_some_and(Failure::is_denial) && !call.is_recorded.load(Ordering::Relaxed);
-        if is_denied || call.asker.rule == Rule::Command {
-            let Trace { author, deed } = call.trace();
+        if is_denied || call.requester.rule == Rule::Command {
+            let Trace { author, event } = call.trace();
             let outcome = failure.map_or(DONE.to_owned(), Failure::to_string);
-            self.settings.security.record.write(&author, &deed, &outcome);
+            self.settings.security.record.write(&author, &event, &outcome);
         }
     }
 
@@ -242,7 +242,7 @@ impl Backend {
             self.settings
                 .security
                 .record
-                .write(&trace.author, &trace.deed, &failure.to_string());
+                .write(&trace.author, &trace.event, &failure.to_string());
         }
     }
 

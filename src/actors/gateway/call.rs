@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use minfs_daemon::connections::{Connection, Tenant};
-use minfs_daemon::record::{Author, Deed};
+use minfs_daemon::record::{AuditEvent, Author};
 use minfs_proto::ids::InodeId;
 use minfs_proto::metadata;
 use minfs_security::old_clients::FromOldClient;
@@ -83,17 +83,17 @@ impl Deadline {
 /// The identity of the caller, and the access rule of the RPC that it calls. The guard stores this in the extensions of
 /// each request.
 #[derive(Clone, Debug)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     pub rule: Rule,
     pub subject: Subject,
     /// The name in the certificate of a DataServer that sends its heartbeat.
     pub data_server: Option<String>,
 }
 
-impl Asker {
+impl Requester {
     /// Creates a caller with unrestricted rights.
     pub fn new(rule: Rule) -> Self {
-        Asker {
+        Requester {
             rule,
             subject: Subject::Anyone,
             data_server: None,
@@ -105,7 +105,7 @@ impl Asker {
 /// slow.
 pub(super) struct Call {
     pub deadline: Deadline,
-    pub asker: Asker,
+    pub requester: Requester,
     /// The user or address whose share of this node's resources the request uses.
     pub tenant: Tenant,
     /// The subject of the request, such as a path, for the audit log. It is empty if the audit log is off, or if the
@@ -139,19 +139,19 @@ impl Call {
         let connected_from = request.remote_addr().map(|address| address.ip().to_canonical());
         let (metadata, mut extensions, message) = request.into_parts();
         let deadline = extensions.get::<Deadline>().copied();
-        let nobody = || Asker {
+        let nobody = || Requester {
             subject: Subject::User(Default::default()),
-            ..Asker::new(Rule::User)
+            ..Requester::new(Rule::User)
         };
         // A request that has not passed through the guard gets no rights.
-        let asker: Asker = extensions.remove().unwrap_or_else(nobody);
+        let requester: Requester = extensions.remove().unwrap_or_else(nobody);
         let session = || metadata.get(metadata::SESSION)?.to_str().ok()?.parse().ok();
         let call = Call {
-            session: (matches!(asker.rule, Rule::See | Rule::Read)
+            session: (matches!(requester.rule, Rule::See | Rule::Read)
                 && !metadata.contains_key(metadata::MAY_LAG))
             .then(|| SessionId(session().unwrap_or(0))),
             deadline: deadline.unwrap_or_else(|| Deadline::within(timeout)),
-            asker,
+            requester,
             tenant: extensions.get().copied().unwrap_or_default(),
             about: String::new(),
             is_recorded: AtomicBool::new(false),
@@ -184,7 +184,7 @@ impl Call {
     pub fn within(deadline: Deadline) -> Call {
         Call {
             deadline,
-            asker: Asker::new(Rule::Anybody),
+            requester: Requester::new(Rule::Anybody),
             session: None,
             tenant: Tenant::default(),
             about: String::new(),
@@ -247,13 +247,13 @@ impl Call {
             .flatten()
             .collect::<Vec<_>>()
             .join("@");
-        let subject = self.asker.subject.clone();
+        let subject = self.requester.subject.clone();
         Caller { name, subject }
     }
 
     /// Returns the authenticated user, or else the unverified user name that the client sent.
     fn user(&self) -> Option<&str> {
-        if let Subject::User(credential) = &self.asker.subject {
+        if let Subject::User(credential) = &self.requester.subject {
             return Some(&credential.user);
         }
         let named = self.metadata.get(metadata::USER)?.to_str().ok()?;
@@ -264,7 +264,7 @@ impl Call {
     pub fn author(&self) -> Author {
         Author {
             name: self.user().unwrap_or_default().to_owned(),
-            proven: self.asker.subject != Subject::Anyone,
+            proven: self.requester.subject != Subject::Anyone,
             address: self.client_ip(),
         }
     }
@@ -273,7 +273,7 @@ impl Call {
     pub fn trace(&self) -> Trace {
         Trace {
             author: self.author(),
-            deed: Deed {
+            event: AuditEvent {
                 operation: self.operation().to_owned(),
                 path: self.about.clone(),
                 to: None,
@@ -284,8 +284,8 @@ impl Call {
     /// Returns a `Reader`, which checks the caller's rights during a read.
     pub fn reader(&self) -> Reader {
         Reader {
-            subject: self.asker.subject.clone(),
-            rule: self.asker.rule,
+            subject: self.requester.subject.clone(),
+            rule: self.requester.rule,
         }
     }
 

@@ -35,7 +35,7 @@ use tonic::transport::server::TcpConnectInfo;
 
 use super::backend::Backend;
 use super::by_policy::ByPolicy;
-use super::call::{Asker, Call, Deadline};
+use super::call::{Call, Deadline, Requester};
 use super::rights::{Rule, rule_of};
 use super::status::Failure;
 use crate::unix_ms;
@@ -58,7 +58,7 @@ impl<S: NamedService> NamedService for Guarded<S> {
     const NAME: &'static str = S::NAME;
 }
 
-type Answer = Result<Response<Body>, Infallible>;
+type GuardResponse = Result<Response<Body>, Infallible>;
 
 impl<S> Service<Request<Body>> for Guarded<S>
 where
@@ -67,7 +67,7 @@ where
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Either<Either<S::Future, Ready<Answer>>, BoxFuture<Response<Body>, Infallible>>;
+    type Future = Either<Either<S::Future, Ready<GuardResponse>>, BoxFuture<Response<Body>, Infallible>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.service.poll_ready(cx)
@@ -78,15 +78,16 @@ where
         // Calls of other services, such as reflection, need no more than an identity.
         let rule = rpc.map_or(Rule::User, rule_of);
         let claim = claim_of(&mut request, self.backend.settings.security.required);
-        let is_from_gateway = matches!(claim, Claim::UserOfGateway(_)) && !needs_root(rule);
+        let is_from_gateway = matches!(claim, ClaimedIdentity::UserOfGateway(_)) && !needs_root(rule);
         let by_policy = ByPolicy::of(request.headers(), is_from_gateway);
-        let needs_state = matches!(claim, Claim::Token(..)) || needs_root(rule) && claim.may_lack_rights();
+        let needs_state =
+            matches!(claim, ClaimedIdentity::Token(..)) || needs_root(rule) && claim.may_lack_rights();
         if !needs_state {
-            let asker = self.backend.admit(rule, claim);
-            return Either::Left(match asker {
-                Ok(mut asker) => {
-                    by_policy.apply_to(&mut asker.subject);
-                    request.extensions_mut().insert(asker);
+            let requester = self.backend.admit(rule, claim);
+            return Either::Left(match requester {
+                Ok(mut requester) => {
+                    by_policy.apply_to(&mut requester.subject);
+                    request.extensions_mut().insert(requester);
                     Either::Left(self.service.call(request))
                 }
                 Err(failure) => {
@@ -100,9 +101,9 @@ where
         let (deadline, address) = (request.extensions().get().copied(), Call::address_of(&request));
         Either::Right(Box::pin(async move {
             match backend.verify(rule, claim, deadline, address).await {
-                Ok(mut asker) => {
-                    by_policy.apply_to(&mut asker.subject);
-                    request.extensions_mut().insert(asker);
+                Ok(mut requester) => {
+                    by_policy.apply_to(&mut requester.subject);
+                    request.extensions_mut().insert(requester);
                     service.call(request).await
                 }
                 Err(failure) => Ok(backend.turn_away(&request, failure).into_http()),
@@ -126,7 +127,7 @@ fn needs_root(rule: Rule) -> bool {
 }
 
 /// The evidence that a request presents about its sender.
-enum Claim {
+enum ClaimedIdentity {
     /// The request has no credentials.
     Nothing,
     /// The request has no credentials, and comes from an OS account that does not own this server.
@@ -151,24 +152,27 @@ enum Claim {
     ThisProcess,
 }
 
-impl Claim {
+impl ClaimedIdentity {
     fn may_lack_rights(&self) -> bool {
         match self {
-            Claim::Old(_) | Claim::User(_) | Claim::UserOfGateway(_) | Claim::Token(..) => true,
-            Claim::Nothing
-            | Claim::OtherAccount
-            | Claim::OtherMachine
-            | Claim::Gateway(_)
-            | Claim::MetaServer
-            | Claim::DataServer(_)
-            | Claim::ThisProcess => false,
+            ClaimedIdentity::Old(_)
+            | ClaimedIdentity::User(_)
+            | ClaimedIdentity::UserOfGateway(_)
+            | ClaimedIdentity::Token(..) => true,
+            ClaimedIdentity::Nothing
+            | ClaimedIdentity::OtherAccount
+            | ClaimedIdentity::OtherMachine
+            | ClaimedIdentity::Gateway(_)
+            | ClaimedIdentity::MetaServer
+            | ClaimedIdentity::DataServer(_)
+            | ClaimedIdentity::ThisProcess => false,
         }
     }
 }
 
 /// Extracts the sender's credentials from a request. Also removes the forwarding headers, unless the sender may be a
 /// MetaServer. If identities are not `required`, a sender without one may be a MetaServer.
-fn claim_of(request: &mut Request<Body>, required: bool) -> Claim {
+fn claim_of(request: &mut Request<Body>, required: bool) -> ClaimedIdentity {
     let is_old = request.extensions().get::<FromOldClient>().is_some();
     let is_other = request.extensions().get() == Some(&Account::Other);
     let connection = request.extensions().get::<Arc<Connection>>();
@@ -181,30 +185,30 @@ fn claim_of(request: &mut Request<Body>, required: bool) -> Claim {
         headers.remove(metadata::PEER);
     }
     if let Some(token) = text(headers, metadata::TOKEN) {
-        return Claim::Token(
+        return ClaimedIdentity::Token(
             token.to_owned(),
             matches!(role, Some(Role::MetaServer | Role::Gateway)),
         );
     }
     let acts_for = text(headers, metadata::USER).map(str::to_owned);
     if !is_other && text(headers, metadata::PROCESS).is_some_and(is_this_process) {
-        return acts_for.map_or(Claim::ThisProcess, Claim::UserOfGateway);
+        return acts_for.map_or(ClaimedIdentity::ThisProcess, ClaimedIdentity::UserOfGateway);
     }
     let Some(Identity { role, name }) = identity else {
         return match is_other {
-            true if is_relayed => Claim::OtherMachine,
-            true => Claim::OtherAccount,
-            false => Claim::Nothing,
+            true if is_relayed => ClaimedIdentity::OtherMachine,
+            true => ClaimedIdentity::OtherAccount,
+            false => ClaimedIdentity::Nothing,
         };
     };
     match role {
-        Role::User if is_old => Claim::Old(name),
-        Role::User => Claim::User(name),
-        Role::DataServer => Claim::DataServer(name),
-        Role::Gateway => acts_for.map_or(Claim::Gateway(name), Claim::UserOfGateway),
+        Role::User if is_old => ClaimedIdentity::Old(name),
+        Role::User => ClaimedIdentity::User(name),
+        Role::DataServer => ClaimedIdentity::DataServer(name),
+        Role::Gateway => acts_for.map_or(ClaimedIdentity::Gateway(name), ClaimedIdentity::UserOfGateway),
         Role::MetaServer => match acts_for.filter(|_| headers.contains_key(metadata::FORWARDED)) {
-            Some(user) => Claim::User(user),
-            None => Claim::MetaServer,
+            Some(user) => ClaimedIdentity::User(user),
+            None => ClaimedIdentity::MetaServer,
         },
     }
 }
@@ -274,56 +278,58 @@ fn by_certificate(user: String) -> Subject {
 impl Backend {
     /// Checks a claim against the RPC's rule without reading the state. Returns the caller whose rights apply to the
     /// request.
-    fn admit(&self, rule: Rule, claim: Claim) -> Result<Asker, Failure> {
-        let mut asker = Asker::new(rule);
+    fn admit(&self, rule: Rule, claim: ClaimedIdentity) -> Result<Requester, Failure> {
+        let mut requester = Requester::new(rule);
         match claim {
-            Claim::Nothing | Claim::OtherAccount if rule == Rule::Anybody => {}
-            Claim::OtherAccount => return Err(Failure::Unauthenticated(NEEDS_TOKEN)),
-            Claim::OtherMachine => return Err(Failure::Unauthenticated(NEEDS_INVITATION)),
-            Claim::Nothing if self.settings.security.required => {
+            ClaimedIdentity::Nothing | ClaimedIdentity::OtherAccount if rule == Rule::Anybody => {}
+            ClaimedIdentity::OtherAccount => return Err(Failure::Unauthenticated(NEEDS_TOKEN)),
+            ClaimedIdentity::OtherMachine => return Err(Failure::Unauthenticated(NEEDS_INVITATION)),
+            ClaimedIdentity::Nothing if self.settings.security.required => {
                 let why = "this cluster needs to know who asks: show a certificate or a token";
                 return Err(Failure::Unauthenticated(why));
             }
             // Refuse even in an open cluster. It may be secured later, and its access keys must not have leaked before
             // then.
-            Claim::Nothing | Claim::MetaServer if rule == Rule::Gateway => {
+            ClaimedIdentity::Nothing | ClaimedIdentity::MetaServer if rule == Rule::Gateway => {
                 return Err(denied("only a gateway gets keys"));
             }
-            Claim::Nothing | Claim::MetaServer | Claim::ThisProcess => {}
-            Claim::DataServer(name) => match rule {
+            ClaimedIdentity::Nothing | ClaimedIdentity::MetaServer | ClaimedIdentity::ThisProcess => {}
+            ClaimedIdentity::DataServer(name) => match rule {
                 Rule::Anybody | Rule::Status => {}
-                Rule::DataServer => asker.data_server = Some(name),
+                Rule::DataServer => requester.data_server = Some(name),
                 // A DataServer reads and changes files when it rewrites fragmented ones.
-                Rule::Read | Rule::Change => asker.subject = Subject::DataServer,
+                Rule::Read | Rule::Change => requester.subject = Subject::DataServer,
                 Rule::User | Rule::See | Rule::Gateway | Rule::Inspect | Rule::Command => {
                     return Err(denied("this call is not for DataServers"));
                 }
             },
             // Allowing this adds nothing to a gateway's power: acting for an administrator, it could create an access
             // key and use a token made with that key.
-            Claim::UserOfGateway(user) if needs_root(rule) => asker.subject = by_certificate(user),
+            ClaimedIdentity::UserOfGateway(user) if needs_root(rule) => {
+                requester.subject = by_certificate(user)
+            }
             // A gateway that names no user acts as the user with the gateway's own name, if that user exists.
-            Claim::UserOfGateway(user) | Claim::Gateway(user) => match rule {
+            ClaimedIdentity::UserOfGateway(user) | ClaimedIdentity::Gateway(user) => match rule {
                 Rule::Gateway | Rule::Status => {}
                 // Unrestricted file access adds nothing to a gateway's power, because it can act for any user.
                 Rule::User | Rule::See | Rule::Read | Rule::Change if user == metadata::GATEWAY_ITSELF => {}
                 Rule::Anybody | Rule::User | Rule::See | Rule::Read | Rule::Change => {
-                    asker.subject = by_certificate(user);
+                    requester.subject = by_certificate(user);
                 }
                 Rule::DataServer | Rule::Inspect | Rule::Command => {
                     return Err(denied("this call is not for gateways"));
                 }
             },
             // The DataServer's id is in the message body, so the handler checks whether this old DataServer is allowed.
-            Claim::Old(_) if rule == Rule::DataServer => {}
-            Claim::Old(user) | Claim::User(user) => match rule {
+            ClaimedIdentity::Old(_) if rule == Rule::DataServer => {}
+            ClaimedIdentity::Old(user) | ClaimedIdentity::User(user) => match rule {
                 Rule::DataServer => return Err(denied("only DataServers send heartbeats")),
                 Rule::Gateway => return Err(denied("only a gateway gets keys")),
-                _ => asker.subject = by_certificate(user),
+                _ => requester.subject = by_certificate(user),
             },
-            Claim::Token(..) => return Err(Failure::Unauthenticated("the token was not verified")),
+            ClaimedIdentity::Token(..) => return Err(Failure::Unauthenticated("the token was not verified")),
         }
-        Ok(asker)
+        Ok(requester)
     }
 
     /// Admits a call that can only be checked by reading the state: a call with a token, or one that requires an
@@ -331,22 +337,22 @@ impl Backend {
     async fn verify(
         &self,
         rule: Rule,
-        claim: Claim,
+        claim: ClaimedIdentity,
         deadline: Option<Deadline>,
         address: Option<IpAddr>,
-    ) -> Result<Asker, Failure> {
+    ) -> Result<Requester, Failure> {
         let call = Call::within(deadline.unwrap_or_else(|| Deadline::within(self.settings.request_timeout)));
-        let asker = match claim {
-            Claim::Token(text, by_server) => {
+        let requester = match claim {
+            ClaimedIdentity::Token(text, by_server) => {
                 let subject = self
                     .verify_token(&call, &text, address.filter(|_| !by_server))
                     .await?;
                 if matches!(rule, Rule::DataServer | Rule::Gateway) {
                     return Err(denied("this call needs the certificate of a server"));
                 }
-                let mut asker = Asker::new(rule);
-                asker.subject = subject;
-                asker
+                let mut requester = Requester::new(rule);
+                requester.subject = subject;
+                requester
             }
             claim => self.admit(rule, claim)?,
         };
@@ -358,10 +364,10 @@ impl Backend {
             let access = self
                 .scanner
                 .state
-                .read(|view| Access::of(view, &asker.subject, unix_ms()))?;
+                .read(|view| Access::of(view, &requester.subject, unix_ms()))?;
             access?.check_path(Right::Administer, "/")?;
         }
-        Ok(asker)
+        Ok(requester)
     }
 
     /// Verifies a token, and returns its user with the token's restrictions.

@@ -47,7 +47,7 @@ pub(super) async fn receive(
     let addr = checked_address(&request, call.client_ip())?;
     match backend.leadership.other_leader(call)? {
         Some(leader) => forward(backend, call, leader, request).await,
-        None => Ok(take(backend, call, (request, addr), None).await?.0),
+        None => Ok(take(backend, call, request, addr, None).await?.0),
     }
 }
 
@@ -84,14 +84,14 @@ pub(super) async fn receive_changes(
         encryption,
         known_at,
     };
-    let (answer, mut response) = take(backend, call, (request, addr), Some(report)).await?;
+    let (answer, mut response) = take(backend, call, request, addr, Some(report)).await?;
     response.answer = answer.encode_to_vec();
     Ok(response)
 }
 
 /// Checks that the caller may send heartbeats for this DataServer id, and starts to watch its connection.
 async fn admit(backend: &Arc<Backend>, call: &Call, request: &mut HeartbeatRequest) -> Result<(), Failure> {
-    if let Some(name) = &call.asker.data_server
+    if let Some(name) = &call.requester.data_server
         && *name != request.data_server_id
     {
         let why = format!(
@@ -137,7 +137,8 @@ struct Report {
 async fn take(
     backend: &Arc<Backend>,
     call: &Call,
-    (request, addr): (HeartbeatRequest, String),
+    request: HeartbeatRequest,
+    addr: String,
     report: Option<Report>,
 ) -> Result<(HeartbeatResponse, ReportBlocksResponse), Failure> {
     let cluster_id = backend.cluster_id(call).await;

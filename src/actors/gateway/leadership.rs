@@ -143,7 +143,7 @@ impl Leadership {
         if let Some(Ok(client)) = client {
             headers.insert(metadata::PEER, client);
         }
-        match &call.asker.subject {
+        match &call.requester.subject {
             Subject::Anyone => {}
             Subject::DataServer => return None,
             Subject::User(credential) => {

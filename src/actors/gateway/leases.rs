@@ -48,7 +48,7 @@ use minfs_state::storage::{StateReader, StorageError};
 
 use super::call::Call;
 use super::neighbours::RaftNodeClient;
-use super::rights::Look;
+use super::rights::ReadAccess;
 use super::slow::Wait;
 use super::status::Failure;
 
@@ -115,7 +115,7 @@ impl Recaller {
     }
 
     fn may_administer(&self, call: &Call) -> Result<bool, StorageError> {
-        let may = |look: Look| look.access.check_path(Right::Administer, "/").is_ok();
+        let may = |look: ReadAccess| look.access.check_path(Right::Administer, "/").is_ok();
         self.state
             .read(|view| Ok(call.reader().look(view).is_ok_and(may)))
     }

@@ -134,12 +134,12 @@ impl GatewayActor {
         let (settings, neighbours) = (self.settings.clone(), self.neighbours.clone());
         let backend = Backend::new(settings, neighbours, self.state.clone(), stopping);
         let stopped = backend.stopped().shared();
-        let listeners = (listener, self.for_old_clients.take());
         match server::serve(
             backend,
             self.health.clone(),
             self.calls.clone(),
-            listeners,
+            listener,
+            self.for_old_clients.take(),
             threads,
             stopped,
         ) {

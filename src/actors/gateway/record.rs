@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 
-use minfs_daemon::record::{Author, Deed, Recorder};
+use minfs_daemon::record::{AuditEvent, Author, Recorder};
 use minfs_proto::ids::InodeId;
 use minfs_state::domain::access::rights::real_path;
 use minfs_state::domain::command::{
@@ -18,7 +18,7 @@ use super::scanner::MEDIUM;
 #[derive(Clone, Debug)]
 pub(super) struct Trace {
     pub author: Author,
-    pub deed: Deed,
+    pub event: AuditEvent,
 }
 
 /// The outcome that is logged for a successful operation.
@@ -44,7 +44,7 @@ pub(super) fn outcome_of(refusal: &Refusal) -> String {
 pub(super) fn write_changes(
     recorder: &Recorder,
     author: &Author,
-    deeds: &[Deed],
+    events: &[AuditEvent],
     answer: Result<&Applied, String>,
 ) {
     let outcome = |applied: &Applied| match applied {
@@ -55,10 +55,10 @@ pub(super) fn write_changes(
         matches!(&answer, Ok(Ok(Outcome::Group(answers)))
             if matches!(answers.get(number), Some(Err(refusal)) if refusal.kind == RefusalKind::NotFound))
     };
-    for (number, deed) in deeds
+    for (number, event) in events
         .iter()
         .enumerate()
-        .filter(|(_, deed)| deed.operation != LEASE)
+        .filter(|(_, event)| event.operation != LEASE)
     {
         let outcome = match &answer {
             Ok(Ok(Outcome::Group(answers))) => match answers.get(number) {
@@ -71,35 +71,37 @@ pub(super) fn write_changes(
         };
         // Before a copy writes a file, it deletes the destination name in case a link has appeared there. Do not log
         // such a delete if it found nothing.
-        let is_guard = |next: &Deed| {
-            next.path == deed.path && ["put", "finalize", "compose"].contains(&&*next.operation)
+        let is_guard = |next: &AuditEvent| {
+            next.path == event.path && ["put", "finalize", "compose"].contains(&&*next.operation)
         };
-        if deed.operation == "delete" && found_nothing(number) && deeds.get(number + 1).is_some_and(is_guard)
+        if event.operation == "delete"
+            && found_nothing(number)
+            && events.get(number + 1).is_some_and(is_guard)
         {
             continue;
         }
         // These operations change no file, so they are logged only if they fail.
         if !["allocate", "stage", "abandon", "require", "pin", "unpin", "lock"]
-            .contains(&deed.operation.as_str())
+            .contains(&event.operation.as_str())
             || outcome != DONE
         {
-            recorder.write(author, deed, &outcome);
+            recorder.write(author, event, &outcome);
         }
     }
 }
 
 /// Returns one audit event for each change in a command.
-pub(super) fn deeds_of(op: &Op, state: &StateReader) -> Vec<Deed> {
+pub(super) fn events_of(op: &Op, state: &StateReader) -> Vec<AuditEvent> {
     match op {
-        Op::User(UserOp { user, change }) => vec![Deed {
+        Op::User(UserOp { user, change }) => vec![AuditEvent {
             operation: "change_user".to_owned(),
             path: user.clone(),
             to: Some(format!("{change:?}")),
         }],
         _ => {
             let paths = Paths::of(state);
-            let deed = |op| deed_of(op, |target| paths.path_of(target));
-            op.client_ops().iter().map(deed).collect()
+            let event = |op| event_of(op, |target| paths.path_of(target));
+            op.client_ops().iter().map(event).collect()
         }
     }
 }
@@ -152,7 +154,7 @@ impl<'s> Paths<'s> {
     }
 }
 
-fn deed_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> Deed {
+fn event_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> AuditEvent {
     let (operation, about, to) = match op {
         ClientOp::Create { target, .. } => ("create", path(target), None),
         ClientOp::Delete { target, .. } => ("delete", path(target), None),
@@ -200,7 +202,7 @@ fn deed_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> Deed {
         ClientOp::Mount(MountOp::Unpin(inode)) => ("unpin", format!("inode {inode}"), None),
         ClientOp::Mount(MountOp::Lock { file, .. }) => ("lock", path(&file.target), None),
     };
-    Deed {
+    AuditEvent {
         operation: operation.to_owned(),
         path: about,
         to: to.map(path),

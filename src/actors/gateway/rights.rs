@@ -103,10 +103,10 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Looks up the caller's rights in `view`, the same transaction that serves the read.
-    pub fn look(&self, view: &StateView<'_>) -> Result<Look, ScanError> {
+    pub fn look(&self, view: &StateView<'_>) -> Result<ReadAccess, ScanError> {
         let access = Access::of(view, &self.subject, unix_ms())??;
         let rule = self.rule;
-        Ok(Look { access, rule })
+        Ok(ReadAccess { access, rule })
     }
 
     /// Checks the caller's right on `name` in `directory`. Streams repeat this for each page, because rights can be
@@ -127,12 +127,12 @@ impl Reader {
 }
 
 /// The rights of a caller, as of one read transaction.
-pub(super) struct Look {
+pub(super) struct ReadAccess {
     pub access: Access,
     rule: Rule,
 }
 
-impl Look {
+impl ReadAccess {
     /// Returns the right that the call requires on its path.
     pub fn demand(&self) -> Demand<'_> {
         match self.rule {

@@ -173,7 +173,7 @@ impl Scanner {
             *spent = Duration::ZERO;
         }
         let began = Instant::now();
-        let result = read(&self.state, (SMALL, call.session), scan);
+        let result = read(&self.state, SMALL, call.session, scan);
         *spent += began.elapsed();
         result
     }
@@ -192,7 +192,7 @@ impl Scanner {
             let slots = timeout_at(call.deadline.for_service().into(), slots).await;
             let slots = slots.map_err(|_| timed_out(call))?;
             tokio::task::yield_now().await;
-            let leased = match read(&self.state, (MEDIUM, call.session), &scan) {
+            let leased = match read(&self.state, MEDIUM, call.session, &scan) {
                 Err(ScanError::OverBudget) => return Ok(None),
                 Err(ScanError::Leased(directories)) => directories,
                 result => return answer(call, result).map(Some),
@@ -223,7 +223,7 @@ impl Scanner {
             let slots = (own.acquire_owned().await, slots.acquire_owned().await);
             let scan = move || {
                 let _slots = slots;
-                read(&state, (budget, session), scan)
+                read(&state, budget, session, scan)
             };
             background::run("large-read", scan).await
         };
@@ -251,7 +251,8 @@ impl Scanner {
 
 fn read<T>(
     state: &StateReader,
-    (budget, session): (ReadBudget, Option<SessionId>),
+    budget: ReadBudget,
+    session: Option<SessionId>,
     scan: impl FnOnce(&StateView<'_>) -> Result<T, ScanError>,
 ) -> Result<T, ScanError> {
     state.read(|view| {

@@ -87,7 +87,8 @@ pub(super) fn serve(
     backend: Arc<Backend>,
     health: HealthReporter,
     calls: Calls,
-    (listener, for_old_clients): (TcpListener, Option<(TcpListener, OldClients)>),
+    listener: TcpListener,
+    for_old_clients: Option<(TcpListener, OldClients)>,
     threads: Threads,
     stop: impl Future<Output = ()> + Clone + Send + 'static,
 ) -> Result<impl Future<Output = ()>, tonic_reflection::server::Error> {

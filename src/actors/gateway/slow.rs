@@ -63,8 +63,8 @@ pub(super) struct Waits([AtomicU64; Wait::NAMES.len()]);
 
 impl Waits {
     /// Measures until the returned value is dropped.
-    pub fn begin(&self, wait: Wait) -> Waiting<'_> {
-        Waiting {
+    pub fn begin(&self, wait: Wait) -> WaitTimer<'_> {
+        WaitTimer {
             total: &self.0[wait as usize],
             since: CoarseTime::now(),
         }
@@ -82,12 +82,12 @@ fn add(total: &AtomicU64, waited: Duration) {
 
 /// A wait under way.
 #[must_use]
-pub(super) struct Waiting<'w> {
+pub(super) struct WaitTimer<'w> {
     total: &'w AtomicU64,
     since: CoarseTime,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitTimer<'_> {
     fn drop(&mut self) {
         add(self.total, self.since.elapsed());
     }

@@ -12,7 +12,7 @@ use std::fmt;
 use std::time::Duration;
 
 use minfs_daemon::connections::Exhausted;
-use minfs_proto::causes::Cause;
+use minfs_proto::causes::FailureKind;
 use minfs_proto::dfs::SimpleResponse;
 use minfs_proto::heartbeat::LACKS_SERVED_STATE;
 use minfs_proto::path::InvalidPath;
@@ -155,11 +155,11 @@ impl Failure {
     }
 
     /// Returns the detail that clients need, in addition to the status code, to react to this failure.
-    fn cause(&self) -> Option<Cause<'_>> {
+    fn cause(&self) -> Option<FailureKind<'_>> {
         match self {
-            Failure::Propose(ProposeError::NoSpace(_)) => Some(Cause::MetadataFull),
-            Failure::OutdatedState => Some(Cause::OutdatedState),
-            Failure::LeaderRefused(status) => Cause::of(status),
+            Failure::Propose(ProposeError::NoSpace(_)) => Some(FailureKind::MetadataFull),
+            Failure::OutdatedState => Some(FailureKind::OutdatedState),
+            Failure::LeaderRefused(status) => FailureKind::of(status),
             _ => None,
         }
     }

@@ -30,7 +30,8 @@ pub type MembersWatch = watch::Sender<Vec<Node>>;
 pub async fn watch_raft(
     raft: Raft,
     node: Addr<RaftNodeActor>,
-    (channels, members): (Channels, MembersWatch),
+    channels: Channels,
+    members: MembersWatch,
     silence: Duration,
 ) -> String {
     let mut metrics = raft.metrics();

@@ -109,7 +109,7 @@ impl RaftNodeActor {
                             wishes.edits = false;
                             wishes.takes_shards &=
                                 is_staged && format >= WITH_CODED_WRITES && *size >= MIN_CODED_BYTES;
-                            let mut new = || planner.plan_as((is_staged, &wishes), *size, term, now);
+                            let mut new = || planner.plan_as(is_staged, &wishes, *size, term, now);
                             *plan = Some(match plan.take() {
                                 Some(plan) => plan,
                                 None if wishes == Wishes::default() => shared.plan(*size, new)?,

@@ -33,7 +33,7 @@ use openraft::{ChangeMembers, RaftMetrics, ServerState};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout_at;
 
-use self::changes::{Change, Progress, next_change, raise_format};
+use self::changes::{MembershipProgress, MembershipStep, next_change, raise_format};
 use self::requests::MembershipRequest;
 use super::consensus::{WriteError, hand_over, write_error};
 use super::messages::{PeerSpace, PeerSpaceReports};
@@ -129,7 +129,7 @@ pub struct Membership {
     me: Peer,
     /// The nodes that are listed in `raft.peers`.
     configured: Vec<Peer>,
-    progress: Progress,
+    progress: MembershipProgress,
     /// When this node, as a follower, asked the others last whether it is still a member.
     asked: Option<Instant>,
     /// When this node saw that it was removed.
@@ -175,7 +175,7 @@ impl Membership {
             ports,
             me,
             configured,
-            progress: Progress::default(),
+            progress: MembershipProgress::default(),
             asked: None,
             removed_since: None,
             logged: BTreeMap::new(),
@@ -377,7 +377,7 @@ impl Membership {
             return;
         };
         if metrics.state != ServerState::Leader {
-            self.progress = Progress::default();
+            self.progress = MembershipProgress::default();
             self.announce_move(&metrics).await;
             self.stop_if_removed(&metrics);
             return self.report_lost_majority(&metrics, cluster).await;
@@ -495,18 +495,18 @@ impl Membership {
         true
     }
 
-    async fn make(&self, change: Change) -> Result<(), WriteError> {
+    async fn make(&self, change: MembershipStep) -> Result<(), WriteError> {
         let changed = match change {
-            Change::AddLearner(id, node) => self.raft.add_learner(id, node, false).await,
+            MembershipStep::AddLearner(id, node) => self.raft.add_learner(id, node, false).await,
             // Keep a removed voter as a learner (`true`), so that it still receives this change.
-            Change::Promote { voters, .. } | Change::Demote { voters, .. } | Change::FinishJoint(voters) => {
-                self.raft.change_membership(voters, true).await
-            }
-            Change::RemoveLearners(ids) => {
+            MembershipStep::Promote { voters, .. }
+            | MembershipStep::Demote { voters, .. }
+            | MembershipStep::FinishJoint(voters) => self.raft.change_membership(voters, true).await,
+            MembershipStep::RemoveLearners(ids) => {
                 let change = ChangeMembers::RemoveNodes(ids);
                 self.raft.change_membership(change, true).await
             }
-            Change::SetNodes(nodes) => {
+            MembershipStep::SetNodes(nodes) => {
                 let recorded = self.metrics().membership_config;
                 let moves = |(id, node): (&NodeId, &Node)| {
                     recorded
@@ -524,11 +524,11 @@ impl Membership {
                 let change = ChangeMembers::SetNodes(nodes);
                 self.raft.change_membership(change, true).await
             }
-            Change::RaiseFormat(format) => {
+            MembershipStep::RaiseFormat(format) => {
                 let raise = Command::upkeep(unix_ms(), UpkeepOp::RaiseFormat { format });
                 self.raft.client_write(Batch(encode_batch([&raise]))).await
             }
-            Change::HandOver { leaving } => {
+            MembershipStep::HandOver { leaving } => {
                 hand_over(self.raft.clone(), HAND_OVER_WITHIN, leaving).await;
                 return Ok(());
             }

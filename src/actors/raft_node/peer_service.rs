@@ -54,6 +54,16 @@ pub struct PeerServer {
     copy_log: LogThrottle,
 }
 
+/// Describes this MetaServer to the peers that call it.
+pub struct LocalNode {
+    /// The identity that is stored in this node's data directory.
+    pub identity: Identity,
+    /// This node's name and addresses.
+    pub peer: Peer,
+    /// Whether this node was started with `--bootstrap`.
+    pub bootstrap: bool,
+}
+
 /// The actors that handle the requests of other nodes.
 pub struct PeerServerNeighbours {
     /// The Raft node actor, which receives forwarded proposals.
@@ -82,17 +92,17 @@ const ORIGINAL_TIMEOUT: Duration = Duration::from_millis(200);
 impl PeerServer {
     /// The service, ready to be added to the server on `raft_addr`.
     pub fn service(
-        identity: Identity,
-        (me, bootstrap): (Peer, bool),
-        (raft, channels): (Raft, Channels),
+        node: LocalNode,
+        raft: Raft,
+        channels: Channels,
         neighbours: PeerServerNeighbours,
         space: SpaceWatch,
         state: StateReader,
     ) -> PeerServiceServer<Self> {
         let server = PeerServer {
-            identity,
-            me,
-            bootstrap,
+            identity: node.identity,
+            me: node.peer,
+            bootstrap: node.bootstrap,
             raft,
             channels,
             neighbours,

@@ -217,7 +217,8 @@ impl GrpcPeers {
         &self,
         peer: &str,
         target: NodeId,
-        (from_index, limit): (u64, u32),
+        from_index: u64,
+        limit: u32,
         within: Duration,
     ) -> Result<Hashes, PeerError> {
         let mut client = self.client(peer);
@@ -328,7 +329,7 @@ impl PeerHashes for GrpcPeers {
         let peers = self.clone();
         let (name, target) = (member.name.clone(), member.incarnation);
         async move {
-            let told = peers.state_hashes(&name, target, (from, limit), within).await;
+            let told = peers.state_hashes(&name, target, from, limit, within).await;
             told.map_err(|PeerError(why)| why)
         }
         .boxed_local()

@@ -4,7 +4,7 @@
 //! no leader of an older term can commit anything. So a node does not claim to lead if any key has a newer term. A node
 //! that does claim to lead also clears the claims of older terms.
 //!
-//! etcd commits all [`Write`]s of a [`Plan`] in one transaction, and only if no key under the prefix has changed since
+//! etcd commits all [`Write`]s of a [`EtcdUpdate`] in one transaction, and only if no key under the prefix has changed since
 //! the keys were read ([`Link::commit`](minfs_etcd::Link::commit)). So a plan never acts on outdated keys, and etcd
 //! never holds two claims that this code wrote.
 
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use minfs_etcd::{Key, KeyEvent, Write};
 
-use super::discovery_json::{Claim, NodeRecord, without_claim};
+use super::discovery_json::{LeaderClaim, NodeRecord, without_claim};
 use crate::raft_node::messages::LeadershipChanged;
 
 /// What this node knows about the leader.
@@ -99,7 +99,7 @@ impl Nodes {
 
 /// The writes that bring etcd up to date, and the reason, if any, why this node must not claim to lead.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Plan {
+pub(super) struct EtcdUpdate {
     /// The writes, which must be committed in one transaction. The list is empty if etcd is up to date.
     pub writes: Vec<Write>,
     /// If another node knows a newer term than the one that this node leads: that node's key, and the newer term.
@@ -116,10 +116,10 @@ pub(super) struct Own {
 }
 
 /// Computes what this node must write.
-pub(super) fn plan(own: &Own, known_leader: KnownLeader, nodes: &Nodes) -> Plan {
+pub(super) fn plan(own: &Own, known_leader: KnownLeader, nodes: &Nodes) -> EtcdUpdate {
     let rivals = || {
         let others = nodes.keys.values().filter(|key| key.name != own.key);
-        others.map(|key| (key, Claim::read(&key.value)))
+        others.map(|key| (key, LeaderClaim::read(&key.value)))
     };
     let newest = rivals().max_by_key(|(_, claim)| claim.term);
     let outranked_by = newest
@@ -137,7 +137,7 @@ pub(super) fn plan(own: &Own, known_leader: KnownLeader, nodes: &Nodes) -> Plan 
         let stale = rivals().filter(|(_, claim)| claim.is_leader && claim.term < known_leader.term);
         writes.extend(stale.filter_map(|(key, _)| clearing(key)));
     }
-    Plan { writes, outranked_by }
+    EtcdUpdate { writes, outranked_by }
 }
 
 /// The write of this node's own key, unless etcd has it already.
@@ -257,7 +257,7 @@ mod tests {
         assert_eq!(first.writes, [write(1, false, 3, 0, Some(LEASE + 1))]);
         assert_eq!(
             plan_with(vec![key(1, false, 3, 5)], following(3)),
-            Plan::default()
+            EtcdUpdate::default()
         );
         // The key is written again if it has a different lease or a different value.
         let elsewhere = Key {
@@ -295,7 +295,10 @@ mod tests {
             assert_eq!(plan.outranked_by, Some((name(2), 9)));
         }
         let keys = vec![key(1, true, 8, 3), key(2, true, 8, 4)];
-        assert_eq!(plan(&own(1), leading(8), &Nodes::new(keys, 9)), Plan::default());
+        assert_eq!(
+            plan(&own(1), leading(8), &Nodes::new(keys, 9)),
+            EtcdUpdate::default()
+        );
     }
 
     #[test]
@@ -434,7 +437,7 @@ mod tests {
             let claims = self
                 .etcd
                 .iter()
-                .map(|(name, key)| (name, Claim::read(&key.value)));
+                .map(|(name, key)| (name, LeaderClaim::read(&key.value)));
             claims
                 .filter(|(_, claim)| claim.is_leader)
                 .map(|(name, claim)| (name, claim.term))

@@ -52,14 +52,14 @@ impl NodeRecord {
 /// The part of a MetaServer's record that says who leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(super) struct Claim {
+pub(super) struct LeaderClaim {
     pub is_leader: bool,
     pub term: u64,
 }
 
-impl Claim {
+impl LeaderClaim {
     /// Extracts the claim from a record. A value that cannot be parsed counts as no claim in term 0, so it is ignored.
-    pub fn read(value: &[u8]) -> Claim {
+    pub fn read(value: &[u8]) -> LeaderClaim {
         serde_json::from_slice(value).unwrap_or_default()
     }
 }
@@ -156,8 +156,8 @@ mod tests {
             NodeRecord { term: 0, ..record() }
         );
         assert_eq!(
-            Claim::read(old.as_bytes()),
-            Claim {
+            LeaderClaim::read(old.as_bytes()),
+            LeaderClaim {
                 is_leader: true,
                 term: 0
             }
@@ -175,9 +175,13 @@ mod tests {
             r#"{"term":-1}"#,
             "{",
         ] {
-            assert_eq!(Claim::read(value.as_bytes()), Claim::default(), "{value}");
+            assert_eq!(
+                LeaderClaim::read(value.as_bytes()),
+                LeaderClaim::default(),
+                "{value}"
+            );
         }
-        assert_eq!(Claim::read(&[0xff]), Claim::default());
+        assert_eq!(LeaderClaim::read(&[0xff]), LeaderClaim::default());
     }
 
     #[test]

@@ -14,7 +14,7 @@ use minfs_security::old_clients::address_for_old_clients;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::claims::{self, Nodes, Own, Plan};
+use super::claims::{self, EtcdUpdate, Nodes, Own};
 use super::discovery_json::{NodeRecord, ROLE};
 use super::messages::EtcdTask;
 use super::supervisor::{RegistrarHandle, SessionError, Supervisor};
@@ -126,7 +126,7 @@ impl Registration {
             let Desired::Registered(known_leader) = *self.desired.borrow_and_update() else {
                 return Ok(false);
             };
-            let Plan {
+            let EtcdUpdate {
                 mut writes,
                 outranked_by,
             } = claims::plan(own, known_leader, nodes);

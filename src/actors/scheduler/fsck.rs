@@ -213,12 +213,7 @@ fn compare(
         has_all,
         was_current,
         is_current,
-    } = ledger.check(
-        (replica_map, records),
-        (settings, &input.relocations),
-        begun,
-        read,
-    )?;
+    } = ledger.check(replica_map, records, settings, &input.relocations, begun, read)?;
     plan.fit_conversions(replica_map);
     let mut abandoned = ledger.open_writes.end_pass(input.write_lease, begun);
     abandoned.truncate(MAX_ABANDONED);
@@ -226,7 +221,7 @@ fn compare(
     let (took, mut balanced) = (finished - begun, None);
     // Search for replicas to rebalance only if no repairs are pending, so that the search never delays a repair.
     if input.balances && is_current && plan.copies.is_empty() {
-        ledger.balance(replica_map, (&mut plan, MAX_RELOCATIONS), read)?;
+        ledger.balance(replica_map, &mut plan, MAX_RELOCATIONS, read)?;
         balanced = Some((Instant::now(), finished.elapsed()));
     }
     let numbers = replica_map.servers().iter().map(|reported| reported.server);

@@ -19,7 +19,7 @@ use minfs_proto::ids::{BlockId, ServerId};
 use minfs_state::domain::blocks::epoch;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::upkeep::fsck::Replica;
-use minfs_state::domain::upkeep::gc::{Collector, GcPlan, GcSettings, Now, UnrecordedBlocks};
+use minfs_state::domain::upkeep::gc::{Collector, GcInput, GcPlan, GcSettings, Now, UnrecordedBlocks};
 use minfs_state::domain::upkeep::replica_map::ReplicaMap;
 use minfs_state::domain::upkeep::slices::{SLICE, read_named};
 use minfs_state::storage::StateReader;
@@ -154,12 +154,12 @@ fn compare(
     };
     let mut reader = SliceReader::new(state, cancel);
     let read = &mut |stretch| reader.read(|view| read_named(view, stretch, SLICE));
-    let mut plan = collector.check(
-        (replica_map, records, counters.next_block),
-        (settings, allowed),
-        now,
-        read,
-    )?;
+    let input = GcInput {
+        replica_map,
+        records,
+        next_block: counters.next_block,
+    };
+    let mut plan = collector.check(input, settings, allowed, now, read)?;
     let finished = Instant::now();
     let summary = GcSummary {
         finished,

@@ -1,6 +1,6 @@
 //! The child process for one disk, which runs that disk's DataServer and, if the disk has one, its MetaServer.
 //!
-//! The child reads [`Order`]s from the parent on stdin, and writes [`Event`]s to stdout, one JSON document per line. An
+//! The child reads [`DiskAssignment`]s from the parent on stdin, and writes [`Event`]s to stdout, one JSON document per line. An
 //! empty line on stdin tells it to stop.
 //!
 //! Invariant: the child exits when its disk fails, and immediately when its parent is gone. So no leftover process
@@ -36,7 +36,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::HANGS_AFTER;
-use super::set::{Disk, Found, Label, SharedFiles};
+use super::set::{DirectoryKind, Disk, Label, SharedFiles};
 use crate::actors::proposer::Proposer;
 use crate::config::NodeSettings;
 use crate::domain::command::UpkeepOp;
@@ -58,7 +58,7 @@ const RUNS_PER_COMMAND: usize = 512;
 
 /// The configuration that the parent sends to a child: at its start, and again whenever the label changes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Order {
+pub(super) struct DiskAssignment {
     pub label: Label,
     pub files: SharedFiles,
     /// The replication factor of new files.
@@ -164,7 +164,7 @@ fn tell(event: &Event) {
 
 /// Reads the parent's orders from stdin on a new thread. An empty line closes the channel. The end of stdin exits the
 /// process.
-fn orders() -> mpsc::UnboundedReceiver<Order> {
+fn orders() -> mpsc::UnboundedReceiver<DiskAssignment> {
     let (sender, orders) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
         let mut sender = Some(sender);
@@ -211,7 +211,7 @@ pub(in crate::standalone) async fn serve(
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
     let mut is_of_meta = false;
-    match run((path, encryption), is_ready, stop, &mut is_of_meta).await {
+    match run(path, encryption, is_ready, stop, &mut is_of_meta).await {
         Ok(()) => {}
         Err(why)
             if matches!(why.downcast_ref(), Some(Ended::Removed))
@@ -239,14 +239,16 @@ pub(in crate::standalone) async fn serve(
 
 /// Prepares the directory as the parent has ordered: updates the label and the shared files, and resets or recovers the
 /// MetaServer if necessary. Returns the node's settings.
-async fn prepare(dir: &Directory, order: &Order, disk: &Disk) -> Result<NodeSettings> {
-    let Order {
+async fn prepare(dir: &Directory, order: &DiskAssignment, disk: &Disk) -> Result<NodeSettings> {
+    let DiskAssignment {
         label, preparation, ..
     } = order;
-    let has_missed_recovery = match Found::of_data(&dir.path)? {
-        Found::Disk(before) if before.own != label.own => return Err("another disk is there now".into()),
-        Found::Disk(before) => before.set.recoveries != label.set.recoveries,
-        Found::Single | Found::Blank { .. } => false,
+    let has_missed_recovery = match DirectoryKind::of_data(&dir.path)? {
+        DirectoryKind::Disk(before) if before.own != label.own => {
+            return Err("another disk is there now".into());
+        }
+        DirectoryKind::Disk(before) => before.set.recoveries != label.set.recoveries,
+        DirectoryKind::Single | DirectoryKind::Blank { .. } => false,
     };
     Reserve::of(&dir.path).make_room()?;
     let recovers = *preparation == Some(Preparation::Recover);
@@ -279,7 +281,8 @@ async fn prepare(dir: &Directory, order: &Order, disk: &Disk) -> Result<NodeSett
 }
 
 async fn run(
-    (path, encryption): (&Path, &at_rest::Arguments),
+    path: &Path,
+    encryption: &at_rest::Arguments,
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
     is_of_meta: &mut bool,
@@ -292,7 +295,10 @@ async fn run(
         .await
         .ok_or("--as-disk is for `minfs server` itself")?;
     if !minfs_security::act_as_process(order.process.clone()) {
-        return Err("the MetaServer would not know the doors".into());
+        return Err(
+            "cannot adopt the process identity of `minfs server`, which the S3 gateway and the console use"
+                .into(),
+        );
     }
     let (set, dir) = (&order.label.set, Directory::lock(path, encryption)?);
     let disk = set.disk(order.label.own).ok_or("the order lacks this disk")?;
@@ -329,14 +335,14 @@ async fn run(
     });
 
     let obey = async {
-        while let Some(Order { label, files, .. }) = orders.recv().await {
+        while let Some(DiskAssignment { label, files, .. }) = orders.recv().await {
             siblings.send_replace(addresses(&label));
             // Apply only the label and the shared files now. The rest of the order takes effect at the child's next
             // start.
             if label.set.recoveries == set.recoveries {
-                tokio::task::block_in_place(|| match Found::of_data(&dir.path)? {
-                    Found::Disk(stored) if stored.own == label.own => label.store(&dir, &files),
-                    Found::Disk(_) | Found::Single | Found::Blank { .. } => {
+                tokio::task::block_in_place(|| match DirectoryKind::of_data(&dir.path)? {
+                    DirectoryKind::Disk(stored) if stored.own == label.own => label.store(&dir, &files),
+                    DirectoryKind::Disk(_) | DirectoryKind::Single | DirectoryKind::Blank { .. } => {
                         Err("its disk was unmounted".into())
                     }
                 })?;
@@ -398,7 +404,12 @@ async fn run(
 ///
 /// If space is short, the files get the highest factor that fits. A higher factor would fill the disks, and make the
 /// history expire early.
-async fn raise(order: &Order, disk: &Disk, parts: &(StateReader, Proposer), begun: Instant) -> Result<()> {
+async fn raise(
+    order: &DiskAssignment,
+    disk: &Disk,
+    parts: &(StateReader, Proposer),
+    begun: Instant,
+) -> Result<()> {
     let client = Client::connect(Source::servers(&disk.grpc_addr)?, Options::default()).await?;
     let status = client.node_status(&disk.grpc_addr, INTERVAL).await?;
     if status.role() != Role::Leader {

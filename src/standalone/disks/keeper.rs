@@ -14,8 +14,8 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::child::{Event, Order, Preparation, command, probe};
-use super::set::{Disk, Found};
+use super::child::{DiskAssignment, Event, Preparation, command, probe};
+use super::set::{DirectoryKind, Disk};
 use super::stand_in::stand_in;
 use super::{HANGS, HANGS_AFTER, Shared, Slot, State, Status, with_advice};
 use crate::standalone::{REQUESTS_END_WITHIN, Result, STOP_WITHIN, say};
@@ -38,7 +38,7 @@ enum Ended {
     Failed { why: String, is_of_meta: bool },
 }
 
-struct Keeper {
+struct DiskSupervisor {
     shared: Shared,
     at: usize,
     path: PathBuf,
@@ -52,7 +52,7 @@ struct Keeper {
 pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
     let path = shared.borrow().slots[at].path.clone();
     let mut stopping = shared.subscribe();
-    let mut keeper = Keeper {
+    let mut keeper = DiskSupervisor {
         shared,
         at,
         path,
@@ -132,7 +132,7 @@ pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
     }
 }
 
-impl Keeper {
+impl DiskSupervisor {
     fn disk(&self) -> Option<Disk> {
         let state = self.shared.borrow();
         state.disk_of(&state.slots[self.at]).cloned()
@@ -170,10 +170,10 @@ impl Keeper {
             .find(is_running)
             .map(|slot| slot.path.clone());
         let mut look = spawn_blocking(move || {
-            let found = Found::at(&path, &encryption).and_then(|found| {
+            let found = DirectoryKind::at(&path, &encryption).and_then(|found| {
                 // Check the key against a running disk first. A blank disk would accept any key, but the next start
                 // needs one key that opens all disks.
-                if let (Found::Blank { .. }, Some(other)) = (&found, other) {
+                if let (DirectoryKind::Blank { .. }, Some(other)) = (&found, other) {
                     encryption.unlock(&other)?;
                 }
                 Ok(found)
@@ -195,7 +195,7 @@ impl Keeper {
             changes.borrow().set.knows(&self.path) || changes.borrow().absent().next().is_some();
         let is_used = disk.as_ref().map_or(may_lack_disk, |disk| disk.is_used);
         match found {
-            Found::Blank { is_new: false } if is_used => {
+            DirectoryKind::Blank { is_new: false } if is_used => {
                 self.failures = 0;
                 let path = self.path.display();
                 return Err(format!(
@@ -203,10 +203,10 @@ impl Keeper {
                 )
                 .into());
             }
-            Found::Single => {
+            DirectoryKind::Single => {
                 return Err(with_advice(&self.path, "it has data, but no disks.json").into());
             }
-            Found::Blank { .. } if !changes.borrow().has_leader => {
+            DirectoryKind::Blank { .. } if !changes.borrow().has_leader => {
                 self.set_status(Status::Waiting);
                 // Wait for the earlier directories, so that new disks are numbered in command-line order.
                 let is_next = |state: &State| {
@@ -218,7 +218,7 @@ impl Keeper {
                     .wait_for(|state| state.has_leader && is_next(state))
                     .await?;
             }
-            Found::Blank { .. } | Found::Disk(_) => {}
+            DirectoryKind::Blank { .. } | DirectoryKind::Disk(_) => {}
         }
         let mut placed = Ok(());
         self.shared.send_modify(|state| {
@@ -232,9 +232,9 @@ impl Keeper {
     }
 
     /// Records which disk is in this directory.
-    fn place(&self, state: &mut State, found: &Found) -> Result<()> {
+    fn place(&self, state: &mut State, found: &DirectoryKind) -> Result<()> {
         let token = match (found, state.slots[self.at].token) {
-            (Found::Disk(label), _) => {
+            (DirectoryKind::Disk(label), _) => {
                 state.set.accepts(label)?;
                 let others = state.slots.iter_mut().filter(|slot| slot.path != self.path);
                 for other in others.filter(|slot| slot.token == Some(label.own)) {
@@ -269,7 +269,7 @@ impl Keeper {
         }
     }
 
-    fn order(&self, preparation: Option<Preparation>) -> Result<Order> {
+    fn order(&self, preparation: Option<Preparation>) -> Result<DiskAssignment> {
         let state = self.shared.borrow();
         Ok(state
             .order_for(&state.slots[self.at], preparation)

@@ -46,7 +46,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::doors::{Backend, Doors};
+use super::frontends::{Backend, Frontends};
 use super::relay::Targets;
 use super::restore::Restore;
 use super::{Result, owner_by, say};
@@ -60,9 +60,9 @@ mod start;
 mod witness;
 
 pub(super) use self::child::serve as serve_one;
-use self::child::{Order, Preparation};
+use self::child::{DiskAssignment, Preparation};
 use self::set::{Disk, DiskSet, SharedFiles};
-use self::start::Opened;
+use self::start::OpenedDisks;
 pub(super) use self::start::is_single;
 use self::witness::Witness;
 use crate::domain::blocks::failure_domains::DISK_ZONE;
@@ -205,8 +205,8 @@ impl State {
         zone[..zone.floor_char_boundary(255)].to_owned()
     }
 
-    fn order_for(&self, slot: &Slot, preparation: Option<Preparation>) -> Option<Order> {
-        Some(Order {
+    fn order_for(&self, slot: &Slot, preparation: Option<Preparation>) -> Option<DiskAssignment> {
+        Some(DiskAssignment {
             label: set::Label {
                 own: slot.token?,
                 set: self.set.clone(),
@@ -290,13 +290,14 @@ fn with_advice(path: &Path, why: &str) -> String {
 /// Runs the server on the directories `paths` until `stop` completes. New directories adopt `secret`, the `secrets.key`
 /// of the backup being restored.
 pub(super) async fn serve(
-    (arguments, startup): (&ServerArguments, Startup),
+    arguments: &ServerArguments,
+    startup: Startup,
     paths: Vec<PathBuf>,
     secret: Option<&[u8]>,
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
-    let Opened {
+    let OpenedDisks {
         state,
         mut home,
         mut settings,
@@ -312,7 +313,7 @@ pub(super) async fn serve(
     })?;
     let owner = owner_by(&settings)?;
     let restore = Restore::begin(arguments, &home).await?;
-    let doors = Doors::listen((arguments, startup), &settings, credentials).await?;
+    let frontends = Frontends::listen(arguments, startup, &settings, credentials).await?;
     if let Some(restore) = &restore {
         if state.set.disks.len() > 1 && !home.has_state()? {
             return Err("these disks have data already: restore into new directories".into());
@@ -352,7 +353,7 @@ pub(super) async fn serve(
         condition: &|| shared.borrow().condition(),
         targets: Box::new(move || state.borrow().targets()),
     };
-    let unmounted = doors.serve(backend, is_ready, until).await?;
+    let unmounted = frontends.serve(backend, is_ready, until).await?;
     seats::tell_witness(&shared).await;
     shared.send_modify(|state| state.is_stopping = true);
     keepers.join_all().await;

@@ -48,7 +48,7 @@ const NOT_ALONE: &str = "witness";
 
 /// The next action that brings the membership closer to the goal.
 #[derive(Debug, PartialEq, Eq)]
-enum Change {
+enum SeatChange {
     /// Restart the child process of the directory at this index with a MetaServer.
     Start(usize),
     Add(String),
@@ -250,13 +250,13 @@ async fn step(shared: &Shared) -> Result<()> {
     let request = |add, remove| client.change_members(ChangeMembersRequest { add, remove });
     match change {
         None => return lacks.map_or(Ok(()), |lacks| Err(lacks.into())),
-        Some(Change::Start(at)) => shared.send_modify(|state| {
+        Some(SeatChange::Start(at)) => shared.send_modify(|state| {
             (state.slots[at].restart, state.slots[at].status) =
                 (Some(Preparation::Nothing), Status::Starting);
         }),
-        Some(Change::Add(ref addr)) => request(addr.clone(), String::new()).await?,
-        Some(Change::Remove(ref name)) => request(String::new(), name.clone()).await?,
-        Some(Change::Wait) => {}
+        Some(SeatChange::Add(ref addr)) => request(addr.clone(), String::new()).await?,
+        Some(SeatChange::Remove(ref name)) => request(String::new(), name.clone()).await?,
+        Some(SeatChange::Wait) => {}
     }
     let voters = leader.members.iter().filter(|member| member.voter).count();
     Err(format!("a MetaServer is being added or removed, and {voters} vote").into())
@@ -322,14 +322,14 @@ fn next_change(
     leader: &GetNodeStatusResponse,
     statuses: &[GetNodeStatusResponse],
     drained: &[usize],
-) -> Option<Change> {
+) -> Option<SeatChange> {
     let members = Vec::from_iter(leader.members.iter().filter(|member| !member.leaving));
     let mut seated = Vec::from_iter(members.iter().filter_map(|member| slot_of(state, &member.name)));
     seated.sort_unstable();
     seated.dedup();
     let lacks_meta = |at: &usize| state.slots[*at].status == Status::Running { has_meta: false };
     if let Some(at) = seated.iter().copied().find(lacks_meta) {
-        return Some(Change::Start(at));
+        return Some(SeatChange::Start(at));
     }
     let votes = |status: &GetNodeStatusResponse| {
         members
@@ -340,7 +340,7 @@ fn next_change(
         .iter()
         .any(|status| members.iter().any(|it| it.name == status.name) && !votes(status))
     {
-        return Some(Change::Wait);
+        return Some(SeatChange::Wait);
     }
     // If all directories are on one device, still use several MetaServers, because a single directory can be lost on
     // its own.
@@ -372,12 +372,12 @@ fn next_change(
         .iter()
         .any(|slot| matches!(slot.status, Status::Starting | Status::Waiting))
     {
-        return Some(Change::Wait);
+        return Some(SeatChange::Wait);
     }
     if let Some(at) = free.next() {
-        let add = || Some(Change::Add(state.disk_of(&slots[at])?.raft_addr.clone()));
+        let add = || Some(SeatChange::Add(state.disk_of(&slots[at])?.raft_addr.clone()));
         return if lacks_meta(&at) {
-            Some(Change::Start(at))
+            Some(SeatChange::Start(at))
         } else {
             add()
         };
@@ -395,5 +395,5 @@ fn next_change(
         .filter(|_| seated.len() >= wanted.max(1));
     absent
         .or(needless)
-        .map(|member| Change::Remove(member.name.clone()))
+        .map(|member| SeatChange::Remove(member.name.clone()))
 }

@@ -76,7 +76,7 @@ pub(super) struct Label {
 
 /// What an inspection of a data directory has found.
 #[derive(Clone, Debug)]
-pub(super) enum Found {
+pub(super) enum DirectoryKind {
     Disk(Label),
     /// The directory has data but no label, like the directory of a single-disk server.
     Single,
@@ -191,15 +191,15 @@ pub(super) fn read(dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-impl Found {
+impl DirectoryKind {
     /// Inspects the directory `top`, after unlocking it if it is encrypted. This call blocks if the disk hangs.
-    pub fn at(top: &Path, encryption: &at_rest::Arguments) -> Result<Found> {
+    pub fn at(top: &Path, encryption: &at_rest::Arguments) -> Result<DirectoryKind> {
         let dir = encryption.unlock(top)?;
         checksum::verify(&dir.join(LABEL)).inspect(|warning| say(&format!("warning: {warning}")));
-        Ok(match Found::of_data(&dir)? {
-            Found::Blank { .. } => {
+        Ok(match DirectoryKind::of_data(&dir)? {
+            DirectoryKind::Blank { .. } => {
                 mounts::check_mounted(top)?;
-                Found::Blank {
+                DirectoryKind::Blank {
                     is_new: top.join(NEW_DISK).exists(),
                 }
             }
@@ -208,15 +208,15 @@ impl Found {
     }
 
     /// Inspects a data directory that is unencrypted or already unlocked.
-    pub fn of_data(dir: &Path) -> Result<Found> {
+    pub fn of_data(dir: &Path) -> Result<DirectoryKind> {
         if let Some(label) = read(dir, LABEL)? {
             let label = Label::parse(&label)
                 .map_err(|why| format!("{} is damaged: {why}", dir.join(LABEL).display()))?;
-            return Ok(Found::Disk(label));
+            return Ok(DirectoryKind::Disk(label));
         }
         Ok(match read(dir, IDENTITY)?.or(read(dir, DATA_SERVER_ID)?) {
-            Some(_) => Found::Single,
-            None => Found::Blank { is_new: false },
+            Some(_) => DirectoryKind::Single,
+            None => DirectoryKind::Blank { is_new: false },
         })
     }
 }
@@ -268,9 +268,9 @@ impl Label {
     /// Updates the shared files and then the label on this disk, where they differ. An edited `config.yaml` is not
     /// overwritten, so that the next start can adopt it.
     pub fn store(&self, Directory { top, path: dir, .. }: &Directory, files: &SharedFiles) -> Result<()> {
-        let before = match Found::of_data(dir)? {
-            Found::Disk(before) => Some(before),
-            Found::Single | Found::Blank { .. } => None,
+        let before = match DirectoryKind::of_data(dir)? {
+            DirectoryKind::Disk(before) => Some(before),
+            DirectoryKind::Single | DirectoryKind::Blank { .. } => None,
         };
         for (name, content) in files {
             let is_edited =

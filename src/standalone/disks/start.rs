@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::child::probe;
-use super::set::{Disk, DiskSet, Found, Label, SHARED, SharedFiles, read};
+use super::set::{DirectoryKind, Disk, DiskSet, Label, SHARED, SharedFiles, read};
 use super::{HANGS, HANGS_AFTER, Slot, State, Status, witness};
 use crate::config::NodeSettings;
 use crate::space::can_start_in;
@@ -32,7 +32,7 @@ const ELECTS_WITHIN: Duration = Duration::from_secs(10);
 const MAX_VOTERS: u32 = 5;
 
 /// The result of inspecting all data directories at startup.
-pub(super) struct Opened {
+pub(super) struct OpenedDisks {
     pub state: State,
     /// The directory from which the settings and keys were read. This process still holds its lock.
     pub home: Directory,
@@ -41,9 +41,9 @@ pub(super) struct Opened {
 }
 
 /// The result of inspecting one data directory at startup.
-struct Seen {
+struct ProbedDirectory {
     path: PathBuf,
-    found: Result<Found>,
+    found: Result<DirectoryKind>,
     device: Option<String>,
     hangs: bool,
 }
@@ -54,16 +54,19 @@ pub(in crate::standalone) async fn is_single(path: &Path, encryption: &at_rest::
     if timeout(HANGS_AFTER, probe(path)).await.is_err() {
         return Err(format!("{}: {HANGS}", path.display()).into());
     }
-    Ok(!matches!(Found::at(path, encryption)?, Found::Disk(_)))
+    Ok(!matches!(
+        DirectoryKind::at(path, encryption)?,
+        DirectoryKind::Disk(_)
+    ))
 }
 
-impl Seen {
+impl ProbedDirectory {
     /// Inspects one directory. Disk errors are stored in the result, so that the server can start without this disk.
     /// But the call fails if another server uses the directory or the encryption key is wrong, because neither means a
     /// lost disk.
-    async fn at(path: PathBuf, encryption: &at_rest::Arguments) -> Result<Seen> {
+    async fn at(path: PathBuf, encryption: &at_rest::Arguments) -> Result<ProbedDirectory> {
         if timeout(HANGS_AFTER, probe(&path)).await.is_err() {
-            return Ok(Seen {
+            return Ok(ProbedDirectory {
                 path,
                 found: Err(HANGS.into()),
                 device: None,
@@ -74,8 +77,8 @@ impl Seen {
         loop {
             let (dir, encryption) = (path.clone(), encryption.clone());
             let look = spawn_blocking(move || {
-                let found = Found::at(&dir, &encryption);
-                let lock = matches!(found, Ok(Found::Disk(_) | Found::Single))
+                let found = DirectoryKind::at(&dir, &encryption);
+                let lock = matches!(found, Ok(DirectoryKind::Disk(_) | DirectoryKind::Single))
                     .then(|| durable::lock_directory(&data_in(&dir)));
                 (found, lock.and_then(std::io::Result::err), disk_of(&dir))
             });
@@ -93,7 +96,7 @@ impl Seen {
                 Ok(Ok((found, error, device))) => (error.map_or(found, |error| Err(error.into())), device),
                 Ok(Err(_)) | Err(_) => (Err(HANGS.into()), None),
             };
-            return Ok(Seen {
+            return Ok(ProbedDirectory {
                 path,
                 found,
                 device,
@@ -104,8 +107,8 @@ impl Seen {
 
     fn label(&self) -> Option<&Label> {
         match &self.found {
-            Ok(Found::Disk(label)) => Some(label),
-            Ok(Found::Single | Found::Blank { .. }) | Err(_) => None,
+            Ok(DirectoryKind::Disk(label)) => Some(label),
+            Ok(DirectoryKind::Single | DirectoryKind::Blank { .. }) | Err(_) => None,
         }
     }
 }
@@ -115,15 +118,20 @@ pub(super) async fn open(
     arguments: &ServerArguments,
     secret: Option<&[u8]>,
     problems: Problems,
-) -> Result<Opened> {
+) -> Result<OpenedDisks> {
     let encryption = &arguments.encryption;
-    let seen = join_all(paths.iter().map(|path| Seen::at(path.clone(), encryption))).await;
+    let seen = join_all(
+        paths
+            .iter()
+            .map(|path| ProbedDirectory::at(path.clone(), encryption)),
+    )
+    .await;
     let seen = seen.into_iter().collect::<Result<Vec<_>>>()?;
     let environment = Credentials::from_environment()?;
     let labels = seen.iter().filter_map(|it| Some((it.label()?, &*it.path)));
     let newest = labels.max_by_key(|(label, _)| (label.set.recoveries.len(), label.set.generation));
     let (home, mut label) = match newest {
-        Some((label, path)) => open_known(&seen, (label, path), environment.is_none(), encryption)?,
+        Some((label, path)) => open_known(&seen, label, path, environment.is_none(), encryption)?,
         None => open_first(&seen, environment.is_none(), encryption, secret)?,
     };
     let read_settings = home.settings(label.set.disk(label.own).map(Disk::peer));
@@ -159,7 +167,7 @@ pub(super) async fn open(
     }
     (set.digests, set.replication) = (digests, set.replication.min(cluster.default_replication));
     set.generation += 1;
-    let slots = slots_of(&seen, set, (&home.top, label.own));
+    let slots = slots_of(&seen, set, &home.top, label.own);
     // A write error is fatal only for the very first label. Otherwise each disk's child process stores the label later
     // anyway.
     label
@@ -179,7 +187,7 @@ pub(super) async fn open(
         has_leader: false,
         is_stopping: false,
     };
-    Ok(Opened {
+    Ok(OpenedDisks {
         state,
         home,
         settings,
@@ -187,7 +195,7 @@ pub(super) async fn open(
     })
 }
 
-fn slots_of(all: &[Seen], set: &mut DiskSet, (home, own): (&Path, u64)) -> Vec<Slot> {
+fn slots_of(all: &[ProbedDirectory], set: &mut DiskSet, home: &Path, own: u64) -> Vec<Slot> {
     let newest = all.iter().filter_map(|it| Some(it.label()?.set.generation)).max();
     let (mut slots, mut outdated) = (Vec::new(), 0);
     for seen in all {
@@ -196,7 +204,7 @@ fn slots_of(all: &[Seen], set: &mut DiskSet, (home, own): (&Path, u64)) -> Vec<S
             .or((seen.path == home).then_some(own))
             .filter(|token| set.disk(*token).is_some());
         token.inspect(|token| set.move_to(*token, &seen.path));
-        let is_new = matches!(seen.found, Ok(Found::Blank { .. })) && !set.knows(&seen.path);
+        let is_new = matches!(seen.found, Ok(DirectoryKind::Blank { .. })) && !set.knows(&seen.path);
         let mut slot = Slot::new(
             seen.path.clone(),
             token,
@@ -240,7 +248,7 @@ fn slots_of(all: &[Seen], set: &mut DiskSet, (home, own): (&Path, u64)) -> Vec<S
 /// Creates the first label, when no directory has one. The first disk is the directory of an existing single-disk
 /// server if there is one, and otherwise the first directory.
 fn open_first(
-    seen: &[Seen],
+    seen: &[ProbedDirectory],
     needs_credentials: bool,
     encryption: &at_rest::Arguments,
     secret: Option<&[u8]>,
@@ -252,7 +260,9 @@ fn open_first(
     {
         return Err(format!("{}: {error}", path.display()).into());
     }
-    let mut singles = seen.iter().filter(|it| matches!(it.found, Ok(Found::Single)));
+    let mut singles = seen
+        .iter()
+        .filter(|it| matches!(it.found, Ok(DirectoryKind::Single)));
     let home = Directory::lock(&singles.next().unwrap_or(&seen[0]).path, encryption)?;
     if let Some(other) = singles.next() {
         let (one, other) = (home.top.display(), other.path.display());
@@ -297,8 +307,9 @@ fn open_first(
 /// Checks that the labelled directories belong to the same server. Then chooses one of them, updates its shared files,
 /// and returns it locked.
 fn open_known(
-    seen: &[Seen],
-    (newest, path): (&Label, &Path),
+    seen: &[ProbedDirectory],
+    newest: &Label,
+    path: &Path,
     needs_credentials: bool,
     encryption: &at_rest::Arguments,
 ) -> Result<(Directory, Label)> {
@@ -318,15 +329,17 @@ fn open_known(
             None => return Err(format!("{name} is missing on all disks: put it back on one").into()),
         }
     }
-    for Seen { path: dir, found, .. } in seen {
+    for ProbedDirectory { path: dir, found, .. } in seen {
         let refuse =
             |why: &str| Err(format!("{} does not go with {}: {why}", dir.display(), path.display()).into());
         let label = match found {
             // Data without a label at a known path is a disk that has lost its label. At an unknown path, it belongs to
             // another server.
-            Ok(Found::Single) if !set.knows(dir) => return refuse("it has the data of another server"),
-            Ok(Found::Disk(label)) => label,
-            Ok(Found::Single | Found::Blank { .. }) | Err(_) => continue,
+            Ok(DirectoryKind::Single) if !set.knows(dir) => {
+                return refuse("it has the data of another server");
+            }
+            Ok(DirectoryKind::Disk(label)) => label,
+            Ok(DirectoryKind::Single | DirectoryKind::Blank { .. }) | Err(_) => continue,
         };
         match set.accepts(label) {
             Err(_) if label.set.id == set.id && set.disk(label.own).is_none() => continue,

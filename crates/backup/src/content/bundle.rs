@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::cipher::{Cipher, NOT_AUTHENTIC};
-use crate::{Place, Result};
+use crate::{BackupLocation, Result};
 
 const MAGIC: &[u8; 8] = b"MINFSB01";
 
@@ -27,7 +27,7 @@ pub(super) const DAMAGED: &str = ".damaged";
 
 /// The description of a block in a bundle's header or in an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stored {
+pub(super) struct BundledBlock {
     pub id: u64,
     /// The time at which the block was written. See
     /// [`StoredBlocks::written_ms`](minfs_proto::admin::StoredBlocks::written_ms).
@@ -37,7 +37,7 @@ pub(super) struct Stored {
     pub crc32c: u32,
 }
 
-impl Stored {
+impl BundledBlock {
     /// The size of one encoded description in bytes.
     pub const BYTES: usize = 24;
 
@@ -48,8 +48,8 @@ impl Stored {
         to.put_u32(self.crc32c);
     }
 
-    pub fn decode(from: &mut &[u8]) -> Option<Stored> {
-        Some(Stored {
+    pub fn decode(from: &mut &[u8]) -> Option<BundledBlock> {
+        Some(BundledBlock {
             id: from.try_get_u64().ok()?,
             written_ms: from.try_get_i64().ok()?,
             length: from.try_get_u32().ok()?,
@@ -76,7 +76,7 @@ fn message_name(bundle: &str, block: u64) -> String {
 
 /// Returns the offset of the first block in a bundle that contains this number of `blocks`.
 fn head_bytes(cipher: &Cipher, blocks: usize) -> usize {
-    START + cipher.sealed_length(blocks * Stored::BYTES + 4)
+    START + cipher.sealed_length(blocks * BundledBlock::BYTES + 4)
 }
 
 /// The size of a bundle with blocks of these lengths.
@@ -88,7 +88,7 @@ pub(super) fn size(cipher: &Cipher, lengths: impl ExactSizeIterator<Item = u32>)
 }
 
 /// Encodes the bundle `name`. `blocks` must be sorted by block number.
-pub(super) fn encode(cipher: &Cipher, name: &str, blocks: Vec<(Stored, Vec<Bytes>)>) -> Vec<Bytes> {
+pub(super) fn encode(cipher: &Cipher, name: &str, blocks: Vec<(BundledBlock, Vec<Bytes>)>) -> Vec<Bytes> {
     let mut bundle = head(cipher, name, blocks.iter().map(|(block, _)| block));
     for (block, chunks) in blocks {
         bundle.extend(cipher.seal(&message_name(name, block.id), chunks));
@@ -96,7 +96,7 @@ pub(super) fn encode(cipher: &Cipher, name: &str, blocks: Vec<(Stored, Vec<Bytes
     bundle
 }
 
-fn head<'b>(cipher: &Cipher, name: &str, blocks: impl Iterator<Item = &'b Stored>) -> Vec<Bytes> {
+fn head<'b>(cipher: &Cipher, name: &str, blocks: impl Iterator<Item = &'b BundledBlock>) -> Vec<Bytes> {
     let mut header = Vec::new();
     blocks.for_each(|block| block.encode(&mut header));
     header.put_u32(crc32c::crc32c(&header));
@@ -112,7 +112,7 @@ pub(super) struct Bundle {
     cipher: Cipher,
     bytes: Bytes,
     /// The blocks sorted by number, each with its byte range in the bundle.
-    blocks: Vec<(Stored, Range<usize>)>,
+    blocks: Vec<(BundledBlock, Range<usize>)>,
 }
 
 impl Bundle {
@@ -125,7 +125,7 @@ impl Bundle {
                 return None;
             }
             let mut end = START + length;
-            let blocks = std::iter::from_fn(|| Stored::decode(&mut list)).map(|block| {
+            let blocks = std::iter::from_fn(|| BundledBlock::decode(&mut list)).map(|block| {
                 let start = end;
                 end += cipher.sealed_length(block.length as usize);
                 (block, start..end)
@@ -141,7 +141,7 @@ impl Bundle {
     }
 
     /// The blocks that lie within the first `size` bytes.
-    pub fn blocks(&self, size: u64) -> impl Iterator<Item = &Stored> {
+    pub fn blocks(&self, size: u64) -> impl Iterator<Item = &BundledBlock> {
         let whole = self
             .blocks
             .iter()
@@ -151,7 +151,7 @@ impl Bundle {
 
     /// Returns the byte range of a block. Fails if the bundle lacks the block, or if the block ends beyond the bundle's
     /// actual `size`.
-    pub fn find(&self, wanted: &Stored, size: u64) -> std::result::Result<Range<usize>, String> {
+    pub fn find(&self, wanted: &BundledBlock, size: u64) -> std::result::Result<Range<usize>, String> {
         let at = self
             .blocks
             .binary_search_by_key(&wanted.id, |(block, _)| block.id);
@@ -165,7 +165,7 @@ impl Bundle {
     }
 
     /// Decrypts a block, verifies its checksum, and returns its content.
-    pub fn read(&self, wanted: &Stored) -> std::result::Result<Bytes, String> {
+    pub fn read(&self, wanted: &BundledBlock) -> std::result::Result<Bytes, String> {
         let sealed = self.bytes.slice(self.find(wanted, self.bytes.len() as u64)?);
         let content = self.cipher.open(&message_name(&self.name, wanted.id), sealed);
         let content = content.ok_or_else(|| format!("is damaged: block {} {NOT_AUTHENTIC}", wanted.id))?;
@@ -190,7 +190,7 @@ impl Bundle {
     }
 }
 
-impl Place {
+impl BackupLocation {
     /// Reads the header of a bundle. Also returns the size of the whole bundle.
     pub(super) async fn header(
         &self,

@@ -9,11 +9,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use minfs_client::files::Files;
 use minfs_proto::admin::LocateBlocksRequest;
 
-use super::bundle::{self, MAX_BLOCKS, MAX_BYTES, Stored};
-use super::index::{Entry, Index, NO_BUNDLE};
+use super::bundle::{self, BundledBlock, MAX_BLOCKS, MAX_BYTES};
+use super::index::{Index, IndexEntry, NO_BUNDLE};
 use super::{BUNDLES, Progress};
 use crate::cipher::Cipher;
-use crate::{Place, Result, blocking};
+use crate::{BackupLocation, Result, blocking};
 
 /// How long the copy keeps retrying unreadable blocks, counted from the first failure. This is enough for a DataServer
 /// to restart.
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 
 /// Copies the missing blocks for one backup.
 pub(super) struct Copier<'a> {
-    pub place: &'a Place,
+    pub place: &'a BackupLocation,
     pub files: Arc<Files>,
     pub cipher: Cipher,
     /// The folder in which the new bundles are created.
@@ -61,7 +61,7 @@ impl Copier<'_> {
             for block in blocks {
                 all.bytes += u64::from(block.length);
                 if let Some(at) = index.position(block.id) {
-                    index.entries[at] = Entry { block, bundle };
+                    index.entries[at] = IndexEntry { block, bundle };
                 }
             }
             all.gone.extend(copied.gone);
@@ -73,7 +73,11 @@ impl Copier<'_> {
 
     /// Reads the `wanted` blocks, and writes them as one bundle. Returns the bundle's name, the blocks that it
     /// contains, and the failures.
-    async fn fill(&self, number: usize, wanted: Vec<Stored>) -> Result<(String, Vec<Stored>, Copied)> {
+    async fn fill(
+        &self,
+        number: usize,
+        wanted: Vec<BundledBlock>,
+    ) -> Result<(String, Vec<BundledBlock>, Copied)> {
         let name = format!("{}/{number:06}", self.folder);
         let (mut read, copied) = self.read(wanted).await?;
         read.sort_unstable_by_key(|(block, _)| block.id);
@@ -92,7 +96,7 @@ impl Copier<'_> {
 
     /// Reads blocks from the cluster. After a failed read, the block is located again: it may have moved, may have been
     /// deleted, or may be inline content that only the MetaServers have.
-    async fn read(&self, mut wanted: Vec<Stored>) -> Result<(Vec<(Stored, Vec<Bytes>)>, Copied)> {
+    async fn read(&self, mut wanted: Vec<BundledBlock>) -> Result<(Vec<(BundledBlock, Vec<Bytes>)>, Copied)> {
         let (mut read, mut copied) = (Vec::with_capacity(wanted.len()), Copied::default());
         for round in 0.. {
             let request = LocateBlocksRequest {
@@ -115,7 +119,7 @@ impl Copier<'_> {
             for (block, loaded) in join_all(loads.collect::<Vec<_>>()).await {
                 match loaded {
                     None => copied.gone.push(block.id),
-                    Some(Ok((chunks, crc32c))) => read.push((Stored { crc32c, ..block }, chunks)),
+                    Some(Ok((chunks, crc32c))) => read.push((BundledBlock { crc32c, ..block }, chunks)),
                     Some(Err(error)) => {
                         may_pass |= error.may_pass();
                         copied.why = error.to_string();
@@ -140,8 +144,8 @@ impl Copier<'_> {
 }
 
 /// Divides blocks into bundles.
-fn groups(blocks: impl Iterator<Item = Stored>) -> Vec<Vec<Stored>> {
-    let (mut groups, mut bytes) = (Vec::<Vec<Stored>>::new(), 0);
+fn groups(blocks: impl Iterator<Item = BundledBlock>) -> Vec<Vec<BundledBlock>> {
+    let (mut groups, mut bytes) = (Vec::<Vec<BundledBlock>>::new(), 0);
     for block in blocks {
         bytes += u64::from(block.length);
         match groups.last_mut() {

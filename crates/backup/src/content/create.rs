@@ -17,7 +17,7 @@ use super::lease::{Lease, Process};
 use super::reuse::Draft;
 use super::{Damage, FORMAT, Job};
 use crate::manifest::folder_of;
-use crate::{Content, Error, Manifest, Place, Result};
+use crate::{BackupLocation, ContentSummary, Error, Manifest, Result};
 
 /// The maximum number of attempts for one backup. A snapshot does not protect a file from being deleted permanently. If
 /// that happens before the file is copied, the backup starts again at a later moment. Each attempt has less left to
@@ -25,9 +25,9 @@ use crate::{Content, Error, Manifest, Place, Result};
 const ATTEMPTS: u32 = 4;
 
 /// A backup that is ready to be committed: its manifest, its index, and the files that could not be copied.
-type Made = (Manifest, Index, Vec<Damage>);
+type UnfinishedBackup = (Manifest, Index, Vec<Damage>);
 
-impl Place {
+impl BackupLocation {
     /// Makes a backup with content. Also returns the files that could not be read from the cluster. The backup contains
     /// everything else.
     ///
@@ -77,7 +77,7 @@ impl Place {
         };
         let (name, own) = (hold.backup.clone(), folder_of(&summary.cluster_id, &hold.backup));
         let made = tokio::select! {
-            made = self.copy_all(files, job, lease, &name, (summary, pieces)) => made,
+            made = self.copy_all(files, job, lease, &name, summary, pieces) => made,
             error = lease.keep_alive() => Err(error),
             error = hold.keep_alive(client) => Err(error),
         };
@@ -111,8 +111,9 @@ impl Place {
         job: &Job<'_>,
         lease: &Lease<'_>,
         name: &str,
-        (summary, pieces): (StateSummary, StatePieces),
-    ) -> Result<Made> {
+        summary: StateSummary,
+        pieces: StatePieces,
+    ) -> Result<UnfinishedBackup> {
         let sequence = self.check_new(&summary.cluster_id).await?;
         let (own, replication) = (folder_of(&summary.cluster_id, name), summary.replication);
         lease.announce(vec![own.clone()], Vec::new()).await?;
@@ -124,9 +125,9 @@ impl Place {
         let mut draft = Draft::default();
         let mut take = |runs: Vec<_>| runs.iter().for_each(|run| draft.add(run));
         let mut manifest = self
-            .write_state(lease, (name, &format!("{own}/state")), summary, pieces, &mut take)
+            .write_state(lease, name, &format!("{own}/state"), summary, pieces, &mut take)
             .await?;
-        (manifest.sequence, manifest.content) = (sequence, Some(Content::default()));
+        (manifest.sequence, manifest.content) = (sequence, Some(ContentSummary::default()));
         self.verify(&manifest).await?;
         self.reuse(lease, &manifest, &mut draft).await?;
 
@@ -155,7 +156,7 @@ impl Place {
         ];
         self.name_files(&manifest, job, &mut damage).await?;
         let stored = || index.entries.iter().filter(|entry| entry.bundle != NO_BUNDLE);
-        manifest.content = Some(Content {
+        manifest.content = Some(ContentSummary {
             format: FORMAT,
             blocks: stored().count() as u64,
             bytes: stored().map(|entry| u64::from(entry.block.length)).sum(),

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 
 use super::local_tree::LocalTree;
 use super::{Damage, Job, Report};
-use crate::{Error, Manifest, Place, Result, blocking};
+use crate::{BackupLocation, Error, Manifest, Result, blocking};
 
 /// The parameters of an extraction.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub struct Extraction {
     pub keeps_damaged: bool,
 }
 
-impl Place {
+impl BackupLocation {
     /// Extracts a file or a tree from a backup with content.
     ///
     /// Returns the report, the number of extracted entries, and a message for each entry or attribute that the local

@@ -4,19 +4,19 @@ use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::FORMAT;
-use super::bundle::{Stored, is_bundle};
+use super::bundle::{BundledBlock, is_bundle};
 use crate::cipher::NOT_AUTHENTIC;
-use crate::{Error, Manifest, Place, Result};
+use crate::{BackupLocation, Error, Manifest, Result};
 
 const MAGIC: &[u8; 8] = b"MINFSI01";
 
-/// The value of [`Entry::bundle`] for a block that is not in any bundle.
+/// The value of [`IndexEntry::bundle`] for a block that is not in any bundle.
 pub(super) const NO_BUNDLE: u32 = u32::MAX;
 
 /// A block of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
-    pub block: Stored,
+pub(super) struct IndexEntry {
+    pub block: BundledBlock,
     /// The position of the block's bundle in [`Index::bundles`].
     pub bundle: u32,
 }
@@ -26,7 +26,7 @@ pub(super) struct Index {
     /// The path of each bundle in the backup location, and the bundle's size when the backup was made.
     pub bundles: Vec<(String, u64)>,
     /// The blocks, sorted by block number.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<IndexEntry>,
 }
 
 impl Index {
@@ -36,7 +36,7 @@ impl Index {
             .ok()
     }
 
-    pub fn bundle_of(&self, entry: &Entry) -> Option<&str> {
+    pub fn bundle_of(&self, entry: &IndexEntry) -> Option<&str> {
         self.bundles
             .get(entry.bundle as usize)
             .map(|(name, _)| name.as_str())
@@ -49,7 +49,7 @@ impl Index {
 
     /// Groups the `wanted` blocks by the name of their bundle. Also returns the numbers of the wanted blocks that are
     /// in no bundle.
-    pub fn by_bundle(&self, wanted: impl Fn(u64) -> bool) -> (Vec<(String, Vec<Stored>)>, Vec<u64>) {
+    pub fn by_bundle(&self, wanted: impl Fn(u64) -> bool) -> (Vec<(String, Vec<BundledBlock>)>, Vec<u64>) {
         let mut bundles: Vec<_> = self
             .bundles
             .iter()
@@ -87,7 +87,7 @@ impl Index {
             bytes.put_slice(name.as_bytes());
             bytes.put_u64(*size);
         }
-        bytes.reserve_exact(self.entries.len() * (Stored::BYTES + 4));
+        bytes.reserve_exact(self.entries.len() * (BundledBlock::BYTES + 4));
         for entry in &self.entries {
             entry.block.encode(&mut bytes);
             bytes.put_u32(entry.bundle);
@@ -105,10 +105,12 @@ impl Index {
             }
             index.add_bundle(name.to_owned(), bytes.try_get_u64().ok()?);
         }
-        index.entries.reserve_exact(bytes.len() / (Stored::BYTES + 4));
+        index
+            .entries
+            .reserve_exact(bytes.len() / (BundledBlock::BYTES + 4));
         while !bytes.is_empty() {
-            let (block, bundle) = (Stored::decode(&mut bytes)?, bytes.try_get_u32().ok()?);
-            index.entries.push(Entry { block, bundle });
+            let (block, bundle) = (BundledBlock::decode(&mut bytes)?, bytes.try_get_u32().ok()?);
+            index.entries.push(IndexEntry { block, bundle });
         }
         index
             .entries
@@ -121,7 +123,7 @@ fn checksum(bytes: &[u8]) -> String {
     format!("{:016x}", xxh3_64(bytes))
 }
 
-impl Place {
+impl BackupLocation {
     /// Writes the index of a backup. Returns its checksum.
     pub(super) async fn put_index(&self, manifest: &Manifest, index: &Index) -> Result<String> {
         let (object, bytes) = (format!("{}/index", manifest.folder()), index.encode());

@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::bundle::folder;
 use crate::directory::TEMPORARY;
 use crate::objects::Store;
-use crate::{Error, Place, Result};
+use crate::{BackupLocation, Error, Result};
 
 /// How often a lease is renewed.
 const RENEWAL: Duration = Duration::from_secs(60);
@@ -75,7 +75,7 @@ impl Announced {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct LeaseRecord {
     process: Process,
     #[serde(flatten)]
     announced: Announced,
@@ -86,17 +86,17 @@ struct Record {
 
 /// A lease of this process.
 pub(crate) struct Lease<'p> {
-    place: &'p Place,
+    place: &'p BackupLocation,
     object: String,
     /// The content of the lease, and the start of its last write on two clocks. The wall clock is needed because
     /// `Instant` does not advance while the machine is suspended.
-    state: Mutex<(Record, Instant, SystemTime)>,
+    state: Mutex<(LeaseRecord, Instant, SystemTime)>,
 }
 
 impl<'p> Lease<'p> {
     /// Creates a lease in memory. The first call of `announce` writes it.
-    pub fn new(place: &'p Place) -> Lease<'p> {
-        let record = Record {
+    pub fn new(place: &'p BackupLocation) -> Lease<'p> {
+        let record = LeaseRecord {
             process: Process::own(),
             announced: Announced::default(),
             upload: None,
@@ -172,7 +172,7 @@ impl<'p> Lease<'p> {
             };
             // Leases are written atomically. So an object that cannot be parsed is not a lease, or is a temporary file
             // that is still being written.
-            let record = text.and_then(|text| serde_json::from_slice::<Record>(&text).ok());
+            let record = text.and_then(|text| serde_json::from_slice::<LeaseRecord>(&text).ok());
             match record {
                 Some(record) if !is_stale && !record.process.has_ended() => {
                     all.used.extend(record.announced.used);
@@ -193,7 +193,7 @@ impl<'p> Lease<'p> {
         self.place.remove_folder(LEASES);
     }
 
-    async fn end(&self, object: &str, record: &Record) {
+    async fn end(&self, object: &str, record: &LeaseRecord) {
         if let (Store::Bucket(bucket), Some(upload)) = (&self.place.store, &record.upload) {
             bucket.abort(upload).await;
         }

@@ -7,7 +7,7 @@ use super::bundle::folder;
 use super::lease::Lease;
 use crate::directory::TEMPORARY;
 use crate::objects::Store;
-use crate::{Place, Result, name_at, time_of};
+use crate::{BackupLocation, Result, name_at, time_of};
 
 /// The backup that this object is a part of.
 fn backup_of(object: &str) -> Option<&str> {
@@ -19,7 +19,7 @@ fn backup_of(object: &str) -> Option<&str> {
     time_of(last).map(|_| last)
 }
 
-impl Place {
+impl BackupLocation {
     /// Removes the leftovers of killed commands. Errors are ignored, because the next command tries again.
     pub(crate) async fn remove_leftovers(&self, client: &Client) {
         let lease = Lease::new(self);

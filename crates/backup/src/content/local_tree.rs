@@ -30,7 +30,7 @@ const ROOT: &str = "root";
 const HIDDEN: &str = ".minfs-extract-";
 
 /// A file, directory or link that has been created locally.
-struct Made {
+struct CreatedEntry {
     /// The path relative to the root of the tree, spelled as in the cluster.
     path: Box<str>,
     attributes: Attributes,
@@ -50,7 +50,7 @@ pub(super) struct LocalTree {
     /// itself being renamed.
     fills: bool,
     /// The created entries, with each directory before its children.
-    made: Vec<Made>,
+    made: Vec<CreatedEntry>,
     /// The additional paths of hard-linked files, by the file's position in `made`.
     links: HashMap<u32, Vec<Box<str>>>,
     /// The extents of all files, sorted by block. Each comes with the position of its file in `made`.
@@ -207,7 +207,7 @@ impl LocalTree {
         }
         inodes.extend((!matches!(kind, Kind::Directory)).then_some((inode, position)));
         let (path, is_symlink) = (path.into(), matches!(kind, Kind::Symlink(_)));
-        self.made.push(Made {
+        self.made.push(CreatedEntry {
             path,
             attributes,
             is_symlink,
@@ -364,11 +364,11 @@ fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
 /// MinFS settings.
 fn set_attributes(
     local: &Path,
-    Made {
+    CreatedEntry {
         attributes,
         is_symlink,
         ..
-    }: &Made,
+    }: &CreatedEntry,
 ) -> io::Result<()> {
     let Attributes {
         mode,

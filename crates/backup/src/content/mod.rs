@@ -62,7 +62,7 @@ pub use self::hold::Hold;
 pub(crate) use self::lease::Lease;
 use crate::catalog::NewCatalog;
 
-/// The version of the index and bundle formats, stored in [`Content::format`](crate::Content::format).
+/// The version of the index and bundle formats, stored in [`ContentSummary::format`](crate::ContentSummary::format).
 const FORMAT: u32 = 1;
 
 /// How many bundles are in memory at a time.

@@ -7,24 +7,24 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::bundle::{Bundle, DAMAGED, Stored};
+use super::bundle::{Bundle, BundledBlock, DAMAGED};
 use super::{BUNDLES, Damage, Job, Progress, Report};
 use crate::catalog::Catalog;
-use crate::{Error, Manifest, Place, Result, blocking};
+use crate::{BackupLocation, Error, Manifest, Result, blocking};
 
 /// The undamaged blocks of a bundle with their content, sorted by block number.
-pub(super) type Blocks = Vec<(Stored, Bytes)>;
+pub(super) type Blocks = Vec<(BundledBlock, Bytes)>;
 
 /// The bundles to read, each with the blocks that are wanted, and the wanted blocks without a bundle.
-pub(super) type Wanted = (Vec<(String, Vec<Stored>)>, Vec<u64>);
+pub(super) type BundlesToRead = (Vec<(String, Vec<BundledBlock>)>, Vec<u64>);
 
 /// Calls `read` for each wanted block of a bundle. Returns the successful results, and one `Damage` for all failed
 /// blocks.
 pub(super) fn sort_out<T>(
     bundle: &str,
-    wanted: &[Stored],
-    read: impl Fn(&Stored) -> std::result::Result<T, String>,
-) -> (Vec<(Stored, T)>, Option<Damage>) {
+    wanted: &[BundledBlock],
+    read: impl Fn(&BundledBlock) -> std::result::Result<T, String>,
+) -> (Vec<(BundledBlock, T)>, Option<Damage>) {
     let (mut good, mut damage) = (Vec::with_capacity(wanted.len()), None);
     for block in wanted {
         match read(block) {
@@ -38,17 +38,18 @@ pub(super) fn sort_out<T>(
     (good, damage)
 }
 
-impl Place {
+impl BackupLocation {
     /// Reads the wanted blocks, a few bundles at a time, and passes them to `take`. In the returned report, the names
     /// of the affected files are not filled in yet.
     pub(super) async fn read_blocks<'a>(
         &'a self,
         manifest: &'a Manifest,
-        (bundles, lacking): Wanted,
+        (bundles, lacking): BundlesToRead,
         progress: &'a dyn Progress,
         take: &'a (dyn Fn(Blocks) -> BoxFuture<'a, Result<()>> + Sync),
     ) -> Result<Report> {
-        let bytes_of = |blocks: &[Stored]| blocks.iter().map(|block| u64::from(block.length)).sum::<u64>();
+        let bytes_of =
+            |blocks: &[BundledBlock]| blocks.iter().map(|block| u64::from(block.length)).sum::<u64>();
         progress.expect(bundles.iter().map(|(_, blocks)| bytes_of(blocks)).sum());
         let cipher = &self.cipher_of(manifest)?;
         let reports = stream::iter(bundles).map(|(name, wanted)| async move {

@@ -44,11 +44,11 @@ use minfs_proto::admin::{
 };
 use minfs_proto::shards::Scheme;
 
-use super::bundle::Stored;
+use super::bundle::BundledBlock;
 use super::index::NO_BUNDLE;
 use super::read::Blocks;
 use super::{Job, Report};
-use crate::{Error, Manifest, Place, Result};
+use crate::{BackupLocation, Error, Manifest, Result};
 
 /// The wait for the DataServers to report the restored blocks: (timeout, polling interval).
 const REPORTS: (Duration, Duration) = (Duration::from_secs(120), Duration::from_millis(100));
@@ -60,7 +60,7 @@ const FIRST_REPORT: Duration = Duration::from_secs(20);
 /// blocks.
 const PLACED_ANEW: Duration = Duration::from_secs(30);
 
-impl Place {
+impl BackupLocation {
     /// Restores each block of this backup for which the cluster has no good replica. Returns after the DataServers have
     /// reported the restored blocks to the leader.
     ///
@@ -103,9 +103,9 @@ impl Place {
 async fn place_lost(
     client: &Client,
     manifest: &Manifest,
-    mut blocks: Vec<Stored>,
+    mut blocks: Vec<BundledBlock>,
     takes_shards: bool,
-) -> Result<Vec<Stored>> {
+) -> Result<Vec<BundledBlock>> {
     let (mut lost, begun) = (Vec::new(), Instant::now());
     for ranges in requests(&blocks) {
         let request = PlaceLostBlocksRequest {
@@ -130,7 +130,7 @@ async fn place_lost(
 }
 
 /// Fails unless the DataServers have the space for all replicas and shards of the `lost` blocks.
-async fn check_room(client: &Client, lost: &[Stored]) -> Result<()> {
+async fn check_room(client: &Client, lost: &[BundledBlock]) -> Result<()> {
     let (mut needed, mut content) = (0, 0);
     for blocks in lost.chunks(MAX_LOCATED) {
         let request = LocateBlocksRequest {
@@ -155,7 +155,7 @@ async fn check_room(client: &Client, lost: &[Stored]) -> Result<()> {
 
 /// Merges consecutive blocks into ranges, and divides the ranges into requests. Blocks that were written together (a
 /// run) stay in one range, so that the MetaServers can keep them in one record.
-fn requests(blocks: &[Stored]) -> Vec<Vec<StoredBlocks>> {
+fn requests(blocks: &[BundledBlock]) -> Vec<Vec<StoredBlocks>> {
     let (mut requests, mut count) = (Vec::<Vec<StoredBlocks>>::new(), 0);
     let together = blocks.chunk_by(|a, b| (a.id + 1, a.written_ms) == (b.id, b.written_ms));
     for blocks in together.flat_map(|blocks| blocks.chunks(MAX_PLACED as usize)) {
@@ -185,7 +185,7 @@ async fn store(
     files: &Files,
     manifest: &Manifest,
     mut blocks: Blocks,
-    written: &Mutex<Vec<Stored>>,
+    written: &Mutex<Vec<BundledBlock>>,
     degraded: &AtomicUsize,
 ) -> Result<()> {
     let begun = Instant::now();
@@ -231,7 +231,11 @@ async fn store(
 
 /// Waits until the DataServers have reported the restored blocks to the leader. Before that, `fsck` would still report
 /// the files as missing.
-async fn await_reports(client: &Client, manifest: &Manifest, mut unreported: Vec<Stored>) -> Result<()> {
+async fn await_reports(
+    client: &Client,
+    manifest: &Manifest,
+    mut unreported: Vec<BundledBlock>,
+) -> Result<()> {
     let begun = Instant::now();
     loop {
         unreported = place_lost(client, manifest, unreported, true).await?;

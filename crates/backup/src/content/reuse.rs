@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{StreamExt, stream};
 use minfs_proto::admin::StoredBlocks;
 
-use super::bundle::{DAMAGED, Stored, folder, is_bundle};
-use super::index::{Entry, Index, NO_BUNDLE};
+use super::bundle::{BundledBlock, DAMAGED, folder, is_bundle};
+use super::index::{Index, IndexEntry, NO_BUNDLE};
 use super::lease::Lease;
-use crate::{Manifest, Place, Result};
+use crate::{BackupLocation, Manifest, Result};
 
 /// The number of bundle headers that are read concurrently.
 const HEADERS: usize = 16;
@@ -27,8 +27,8 @@ impl Draft {
     pub fn add(&mut self, run: &StoredBlocks) {
         self.checksums
             .extend(run.crc32c.map(|crc32c| (run.first, crc32c)));
-        let entries = (0..run.count).map(|at| Entry {
-            block: Stored {
+        let entries = (0..run.count).map(|at| IndexEntry {
+            block: BundledBlock {
                 id: run.first + at,
                 written_ms: run.written_ms,
                 length: run.size.saturating_sub(at * run.block_size).min(run.block_size) as u32,
@@ -43,7 +43,7 @@ impl Draft {
 
     /// Records that `bundle` contains the block `found`, if the new backup needs exactly this block and has no bundle
     /// for it yet.
-    fn offer(&mut self, found: &Stored, bundle: u32) {
+    fn offer(&mut self, found: &BundledBlock, bundle: u32) {
         let Some(at) = self.index.position(found.id) else {
             return;
         };
@@ -73,7 +73,7 @@ impl Draft {
     }
 }
 
-impl Place {
+impl BackupLocation {
     /// Assigns existing bundles to the blocks of `draft` where possible. From then on, `lease` protects those bundles
     /// from sweeps.
     pub(super) async fn reuse(&self, lease: &Lease<'_>, new: &Manifest, draft: &mut Draft) -> Result<()> {

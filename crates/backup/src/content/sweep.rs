@@ -12,7 +12,7 @@ use super::bundle::{self, Bundle, DAMAGED, folder};
 use super::lease::{Announced, Lease};
 use crate::cipher::Cipher;
 use crate::directory::TEMPORARY;
-use crate::{Error, Place, Result};
+use crate::{BackupLocation, Error, Result};
 
 /// A bundle is rewritten if more than this percentage of it is unused.
 const MAX_UNUSED: u64 = 10;
@@ -33,7 +33,12 @@ struct Needs {
 
 impl Needs {
     /// Adds the backups that are new since the last call.
-    async fn update(&mut self, place: &Place, lease: &Lease<'_>, objects: &[(String, u64)]) -> Result<()> {
+    async fn update(
+        &mut self,
+        place: &BackupLocation,
+        lease: &Lease<'_>,
+        objects: &[(String, u64)],
+    ) -> Result<()> {
         let mut names = BTreeSet::from_iter(place.names().await?);
         // Also take backup names from the index objects. A directory listing omits a file that cannot be accessed, so
         // only a read proves that a manifest is really gone.
@@ -60,7 +65,7 @@ impl Needs {
         Ok(())
     }
 
-    async fn add(&mut self, place: &Place, name: &str) -> Result<()> {
+    async fn add(&mut self, place: &BackupLocation, name: &str) -> Result<()> {
         let manifest = place.manifest(name).await?;
         if manifest.content.is_none() {
             return Ok(());
@@ -105,7 +110,7 @@ fn is_of_a_backup(object: &str) -> bool {
     crate::time_of(backup).is_some() && is_named && is_part
 }
 
-impl Place {
+impl BackupLocation {
     /// Deletes or shrinks the objects that no backup needs. Returns the number of bytes freed.
     pub(crate) async fn sweep(&self) -> Result<u64> {
         // List the objects before reading the leases. A backup writes its lease before its first object, so the lease

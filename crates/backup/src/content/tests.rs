@@ -10,28 +10,28 @@ use bytes::Bytes;
 use minfs_proto::admin::StoredBlocks;
 use tempfile::TempDir;
 
-use super::bundle::{self, Bundle, Stored};
+use super::bundle::{self, Bundle, BundledBlock};
 use super::index::{Index, NO_BUNDLE};
 use super::lease::{Lease, Process};
 use super::reuse::Draft;
 use crate::cipher::Cipher;
 use crate::place::tests::manifest;
 use crate::records::{Reader, write_record};
-use crate::{Content, Error, Manifest, Place};
+use crate::{BackupLocation, ContentSummary, Error, Manifest};
 
 static LOG_INDEX: AtomicU64 = AtomicU64::new(1);
 
-fn place() -> (TempDir, Place) {
+fn place() -> (TempDir, BackupLocation) {
     let dir = TempDir::new().unwrap();
-    let (place, _) = Place::open(dir.path().to_str().unwrap()).unwrap();
+    let (place, _) = BackupLocation::open(dir.path().to_str().unwrap()).unwrap();
     (dir, place)
 }
 
-fn block(id: u64) -> (Stored, Vec<Bytes>) {
+fn block(id: u64) -> (BundledBlock, Vec<Bytes>) {
     let content = vec![id as u8; 1000];
     let crc32c = crc32c::crc32c(&content);
     (
-        Stored {
+        BundledBlock {
             id,
             written_ms: 7,
             length: 1000,
@@ -49,14 +49,14 @@ struct Begun<'p> {
     copied: Vec<u64>,
 }
 
-async fn begin<'p>(place: &'p Place, time: i64, blocks: &[u64]) -> Begun<'p> {
+async fn begin<'p>(place: &'p BackupLocation, time: i64, blocks: &[u64]) -> Begun<'p> {
     let (mut state, mut reader) = (Vec::new(), Reader::default());
     write_record(&mut state, (1, b"key", b"value"));
     reader.read(&state).unwrap();
     let read = reader.end().unwrap();
-    let content = Some(Content {
+    let content = Some(ContentSummary {
         format: super::FORMAT,
-        ..Content::default()
+        ..ContentSummary::default()
     });
     let (manifest, lease) = (
         Manifest {
@@ -105,7 +105,7 @@ async fn begin<'p>(place: &'p Place, time: i64, blocks: &[u64]) -> Begun<'p> {
 }
 
 impl Begun<'_> {
-    async fn end(self, place: &Place) -> Manifest {
+    async fn end(self, place: &BackupLocation) -> Manifest {
         let manifest = place
             .commit(&self.lease, self.manifest, &self.index)
             .await
@@ -115,14 +115,14 @@ impl Begun<'_> {
     }
 }
 
-async fn delete(place: &Place, manifest: &Manifest) -> Result<u64, Error> {
+async fn delete(place: &BackupLocation, manifest: &Manifest) -> Result<u64, Error> {
     place.remove(&format!("{}.json", manifest.name)).await.unwrap();
     place.sweep().await
 }
 
 /// Returns the blocks in all bundles of the backup location. Also checks that the blocks of the backup `whole` are
 /// undamaged.
-async fn blocks_in(place: &Place, whole: &Manifest) -> Vec<u64> {
+async fn blocks_in(place: &BackupLocation, whole: &Manifest) -> Vec<u64> {
     let open = async |name: &str| {
         Bundle::parse(&Cipher::default(), name, place.get(name).await.unwrap().unwrap()).unwrap()
     };

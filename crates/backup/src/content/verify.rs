@@ -7,12 +7,12 @@ use rand::seq::SliceRandom;
 use super::bundle::{self, DAMAGED, folder};
 use super::read::sort_out;
 use super::{Job, Report};
-use crate::{Error, Manifest, Place, Result};
+use crate::{BackupLocation, Error, Manifest, Result};
 
 /// The number of bundle headers that are read concurrently.
 const HEADERS: usize = 16;
 
-impl Place {
+impl BackupLocation {
     /// Checks the state of a backup, and its index if it has one.
     pub(crate) async fn verify_metadata(&self, manifest: &Manifest) -> Result<()> {
         self.verify(manifest).await?;
@@ -68,7 +68,7 @@ impl Place {
     /// a random fraction `share` (from 0 to 1) of the bundles completely, and verifies the checksums of their blocks.
     ///
     /// # Errors
-    /// Fails with the same errors as [`Place::verify`]. Damaged bundles are listed in the report instead of causing an
+    /// Fails with the same errors as [`BackupLocation::verify`]. Damaged bundles are listed in the report instead of causing an
     /// error.
     pub fn verify_content<'a>(
         &'a self,

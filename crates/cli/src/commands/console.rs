@@ -11,9 +11,9 @@ use minfs_daemon::problems::Problems;
 use minfs_security::{Mode, Role};
 use serde_json::json;
 
-use crate::shared::door;
 use crate::shared::endpoint::Endpoint;
 use crate::shared::failure::{Exit, Failure};
+use crate::shared::frontend;
 use crate::shared::output::{Output, printable};
 use crate::shared::paths::clean;
 
@@ -41,15 +41,15 @@ pub(crate) struct Console {
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
     #[command(flatten)]
-    providers: door::Providers,
+    providers: frontend::Providers,
     #[command(flatten)]
-    certificate: door::Certificate,
+    certificate: frontend::Certificate,
 }
 
 impl Console {
     pub(crate) async fn run(self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let https = self.certificate.watch().map_err(Failure::Usage)?;
-        door::check_certificate(&https).map_err(Failure::Usage)?;
+        frontend::check_certificate(&https).map_err(Failure::Usage)?;
         let client = &client.with_https(https.clone());
         let tls = &client.options().tls;
         // Only a gateway can act on behalf of other users. With any other credentials, everybody who signs in would get
@@ -72,9 +72,9 @@ impl Console {
             .try_for_each(|it| it.check_console())
             .map_err(Failure::Usage)?;
         self.providers.check(client)?;
-        let keys = door::keys(client, "console", settings.sign_on.as_deref())?;
-        let (listener, address) = door::listen(&self.listen, addresses::S3 + PORT_OFFSET).await?;
-        let record = door::record(self.record.as_deref())?;
+        let keys = frontend::keys(client, "console", settings.sign_on.as_deref())?;
+        let (listener, address) = frontend::listen(&self.listen, addresses::S3 + PORT_OFFSET).await?;
+        let record = frontend::record(self.record.as_deref())?;
         settings.record = record.clone();
         if tls.mode() != Mode::Required && !https.is_on() && !address.ip().is_loopback() {
             log::warn!(
@@ -82,7 +82,7 @@ impl Console {
             );
         }
         let line = format!("serving the console on {}://{address}/", tls.http_scheme());
-        let stop = door::announce(out, &json!({"address": address.to_string()}), line)?;
+        let stop = frontend::announce(out, &json!({"address": address.to_string()}), line)?;
         let console = minfs_console::Console::new(client.clone(), keys, settings);
         let problems = Problems::default();
         let condition = || {

@@ -23,7 +23,7 @@ use crate::shared::output::{Output, human, printable};
 pub(crate) struct Erasure {
     /// The numbers of data and parity shards, such as 4+2. Use off to convert the shards back to replicas
     #[arg(value_name = "SCHEME", value_parser = parse)]
-    scheme: Option<Wanted>,
+    scheme: Option<SchemeArgument>,
     /// Do not ask for confirmation, even if the scheme tolerates fewer failures than replication, or if there is too
     /// little free space
     #[arg(short, long, requires = "scheme")]
@@ -32,12 +32,12 @@ pub(crate) struct Erasure {
 
 /// The scheme that the user asked for, or `None` for `off`.
 #[derive(Debug, Clone, Copy)]
-struct Wanted(Option<Scheme>);
+struct SchemeArgument(Option<Scheme>);
 
-fn parse(text: &str) -> Result<Wanted, String> {
+fn parse(text: &str) -> Result<SchemeArgument, String> {
     match text.trim().eq_ignore_ascii_case("off") {
-        true => Ok(Wanted(None)),
-        false => text.parse().map(|scheme| Wanted(Some(scheme))),
+        true => Ok(SchemeArgument(None)),
+        false => text.parse().map(|scheme| SchemeArgument(Some(scheme))),
     }
 }
 
@@ -50,7 +50,7 @@ impl Erasure {
             } => Error::FailedPrecondition("the MetaServers know no erasure coding: upgrade them".to_owned()),
             other => other,
         })?;
-        let Some(Wanted(scheme)) = self.scheme else {
+        let Some(SchemeArgument(scheme)) = self.scheme else {
             return show(client, out, &status).await;
         };
         let name = scheme.map(|scheme| scheme.to_string()).unwrap_or_default();

@@ -12,7 +12,7 @@ use regex::Regex;
 use serde_json::json;
 
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::listing::{Entry, Printer};
+use crate::shared::listing::{ListingRow, Printer};
 use crate::shared::moment::At;
 use crate::shared::options::Jobs;
 use crate::shared::output::{Output, Units, join, name_of};
@@ -196,7 +196,7 @@ impl Find {
             paths.push("/".to_owned());
         }
         let (mut printer, mut all) = (Printer::new(self.long, Units::default(), out), Vec::new());
-        let mut print = |entries: Vec<Entry>| {
+        let mut print = |entries: Vec<ListingRow>| {
             match (out.json(), self.print0) {
                 (true, _) => all.extend(entries),
                 (false, true) => entries
@@ -216,7 +216,7 @@ impl Find {
             };
             let enters = self.enters(&node, 0);
             if self.passes(name_of(&path), &node, 0)
-                && print(vec![Entry::new(path.clone(), node, client.moment())]).is_break()
+                && print(vec![ListingRow::new(path.clone(), node, client.moment())]).is_break()
             {
                 break;
             }
@@ -236,7 +236,7 @@ impl Find {
         client: &Client,
         directory: String,
         depth: u32,
-    ) -> Result<(Vec<Entry>, Vec<(String, u32)>), Error> {
+    ) -> Result<(Vec<ListingRow>, Vec<(String, u32)>), Error> {
         let (mut found, mut below) = (Vec::new(), Vec::new());
         let mut pages = client.pages(&directory, "")?;
         loop {
@@ -251,7 +251,7 @@ impl Find {
                     below.push((join(&directory, &node.name), depth + 1));
                 }
                 if self.passes(&node.name, &node, depth) {
-                    found.push(Entry::child(&directory, node, client.moment()));
+                    found.push(ListingRow::child(&directory, node, client.moment()));
                 }
             }
         }

@@ -24,8 +24,8 @@ use minfs_security::{Authority, Identity, Role};
 use serde_json::json;
 
 use self::grow::Former;
-use crate::shared::door::ADMINISTRATOR;
 use crate::shared::failure::{Exit, Failure, local_failure};
+use crate::shared::frontend::ADMINISTRATOR;
 use crate::shared::options::duration;
 use crate::shared::output::{Output, printable};
 use crate::shared::profiles::Profile;
@@ -124,7 +124,7 @@ impl Host {
 }
 
 /// All inputs that are needed to generate the files of the cluster.
-struct Plan<'a> {
+struct ClusterLayout<'a> {
     dir: &'a Path,
     hosts: Vec<Host>,
     metaservers: usize,
@@ -168,7 +168,7 @@ impl InitCluster {
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(parent)
             .map_err(failed)?;
-        let plan = Plan {
+        let plan = ClusterLayout {
             dir: new.path(),
             hosts,
             metaservers: self.metaservers.into(),
@@ -293,7 +293,7 @@ fn instance_of(disk: &Path) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join("-"))
 }
 
-impl Plan<'_> {
+impl ClusterLayout<'_> {
     fn servers(&self) -> String {
         let hosts = self.hosts[..self.metaservers].iter();
         let addresses = hosts.map(|host| format!("{}:{}", host.address, addresses::META_SERVER));

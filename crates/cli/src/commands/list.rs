@@ -9,7 +9,7 @@ use minfs_client::{Client, Error, Kind, Moment, Pages, Reason, Version};
 use serde_json::json;
 
 use crate::shared::failure::{Exit, Failure, exit_of};
-use crate::shared::listing::{Entry, Printer};
+use crate::shared::listing::{ListingRow, Printer};
 use crate::shared::moment::At;
 use crate::shared::options::Jobs;
 use crate::shared::output::{Output, Units, printable};
@@ -80,7 +80,7 @@ impl Ls {
     ) -> Result<Exit, Failure> {
         let (mut entries, mut directories) = (Vec::new(), Vec::new());
         for path in paths {
-            let entry = Entry::new(path.clone(), client.stat_link(path).await?, client.moment());
+            let entry = ListingRow::new(path.clone(), client.stat_link(path).await?, client.moment());
             match entry.kind == Kind::Directory && !self.directory {
                 true => directories.push(path),
                 false => entries.push(entry),
@@ -91,7 +91,7 @@ impl Ls {
             for path in directories {
                 let nodes = client.list(path).await?.into_iter();
                 let entries: Vec<_> = nodes
-                    .map(|node| Entry::child(path, node, client.moment()))
+                    .map(|node| ListingRow::child(path, node, client.moment()))
                     .collect();
                 listed.push(json!({"path": path, "entries": entries}));
             }
@@ -111,33 +111,34 @@ impl Ls {
 }
 
 /// The entries of a listing's first page, and the cursor for the remaining pages.
-type Begun = (Vec<Entry>, Option<Pages>);
+type StartedListing = (Vec<ListingRow>, Option<Pages>);
 
 /// Begins to list a directory. A file is listed as a single entry.
-async fn begin(client: &Client, path: &str) -> Result<Begun, Error> {
+async fn begin(client: &Client, path: &str) -> Result<StartedListing, Error> {
     let mut pages = client.pages(path, "")?;
     match pages.next().await {
         Ok(None) => Ok((Vec::new(), None)),
         Ok(Some(nodes)) => {
             let entries = nodes
                 .into_iter()
-                .map(|node| Entry::child(path, node, client.moment()));
+                .map(|node| ListingRow::child(path, node, client.moment()));
             Ok((entries.collect(), Some(pages)))
         }
         Err(not_a_directory) if not_a_directory.reason() == Some(Reason::NotADirectory) => {
             let node = client.stat(path).await?;
             match node.kind() {
                 Kind::Directory => Err(not_a_directory),
-                Kind::File | Kind::Symlink => {
-                    Ok((vec![Entry::new(path.to_string(), node, client.moment())], None))
-                }
+                Kind::File | Kind::Symlink => Ok((
+                    vec![ListingRow::new(path.to_string(), node, client.moment())],
+                    None,
+                )),
             }
         }
         Err(error) => Err(error),
     }
 }
 
-async fn next(client: &Client, pages: &mut Option<Pages>, path: &str) -> Result<Vec<Entry>, Error> {
+async fn next(client: &Client, pages: &mut Option<Pages>, path: &str) -> Result<Vec<ListingRow>, Error> {
     let nodes = match pages {
         Some(pages) => pages.next().await?,
         None => None,
@@ -148,7 +149,7 @@ async fn next(client: &Client, pages: &mut Option<Pages>, path: &str) -> Result<
     };
     Ok(nodes
         .into_iter()
-        .map(|node| Entry::child(path, node, client.moment()))
+        .map(|node| ListingRow::child(path, node, client.moment()))
         .collect())
 }
 
@@ -171,7 +172,7 @@ async fn list_json(
     client: &Client,
     out: &mut Output,
     path: &str,
-    mut entries: Vec<Entry>,
+    mut entries: Vec<ListingRow>,
     mut pages: Option<Pages>,
 ) -> Exit {
     out.text(&format!("{{\"path\":{},\"entries\":[", json!(path)));
@@ -245,7 +246,7 @@ async fn list_deleted(client: &Client, out: &mut Output, path: &str, long: bool)
             node, until, caller, ..
         } = version;
         let until = style.time(Moment::of_change(until).unix_ms());
-        Some((Entry::child(path, node?, client.moment()), until, caller))
+        Some((ListingRow::child(path, node?, client.moment()), until, caller))
     });
     if out.json() {
         let entries = entries.map(|(entry, until, caller)| {

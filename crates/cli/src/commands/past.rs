@@ -7,7 +7,7 @@ use minfs_daemon::times::is_never_a_name;
 use serde_json::json;
 
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::listing::Entry;
+use crate::shared::listing::ListingRow;
 use crate::shared::moment::At;
 use crate::shared::output::{Output, printable, time};
 
@@ -74,7 +74,7 @@ impl Log {
                 let (until, ended_by) = (version.until, version.ended_by());
                 let node = version.node?;
                 let since = Moment::of_change(node.version);
-                let mut document = json!(Entry::new(self.path.clone(), node, Moment::PRESENT));
+                let mut document = json!(ListingRow::new(self.path.clone(), node, Moment::PRESENT));
                 document["since"] = json!(time(since.unix_ms()));
                 if until != 0 {
                     document["until"] = json!(time(Moment::of_change(until).unix_ms()));

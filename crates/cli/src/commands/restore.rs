@@ -80,7 +80,7 @@ impl Restore {
         };
         let mut summary = match is_done {
             true => Summary::default(),
-            false => self.walk(&then, (&from, &to), observe).await?,
+            false => self.walk(&then, &from, &to, observe).await?,
         };
         if is_done || from != to {
             let is_tree = then.stat_link(&from).await.is_ok_and(|node| is_folder(&node));
@@ -164,7 +164,8 @@ impl Restore {
     async fn walk(
         &self,
         then: &Client,
-        (from, to): (&str, &str),
+        from: &str,
+        to: &str,
         observe: impl FnMut(&Step),
     ) -> Result<Summary, Error> {
         let is_tree = is_folder(&then.stat_link(from).await?);

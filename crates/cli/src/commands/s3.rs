@@ -11,8 +11,8 @@ use minfs_security::Mode;
 use serde_json::json;
 
 use crate::commands::startup::Startup;
-use crate::shared::door::{self, ADMINISTRATOR, Buckets, GatewayFiles, Proxies};
 use crate::shared::failure::{Exit, Failure};
+use crate::shared::frontend::{self, ADMINISTRATOR, Buckets, GatewayFiles, Proxies};
 use crate::shared::output::Output;
 
 /// Run the S3 gateway
@@ -57,11 +57,11 @@ impl S3 {
     pub(crate) async fn run(self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let security = client.options().tls.mode();
         let mut startup = Startup::read(&self.files, &self.buckets, &self.root).map_err(Failure::Usage)?;
-        door::check_certificate(&startup.https).map_err(Failure::Usage)?;
+        frontend::check_certificate(&startup.https).map_err(Failure::Usage)?;
         let client = &client.with_https(startup.https.clone());
         self.files.providers.check(client)?;
-        let keys = door::keys(client, "gateway", startup.sign_on.as_deref())?;
-        let (listener, address) = door::listen(&self.listen, addresses::S3).await?;
+        let keys = frontend::keys(client, "gateway", startup.sign_on.as_deref())?;
+        let (listener, address) = frontend::listen(&self.listen, addresses::S3).await?;
         let monitoring = monitoring::listen(self.monitoring_port, address).await;
         let monitoring = monitoring.map_err(|error| Failure::Local {
             path: format!("{} (--monitoring-port)", error.addr).into(),
@@ -70,7 +70,7 @@ impl S3 {
         let monitored_at = monitoring
             .as_ref()
             .and_then(|listener| listener.local_addr().ok());
-        let record = door::record(self.record.as_deref())?;
+        let record = frontend::record(self.record.as_deref())?;
         if security != Mode::Required && !startup.https.is_on() && !address.ip().is_loopback() {
             log::warn!(
                 "{address} takes requests without encryption: others on the network can read the objects"
@@ -104,7 +104,7 @@ impl S3 {
         };
         settings.domains.extend(self.domain);
         let document = json!({"address": address.to_string(), "monitoring": monitored_at});
-        let stop = door::announce(
+        let stop = frontend::announce(
             out,
             &document,
             format!("serving S3 on {}://{address}", client.options().tls.http_scheme()),

@@ -8,8 +8,8 @@ use minfs_daemon::secret_files;
 use minfs_security::{Authority, Identity, IssueError, Revoked, Role};
 use serde_json::json;
 
-use crate::shared::door::ADMINISTRATOR;
 use crate::shared::failure::{Exit, Failure, local_failure};
+use crate::shared::frontend::ADMINISTRATOR;
 use crate::shared::options::duration;
 use crate::shared::output::Output;
 
@@ -19,7 +19,7 @@ use crate::shared::output::Output;
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecurityCommand {
     /// Create the certificate authority (CA) of a cluster, and the certificate of the first administrator
-    Init(Place),
+    Init(CertificateOptions),
     /// Create or renew the certificate of a server or user
     ///
     /// The command writes a directory with all the files that this server or user needs. Copy that directory to the
@@ -27,7 +27,7 @@ pub(crate) enum SecurityCommand {
     /// MINFS_SECURITY_DIR.
     Issue {
         #[command(flatten)]
-        place: Place,
+        place: CertificateOptions,
         /// The host names and IP addresses for which the certificate is valid. Third-party clients, such as S3 clients
         /// and grpcurl, require them [default: the hosts of the certificate being renewed; for a new certificate, any
         /// host]
@@ -75,7 +75,7 @@ pub(crate) enum SecurityCommand {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct CertificateOptions {
     /// Directory of the CA
     #[arg(long, value_name = "DIR", default_value = "security")]
     dir: PathBuf,
@@ -109,7 +109,7 @@ pub(crate) async fn run(out: &mut Output, command: SecurityCommand) -> Result<Ex
             }
             Ok(Exit::Ok)
         }
-        SecurityCommand::Init(Place { dir, valid }) => {
+        SecurityCommand::Init(CertificateOptions { dir, valid }) => {
             let authority = Authority::create(&dir)?;
             out.note(format!(
                 "made a CA in {}: keep ca.key secret, no server needs it",
@@ -118,7 +118,7 @@ pub(crate) async fn run(out: &mut Output, command: SecurityCommand) -> Result<Ex
             issue(out, &authority, Role::User, ADMINISTRATOR, &[], valid)
         }
         SecurityCommand::Issue {
-            place: Place { dir, valid },
+            place: CertificateOptions { dir, valid },
             hosts,
             any_host,
             role,

@@ -15,9 +15,9 @@ use minfs_daemon::addresses::{Typed, split_list};
 use serde_json::json;
 
 use crate::commands::startup::Startup;
-use crate::shared::door::{Buckets, GatewayFiles, Proxies, check_certificate};
 use crate::shared::endpoint::Endpoint;
 use crate::shared::failure::{Exit, Failure, local_failure};
+use crate::shared::frontend::{Buckets, GatewayFiles, Proxies, check_certificate};
 use crate::shared::output::{Output, printable};
 
 /// The name of the marker file that `minfs replace-disk` creates. It tells `minfs server` that an empty directory is a

@@ -17,8 +17,8 @@ use minfs_security::Https;
 use minfs_sign_on::SignOn;
 
 use crate::commands::apply::{Pending, Setup};
-use crate::shared::door::{Buckets, GatewayFiles, named};
 use crate::shared::failure::Failure;
+use crate::shared::frontend::{Buckets, GatewayFiles, named};
 use crate::shared::output::printable;
 
 /// The interval at which failed startup steps are retried.

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::shared::accounts::Accounts;
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::listing::Entry;
+use crate::shared::listing::ListingRow;
 use crate::shared::moment::At;
 use crate::shared::output::{Output, kind_name, mode_text, printable, quota_document};
 use crate::shared::paths::clean;
@@ -37,7 +37,7 @@ impl Stat {
             false => client.stat_link(&self.path).await?,
         };
         let clean = clean(&self.path)?;
-        let entry = Entry::new(clean, node.clone(), client.moment());
+        let entry = ListingRow::new(clean, node.clone(), client.moment());
         let since = out.style().time(Moment::of_change(node.version).unix_ms());
         let scheme = scheme_of(&client, &self.path, &node).await;
         if out.json() {
@@ -83,7 +83,14 @@ async fn scheme_of(client: &Client, path: &str, node: &Node) -> Option<Scheme> {
     blocks.find_map(|block| Scheme::from_number(block.shards.as_ref()?.scheme))
 }
 
-fn print_stat(out: &mut Output, entry: &Entry, node: &Node, since: &str, past: bool, scheme: Option<Scheme>) {
+fn print_stat(
+    out: &mut Output,
+    entry: &ListingRow,
+    node: &Node,
+    since: &str,
+    past: bool,
+    scheme: Option<Scheme>,
+) {
     let modified = out.style().time(entry.mtime_ms);
     let lock = lock(node, |ms| out.style().time(ms));
     let mut field = |name: &str, value: String| {

@@ -11,7 +11,7 @@ use super::output::{
 
 /// One file, directory or link in the output of `ls` and `stat`.
 #[derive(Debug, Serialize)]
-pub(crate) struct Entry {
+pub(crate) struct ListingRow {
     pub(crate) path: String,
     pub(crate) name: String,
     #[serde(rename = "type")]
@@ -50,7 +50,7 @@ pub(crate) struct Entry {
     stand_in: Option<String>,
 }
 
-impl Entry {
+impl ListingRow {
     /// Builds the output entry for `node`, which was read as of the time `at`.
     pub(crate) fn new(path: String, node: Node, at: Moment) -> Self {
         let (kind, (letter, special)) = (node.kind(), type_of(&node));
@@ -122,7 +122,7 @@ impl Columns {
         }
     }
 
-    pub(crate) fn fit(&mut self, entries: &[Entry], accounts: &Accounts) {
+    pub(crate) fn fit(&mut self, entries: &[ListingRow], accounts: &Accounts) {
         for entry in entries {
             let owner = accounts.owner(entry.uid, entry.gid);
             self.owner = self.owner.max(owner.chars().count());
@@ -143,7 +143,12 @@ impl Printer {
         Self { long }
     }
 
-    pub(crate) fn print(&mut self, out: &mut Output, entries: &[Entry], label: impl Fn(&Entry) -> &String) {
+    pub(crate) fn print(
+        &mut self,
+        out: &mut Output,
+        entries: &[ListingRow],
+        label: impl Fn(&ListingRow) -> &String,
+    ) {
         if let Some((columns, accounts)) = &mut self.long {
             columns.fit(entries, accounts);
         }

@@ -16,10 +16,10 @@ const NAMED: usize = 5;
 
 /// Collects the files for which one command got a later version than requested. The warnings are printed on drop, so
 /// they appear after the progress bar, even if the command fails or is interrupted.
-pub(crate) struct StandIns(Arc<Mutex<Seen>>);
+pub(crate) struct StandIns(Arc<Mutex<SeenStandIns>>);
 
 #[derive(Default)]
-struct Seen {
+struct SeenStandIns {
     /// The inode and version of each file seen so far, so that a file that is read repeatedly counts only once.
     all: HashSet<(u64, u64)>,
     notes: Vec<String>,
@@ -28,7 +28,7 @@ struct Seen {
 impl StandIns {
     /// Returns a new collector, and a copy of `client` that reports substituted versions to it.
     pub(crate) fn of(client: &Client, style: Style) -> (Self, Client) {
-        let seen = Arc::new(Mutex::new(Seen::default()));
+        let seen = Arc::new(Mutex::new(SeenStandIns::default()));
         let stand_ins = StandIns(seen.clone());
         let add = move |file: &Target, node: &Node| {
             seen.lock()
@@ -39,7 +39,7 @@ impl StandIns {
     }
 }
 
-impl Seen {
+impl SeenStandIns {
     fn add(&mut self, file: &Target, node: &Node, style: Style) {
         if self.all.insert((node.inode, node.version)) && self.notes.len() < NAMED {
             let (path, given) = (&file.path, style.time(Moment::of_change(node.version).unix_ms()));

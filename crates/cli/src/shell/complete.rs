@@ -26,7 +26,7 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 const LIST_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The name of an entry, and whether it is a directory.
-pub(super) type Entry = (String, bool);
+pub(super) type CompletionEntry = (String, bool);
 
 /// The type of a command argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,8 +59,8 @@ fn argument_kind(command: &str, number: usize) -> ArgumentKind {
 pub(super) fn completions(
     line: &str,
     at: &str,
-    remote: impl Fn(&str) -> Vec<Entry>,
-    local: impl Fn(&str) -> Vec<Entry>,
+    remote: impl Fn(&str) -> Vec<CompletionEntry>,
+    local: impl Fn(&str) -> Vec<CompletionEntry>,
 ) -> (usize, Vec<Pair>) {
     let split = split(line);
     let mut words = split.words;
@@ -93,7 +93,7 @@ pub(super) fn completions(
         .filter(|word| !word.text.starts_with('-'))
         .count();
     let mut completions = Vec::new();
-    let mut paths = |prefix: &str, begun: &str, listing: &dyn Fn(&str) -> Vec<Entry>| {
+    let mut paths = |prefix: &str, begun: &str, listing: &dyn Fn(&str) -> Vec<CompletionEntry>| {
         let directory = begun.rfind('/').map_or("", |slash| &begun[..=slash]);
         let name_begun = &begun[directory.len()..];
         for (name, is_directory) in listing(directory) {
@@ -135,7 +135,7 @@ pub(super) struct LineCompleter {
     runtime: Handle,
     at: Arc<Mutex<String>>,
     /// The last listing: time, directory, entries.
-    last_listing: Mutex<Option<(Instant, String, Vec<Entry>)>>,
+    last_listing: Mutex<Option<(Instant, String, Vec<CompletionEntry>)>>,
 }
 
 impl LineCompleter {
@@ -150,7 +150,7 @@ impl LineCompleter {
     }
 
     /// Lists a directory of the cluster. Runs on the thread that reads the line, so it may block.
-    fn remote(&self, directory: &str) -> Vec<Entry> {
+    fn remote(&self, directory: &str) -> Vec<CompletionEntry> {
         let mut last_listing = self.last_listing.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((when, what, entries)) = &*last_listing
             && what == directory
@@ -167,19 +167,19 @@ impl LineCompleter {
             let is_directory = node.kind() == Kind::Directory;
             (node.name, is_directory)
         });
-        let entries: Vec<Entry> = entries.collect();
+        let entries: Vec<CompletionEntry> = entries.collect();
         *last_listing = Some((Instant::now(), directory.to_string(), entries.clone()));
         entries
     }
 }
 
 /// Lists a local directory. Skips names that are not UTF-8, because they cannot be typed.
-fn local(directory: &str) -> Vec<Entry> {
+fn local(directory: &str) -> Vec<CompletionEntry> {
     let location = if directory.is_empty() { "." } else { directory };
     let Ok(entries) = std::fs::read_dir(location) else {
         return Vec::new();
     };
-    let mut entries: Vec<Entry> = entries
+    let mut entries: Vec<CompletionEntry> = entries
         .flatten()
         .filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
@@ -214,7 +214,7 @@ impl Helper for LineCompleter {}
 mod tests {
     use super::*;
 
-    fn remote(directory: &str) -> Vec<Entry> {
+    fn remote(directory: &str) -> Vec<CompletionEntry> {
         let entries: &[(&str, bool)] = match directory {
             "/" => &[("docs", true), ("dot file", false)],
             "/docs/" | "/docs" => &[("a", false), ("b", true)],
@@ -226,7 +226,7 @@ mod tests {
             .collect()
     }
 
-    fn here(directory: &str) -> Vec<Entry> {
+    fn here(directory: &str) -> Vec<CompletionEntry> {
         match directory {
             "" => vec![("mine".to_string(), false), ("sub".to_string(), true)],
             "sub/" => vec![("x".to_string(), false)],

@@ -77,7 +77,7 @@ enum Input {
 }
 
 /// The result of reading a line.
-enum Read {
+enum LineInput {
     Line(String),
     /// The user pressed Ctrl-C.
     Interrupted,
@@ -119,7 +119,7 @@ impl Input {
     }
 
     /// Reads one line on a separate thread.
-    async fn next(mut self, prompt: String) -> (Self, io::Result<Read>) {
+    async fn next(mut self, prompt: String) -> (Self, io::Result<LineInput>) {
         let reading = tokio::task::spawn_blocking(move || {
             let read = self.read(&prompt);
             (self, read)
@@ -130,13 +130,13 @@ impl Input {
         }
     }
 
-    fn read(&mut self, prompt: &str) -> io::Result<Read> {
+    fn read(&mut self, prompt: &str) -> io::Result<LineInput> {
         match self {
             Input::Pipe(pipe) => {
                 let mut line = String::new();
                 Ok(match pipe.read_line(&mut line)? {
-                    0 => Read::End,
-                    _ => Read::Line(line),
+                    0 => LineInput::End,
+                    _ => LineInput::Line(line),
                 })
             }
             Input::Interactive { editor, history } => match editor.readline(prompt) {
@@ -147,10 +147,10 @@ impl Input {
                     {
                         log::info!("{} was not written: {error}", history.display());
                     }
-                    Ok(Read::Line(line))
+                    Ok(LineInput::Line(line))
                 }
-                Err(ReadlineError::Interrupted) => Ok(Read::Interrupted),
-                Err(ReadlineError::Eof) => Ok(Read::End),
+                Err(ReadlineError::Interrupted) => Ok(LineInput::Interrupted),
+                Err(ReadlineError::Eof) => Ok(LineInput::End),
                 Err(ReadlineError::Io(error)) => Err(error),
                 Err(other) => Err(io::Error::other(other)),
             },
@@ -170,20 +170,20 @@ async fn run_lines(
         let read;
         (input, read) = input.next(format!("minfs:{current}> ")).await;
         let line = match read.map_err(|error| local_failure("the input", error))? {
-            Read::Line(line) => line,
-            Read::Interrupted => continue,
-            Read::End => return Ok(Exit::Ok),
+            LineInput::Line(line) => line,
+            LineInput::Interrupted => continue,
+            LineInput::End => return Ok(Exit::Ok),
         };
         let step = tokio::select! {
             step = run_line(session, &line, directory, out) => step,
             () = interrupted(), if interactive => {
                 print_error("interrupted; the last request may have been executed");
-                Ok(Step::Done(Exit::Interrupted))
+                Ok(LineOutcome::Done(Exit::Interrupted))
             }
         };
         let exit = match step {
-            Ok(Step::Exit) => return Ok(Exit::Ok),
-            Ok(Step::Done(exit)) => exit,
+            Ok(LineOutcome::Exit) => return Ok(Exit::Ok),
+            Ok(LineOutcome::Done(exit)) => exit,
             Err(failure) => print_failure(Err(failure), out),
         };
         out.set_style(style);
@@ -202,7 +202,7 @@ async fn interrupted() {
 }
 
 /// The result of a line.
-enum Step {
+enum LineOutcome {
     Done(Exit),
     Exit,
 }
@@ -212,7 +212,7 @@ async fn run_line(
     line: &str,
     directory: &Mutex<String>,
     out: &mut Output,
-) -> Result<Step, Failure> {
+) -> Result<LineOutcome, Failure> {
     let split = words::split(line);
     if let Some(open) = split.unclosed {
         return Err(Failure::Usage(format!("the line ends with an unclosed {open}")));
@@ -224,11 +224,11 @@ async fn run_line(
     let current = directory.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words.as_slice() {
-        [] => return Ok(Step::Done(Exit::Ok)),
-        ["exit" | "quit"] => return Ok(Step::Exit),
+        [] => return Ok(LineOutcome::Done(Exit::Ok)),
+        ["exit" | "quit"] => return Ok(LineOutcome::Exit),
         ["pwd"] => {
             out.result(&json!({"path": current}), printable(&current));
-            return Ok(Step::Done(Exit::Ok));
+            return Ok(LineOutcome::Done(Exit::Ok));
         }
         ["cd"] => *directory.lock().unwrap_or_else(PoisonError::into_inner) = "/".to_string(),
         ["cd", path] => {
@@ -247,11 +247,17 @@ async fn run_line(
         }
         ["help"] => {
             out.line(BUILT_IN_HELP);
-            return run_command(session, &words, &current, out).await.map(Step::Done);
+            return run_command(session, &words, &current, out)
+                .await
+                .map(LineOutcome::Done);
         }
-        _ => return run_command(session, &words, &current, out).await.map(Step::Done),
+        _ => {
+            return run_command(session, &words, &current, out)
+                .await
+                .map(LineOutcome::Done);
+        }
     }
-    Ok(Step::Done(Exit::Ok))
+    Ok(LineOutcome::Done(Exit::Ok))
 }
 
 /// Parses the words of one shell line. The parser is built only once, because building it takes longer than most

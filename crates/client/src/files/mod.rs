@@ -63,8 +63,11 @@ pub use self::read::{BlockPlace, Fetched, Opened, Verified, Verifier};
 use self::requests::Requests;
 pub use self::temporary::Preserve;
 pub use self::write::{
-    Appended, Begun, Committed, Destination, Patch, Staged, Stored, WriteOptions, Writer, Written,
+    Appended, Committed, Destination, Patch, Staged, StartedWrite, Stored, WriteOptions, Writer, Written,
 };
+
+/// An alias of [`StartedWrite`], for programs that were written against release 0.5.0 or earlier.
+pub type Begun = StartedWrite;
 use super::Client;
 
 /// Limits of a transfer.

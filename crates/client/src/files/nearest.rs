@@ -35,11 +35,11 @@ pub(super) struct Nearest {
     client: Client,
     pub(super) checks: HangDetector,
     hosts: Mutex<HashMap<String, Arc<OnceCell<bool>>>>,
-    known: watch::Sender<Known>,
+    known: watch::Sender<ServerLatencies>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ServerLatencies {
     /// For each DataServer, when it was last probed, and its response time if it answered.
     times: HashMap<String, (Instant, Option<Duration>)>,
     /// When the zones were last asked for.
@@ -48,7 +48,7 @@ struct Known {
     neighbours: Option<Vec<String>>,
 }
 
-impl Known {
+impl ServerLatencies {
     fn time(&self, addr: &str) -> Option<Duration> {
         self.times.get(addr)?.1
     }
@@ -99,7 +99,7 @@ impl Nearest {
         }
         let waited = self.survey(addresses);
         let mut known = self.known.subscribe();
-        let is_known = |known: &Known| {
+        let is_known = |known: &ServerLatencies| {
             known.neighbours.is_some() && addresses.iter().any(|addr| known.time(addr).is_some())
         };
         let _ = timeout(PATIENCE.saturating_sub(waited), known.wait_for(is_known)).await;
@@ -243,7 +243,7 @@ mod tests {
                 (Instant::now(), Some(Duration::from_micros(micros))),
             )
         });
-        let known = Known {
+        let known = ServerLatencies {
             times: times.into(),
             asked: None,
             neighbours: Some(vec!["zone".to_owned()]),

@@ -16,7 +16,7 @@ use super::window::Window;
 use crate::changes::{allocated, allocation, checked};
 use crate::client::missing_content;
 use crate::gather::{Gather, Limits};
-use crate::namespace::{Extent, Wanted};
+use crate::namespace::{Extent, FileToLocate};
 use crate::{Client, Error, Operation, Outcome, Result};
 use minfs_security::link::Movement;
 
@@ -51,7 +51,7 @@ pub(super) struct Requests {
     contents_refused: Mutex<Option<Instant>>,
     contents: Arc<Window>,
     changes: Gather<Timed<Vec<Operation>>, Result<Outcome>>,
-    locations: Gather<Timed<Wanted>, Result<LocateResponse>>,
+    locations: Gather<Timed<FileToLocate>, Result<LocateResponse>>,
 }
 
 impl Requests {
@@ -90,7 +90,8 @@ impl Requests {
         client: &Client,
         target: impl Into<Target>,
         before: u64,
-        (size, wishes): (u64, Wishes),
+        size: u64,
+        wishes: Wishes,
     ) -> Result<(Allocated, OpenWrite)> {
         let mut allocate = allocation(target, before, size)?;
         if let Operation::Allocate(allocate) = &mut allocate {
@@ -113,9 +114,9 @@ impl Requests {
 
     /// Locates a file like [`Client::locate`], but in a batched request. Returns only the first page of the blocks of
     /// the file, or of the wanted range.
-    pub(super) async fn locate(&self, client: &Client, wanted: Wanted) -> Result<LocateResponse> {
+    pub(super) async fn locate(&self, client: &Client, wanted: FileToLocate) -> Result<LocateResponse> {
         let (bytes, target) = (wanted.target.path.len(), checked(wanted.target)?);
-        let wanted = Wanted { target, ..wanted };
+        let wanted = FileToLocate { target, ..wanted };
         let answer = ask(&self.locations, client, wanted, bytes, locate_each).await;
         answer.unwrap_or_else(|| Err(Error::Unavailable("the request was given up".to_owned())))
     }
@@ -174,7 +175,7 @@ fn change_each(
 
 fn locate_each(
     client: Client,
-    targets: Vec<Wanted>,
+    targets: Vec<FileToLocate>,
 ) -> BoxFuture<'static, Result<Vec<Result<LocateResponse>>>> {
     async move { client.locate_all(targets, Extent::FirstPage).await }.boxed()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{FutureExt, stream};
 use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::blocks::{ByteRange, MAX_BLOCKS, MAX_BYTES, NewBlock, ReadRequest, WriteRequest};
-use minfs_proto::causes::Cause;
+use minfs_proto::causes::FailureKind;
 use minfs_proto::dfs::WriteBlockResponse;
 use minfs_proto::v1::Block;
 use minfs_security::link::Link;
@@ -27,7 +27,7 @@ const LIMITS: Limits = Limits {
 };
 
 type Written = Result<WriteBlockResponse, Status>;
-type Wanted = (Block, Range<u64>);
+type SmallReadRequest = (Block, Range<u64>);
 type Read = Result<BlockData, ReadFailure>;
 
 /// The batchers for one DataServer. The methods return `None` if the DataServer does not support batched calls.
@@ -36,7 +36,7 @@ pub(super) struct SmallBlocks {
     server: BlocksClient<Channel>,
     link: Link,
     writes: Arc<Gather<NewBlock, Option<Written>>>,
-    reads: Arc<Gather<Wanted, Option<Read>>>,
+    reads: Arc<Gather<SmallReadRequest, Option<Read>>>,
 }
 
 impl SmallBlocks {
@@ -105,7 +105,7 @@ async fn write(
         }),
         code => {
             let status = Status::new(code_of(code), result.message);
-            Err(match Cause::of_word(&result.cause) {
+            Err(match FailureKind::of_word(&result.cause) {
                 Some(cause) => cause.mark(status),
                 None => status,
             })
@@ -117,7 +117,7 @@ async fn write(
 async fn read(
     mut server: BlocksClient<Channel>,
     link: Link,
-    wanted: Vec<Wanted>,
+    wanted: Vec<SmallReadRequest>,
     stall: Duration,
 ) -> Vec<Option<Read>> {
     let (blocks, ranges): (Vec<_>, Vec<_>) = wanted.into_iter().unzip();

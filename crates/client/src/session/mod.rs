@@ -28,7 +28,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use self::renewals::Stamps;
-use self::waiting::Waiting;
+use self::waiting::QueuedChange;
 use crate::client::missing_content;
 use crate::files::{Files, Patch, Staged};
 use crate::{Client, Error, Operation, Outcome, Reason, Result, rpc};
@@ -62,8 +62,8 @@ struct State {
     client: Client,
     id: u64,
     settings: ClusterSettings,
-    queue: Mutex<Queue<Waiting>>,
-    progress: watch::Sender<Progress>,
+    queue: Mutex<Queue<QueuedChange>>,
+    progress: watch::Sender<SessionProgress>,
     /// The highest sequence number of a write-behind change that a barrier is waiting for.
     wanted: AtomicU64,
     /// Notified when a caller is waiting for a queued change, so that the sender stops collecting and sends at once.
@@ -75,7 +75,7 @@ struct State {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Progress {
+struct SessionProgress {
     committed: u64,
     has_ended: bool,
     /// The MetaServers have no space for the next queued change, which its program already regards as done.
@@ -227,7 +227,7 @@ impl Session {
         time: Time,
     ) -> BoxFuture<'static, Result<Outcome>> {
         let (answer, answered) = oneshot::channel();
-        let mut waiting = Waiting::new(operation, time);
+        let mut waiting = QueuedChange::new(operation, time);
         (waiting.answer, waiting.expected) = (Some(answer), expected);
         self.push(waiting);
         Box::pin(async move {
@@ -244,10 +244,10 @@ impl Session {
 
     /// Queues a change whose answer nobody needs.
     pub fn tell(&self, operation: Operation) {
-        self.push(Waiting::new(operation, Time::default()));
+        self.push(QueuedChange::new(operation, Time::default()));
     }
 
-    fn push(&self, waiting: Waiting) {
+    fn push(&self, waiting: QueuedChange) {
         match &mut *locked(&self.state.queue) {
             queue if queue.has_ended() => waiting.tell(Err(refusals::session_ended(self.id()).into())),
             queue => queue.push(waiting),
@@ -277,7 +277,7 @@ impl Session {
             last.time = time;
             return queue.returned();
         }
-        let mut waiting = Waiting::new(operation, time);
+        let mut waiting = QueuedChange::new(operation, time);
         waiting.content = content.map(Arc::new);
         self.push_returned(&mut queue, waiting)
     }
@@ -285,12 +285,12 @@ impl Session {
     /// Queues `patch` as a change that was already reported as done (see [`Self::write_behind`]), and returns its
     /// sequence number. Pass `staged` if the content is already on DataServers.
     pub fn write_content_behind(&self, files: Files, patch: Patch, staged: Option<Staged>) -> u64 {
-        let mut waiting = Waiting::new(Operation::Write(patch.write.clone()), patch.time);
+        let mut waiting = QueuedChange::new(Operation::Write(patch.write.clone()), patch.time);
         (waiting.content, waiting.staged) = (Some(Arc::new((files, patch))), staged);
         self.push_returned(&mut locked(&self.state.queue), waiting)
     }
 
-    fn push_returned(&self, queue: &mut Queue<Waiting>, waiting: Waiting) -> u64 {
+    fn push_returned(&self, queue: &mut Queue<QueuedChange>, waiting: QueuedChange) -> u64 {
         let content = waiting.content.iter().flat_map(|it| &it.1.content);
         let bytes = content.map(|(_, data)| data.len()).sum();
         queue.push_returned(waiting, bytes, Self::clock());
@@ -336,7 +336,7 @@ impl Session {
         }
     }
 
-    async fn wait_for(&self, number: u64, gives_up: fn(&Progress) -> bool) {
+    async fn wait_for(&self, number: u64, gives_up: fn(&SessionProgress) -> bool) {
         if self.committed() < number {
             self.state.wanted.fetch_max(number, Ordering::Relaxed);
             self.state.hurry.notify_waiters();

@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use minfs_leases::Verdict;
-use minfs_proto::causes::Cause;
+use minfs_proto::causes::FailureKind;
 use minfs_proto::refusals;
 use minfs_proto::v1::{self, CloseSession, SessionRequest, Step, Time};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::waiting::{Waiting, has_parts};
+use super::waiting::{QueuedChange, has_parts};
 use super::{INTERVAL, State, locked, says_ended};
 use crate::changes::result_of;
 use crate::files::Staged;
@@ -115,7 +115,8 @@ impl State {
         left.for_each(|waiting| waiting.tell(Err(refusals::session_ended(self.id).into())));
         if is_refused {
             // Close the session explicitly. Otherwise its locks would remain until the servers time it out.
-            let close = Waiting::new(Operation::CloseSession(CloseSession {}), Time::default()).steps(false);
+            let close =
+                QueuedChange::new(Operation::CloseSession(CloseSession {}), Time::default()).steps(false);
             let close = close.into_iter().map(|(step, _)| step).collect();
             let _ = self
                 .send(&self.client, number + 1, close, &AtomicU32::new(0))
@@ -356,7 +357,7 @@ impl State {
     /// meantime.
     async fn is_renewed(&self, refused: Option<&str>, denial: &Error, is_idle: bool) -> bool {
         let began = Instant::now();
-        let within = if denial.refusal_cause() == Some(Cause::TokenExpired) {
+        let within = if denial.refusal_cause() == Some(FailureKind::TokenExpired) {
             RENEWED_WITHIN
         } else {
             REREAD_WITHIN

@@ -15,7 +15,7 @@ use crate::files::{Files, Patch, Staged};
 use crate::{Operation, Outcome, Result};
 
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct QueuedChange {
     pub operation: Operation,
     pub time: Time,
     pub expected: Expected,
@@ -72,9 +72,9 @@ fn first_part_of(
     write
 }
 
-impl Waiting {
+impl QueuedChange {
     pub fn new(operation: Operation, time: Time) -> Self {
-        Waiting {
+        QueuedChange {
             operation,
             time,
             expected: Expected::default(),

@@ -70,7 +70,7 @@ pub const TEMPORARY_SNAPSHOT: &str = "copying-";
 
 /// The location of an entry in the cluster, both as a target for requests and as a full path.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct TreePath {
     /// The target for changes. After [`Self::entered`], it is relative to a directory's inode, so that no symbolic link
     /// above it is followed.
     pub target: Target,
@@ -78,18 +78,21 @@ pub struct Place {
     pub path: String,
 }
 
-impl From<&str> for Place {
+/// An alias of [`TreePath`], for programs that were written against release 0.5.0 or earlier.
+pub type Place = TreePath;
+
+impl From<&str> for TreePath {
     fn from(path: &str) -> Self {
         let (target, path) = (path.into(), path.to_owned());
-        Place { target, path }
+        TreePath { target, path }
     }
 }
 
-impl Place {
+impl TreePath {
     /// Returns this location addressed by inode. `directory` must be the inode of the directory that is at this path.
     pub fn entered(&self, directory: u64) -> Self {
         let path = String::new();
-        Place {
+        TreePath {
             target: Target { directory, path },
             path: self.path.clone(),
         }
@@ -102,7 +105,7 @@ impl Place {
             above => format!("{}/{name}", above.trim_end_matches('/')),
         };
         let (directory, path) = (self.target.directory, join(&self.target.path));
-        Place {
+        TreePath {
             target: Target { directory, path },
             path: join(&self.path),
         }
@@ -170,9 +173,9 @@ impl Action {
 #[derive(Debug)]
 pub struct Step {
     /// The location of the source entry.
-    pub from: Place,
+    pub from: TreePath,
     /// The location of the destination entry.
-    pub to: Place,
+    pub to: TreePath,
     /// The entries at the source and at the destination. A copy includes the destination only if a directory already
     /// exists there.
     pub pair: Pair,
@@ -276,15 +279,15 @@ pub struct Plan<'a> {
     /// roll back.
     pub tries: bool,
     client: Client,
-    from: Place,
-    to: Place,
+    from: TreePath,
+    to: TreePath,
     mode: Mode,
 }
 
 impl Plan<'_> {
     /// Creates a plan that makes `to` match `from`, read at the moment of the client `source`. Both paths must be
     /// normalized, and for a restore they must be equal. No request is sent yet.
-    pub fn new(source: &Client, from: &str, to: impl Into<Place>, mode: Mode) -> Self {
+    pub fn new(source: &Client, from: &str, to: impl Into<TreePath>, mode: Mode) -> Self {
         Plan {
             at: source.moment(),
             includes: &|_| true,

@@ -16,7 +16,9 @@ use minfs_proto::object_keys::{IMPLICIT, RESTORING, UPLOADS, VERSIONING};
 use minfs_proto::v1::{Change, ConfigureBucket, Copy, Delete, Require, Restored, SetAttributes};
 use tokio::time::Instant;
 
-use super::{Action, Listing, Mode, Next, Pair, Place, Plan, Step, Summary, TEMPORARY_SNAPSHOT, is_folder};
+use super::{
+    Action, Listing, Mode, Next, Pair, Plan, Step, Summary, TEMPORARY_SNAPSHOT, TreePath, is_folder,
+};
 use crate::{
     AttributeChange, Client, Error, Kind, MAX_OPERATIONS, Moment, Operation, Outcome, Reason, Result, Target,
 };
@@ -32,8 +34,8 @@ const MOST_WAITING: usize = 10 * MAX_OPERATIONS;
 /// A directory that already exists at the destination, with the listing of its remaining entries.
 struct Folder {
     step: Arc<Step>,
-    from: Place,
-    to: Place,
+    from: TreePath,
+    to: TreePath,
     /// Set if the directory was undeleted instead of copied. It is the moment whose state came back.
     undeleted: Option<Moment>,
     listing: Listing,
@@ -60,13 +62,13 @@ struct Run<'p, O> {
     later: [Vec<Step>; 2],
     /// The destination directories that need their modification time set, each with the inode and the time of its
     /// source. This happens at the end, because every new entry changes the time.
-    times: Vec<(Place, u64, i64)>,
+    times: Vec<(TreePath, u64, i64)>,
     /// The buckets that deny all access during the restore, each with the access settings to apply at the end. `None`
     /// means that the bucket must stay closed: an earlier run closed it, and this run may leave newer files in it.
-    closed: Vec<(Place, Option<Vec<u8>>)>,
+    closed: Vec<(TreePath, Option<Vec<u8>>)>,
     /// The files that were replaced by a directory, each with the version to put back if restoring that directory
     /// fails.
-    displaced: Vec<(Place, Moment)>,
+    displaced: Vec<(TreePath, Moment)>,
     summary: Summary,
     /// Whether the run has stopped sending requests because the cluster is unavailable.
     is_stopped: bool,
@@ -106,7 +108,7 @@ pub(super) async fn run(plan: &Plan<'_>, is_preview: bool, observe: impl FnMut(&
         Some(now) => Pair::Both(then, now),
         None => Pair::Then(then),
     };
-    let top = run.step((plan.from.clone(), plan.to.clone()), pair, above, None);
+    let top = run.step(plan.from.clone(), plan.to.clone(), pair, above, None);
     run.add(top).await;
     run.walk().await;
     match run.trial.take() {
@@ -144,7 +146,8 @@ async fn check_times(present: &Client, path: &str, at: Moment) -> Result<()> {
 impl<O: FnMut(&Step)> Run<'_, O> {
     fn step(
         &self,
-        (from, to): (Place, Place),
+        from: TreePath,
+        to: TreePath,
         pair: Pair,
         above: Option<Arc<Step>>,
         undeleted: Option<Moment>,
@@ -191,7 +194,7 @@ impl<O: FnMut(&Step)> Run<'_, O> {
             let step = Step {
                 action,
                 is_parent: true,
-                ..self.step((path.into(), path.into()), pair, above, None)
+                ..self.step(path.into(), path.into(), pair, above, None)
             };
             if action == Action::Create {
                 if self.trial.is_none() {
@@ -270,8 +273,13 @@ impl<O: FnMut(&Step)> Run<'_, O> {
             if node.name == UPLOADS && node.extended.contains_key(IMPLICIT) {
                 continue;
             }
-            let places = (folder.from.child(&node.name), folder.to.child(&node.name));
-            let step = self.step(places, pair, Some(folder.step.clone()), folder.undeleted);
+            let step = self.step(
+                folder.from.child(&node.name),
+                folder.to.child(&node.name),
+                pair,
+                Some(folder.step.clone()),
+                folder.undeleted,
+            );
             if (self.plan.includes)(&step) {
                 self.add(step).await;
             }
@@ -329,7 +337,7 @@ impl<O: FnMut(&Step)> Run<'_, O> {
             (Err(taken @ Error::AlreadyExists(_)), Pair::Then(then)) if is_folder(&then) => {
                 match self.present.stat_link(step.to.target.clone()).await {
                     Ok(now) if is_folder(&now) => {
-                        let step = self.step((step.from, step.to), Pair::Both(then, now), step.above, None);
+                        let step = self.step(step.from, step.to, Pair::Both(then, now), step.above, None);
                         self.add(step).await;
                     }
                     found => self.fail(&step.from, found.err().unwrap_or(taken)),
@@ -345,7 +353,7 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         }
     }
 
-    fn fail(&mut self, place: &Place, error: Error) {
+    fn fail(&mut self, place: &TreePath, error: Error) {
         self.is_stopped |= matches!(error, Error::Unavailable(_) | Error::OutcomeUnknown(_));
         self.summary.failed.push((place.path.clone(), error));
     }

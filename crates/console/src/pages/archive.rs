@@ -14,7 +14,7 @@ use minfs_client::tree::{Listing, Next};
 use minfs_client::{Error, Kind, Node};
 use tar::{Builder, EntryType, Header};
 
-use crate::place::Place;
+use crate::place::PageLocation;
 
 /// The number of directory entries that are fetched in one request.
 const BATCH: u32 = 500;
@@ -27,7 +27,7 @@ type Sender = mpsc::Sender<io::Result<Bytes>>;
 /// Streams the folder at `place` as a tar archive. Inside the archive, the folder is named `top`.
 pub(crate) async fn tar(
     files: &Files,
-    place: &Place,
+    place: &PageLocation,
     top: &str,
 ) -> Result<impl Stream<Item = io::Result<Bytes>> + use<>, Error> {
     let first = (place.clone(), place.stat(files.client()).await?);
@@ -35,7 +35,7 @@ pub(crate) async fn tar(
     let (depth, top) = (place.path.names().count(), top.to_owned());
     let (mut sender, pieces) = mpsc::channel(4);
     tokio::spawn(async move {
-        if let Err(error) = write(&files, first, (depth, &top), &mut sender).await {
+        if let Err(error) = write(&files, first, depth, &top, &mut sender).await {
             log::info!(
                 "the download of a folder ended early: {}",
                 crate::text::shown(&error.to_string())
@@ -48,8 +48,9 @@ pub(crate) async fn tar(
 
 async fn write(
     files: &Files,
-    first: (Place, Node),
-    (depth, top): (usize, &str),
+    first: (PageLocation, Node),
+    depth: usize,
+    top: &str,
     sender: &mut Sender,
 ) -> io::Result<()> {
     let mut send = async |piece: Bytes| sender.send(Ok(piece)).await.map_err(io::Error::other);
@@ -96,7 +97,7 @@ async fn write(
 }
 
 /// Returns the next entry of a depth-first walk. `folders` is the stack of folders that are being listed.
-async fn next(folders: &mut Vec<(Place, Listing)>) -> Result<Option<(Place, Node)>, Error> {
+async fn next(folders: &mut Vec<(PageLocation, Listing)>) -> Result<Option<(PageLocation, Node)>, Error> {
     while let Some((folder, listing)) = folders.last_mut() {
         match listing.next(None).await? {
             // Skip the parts of multipart uploads, which are internal to the S3 gateway.

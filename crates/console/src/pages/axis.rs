@@ -14,7 +14,7 @@ use minfs_client::tree::is_folder;
 use minfs_client::{Client, Error, Moment};
 
 use crate::failure::Result;
-use crate::place::Place;
+use crate::place::PageLocation;
 use crate::response::{self, Response};
 use crate::text::{Time, number};
 use crate::visit::Visit;
@@ -149,7 +149,7 @@ pub(crate) async fn axis(visit: &Visit) -> Result<Response> {
 
 /// Returns the number of changes below a folder at each stamp, and whether the result is complete. Changes in earlier
 /// folders with the same path are included.
-async fn changes(client: &Client, place: &Place) -> Result<(BTreeMap<u64, Counts>, bool), Error> {
+async fn changes(client: &Client, place: &PageLocation) -> Result<(BTreeMap<u64, Counts>, bool), Error> {
     let folder = client.stat_link(place.path.as_str()).await;
     if folder.is_ok_and(|folder| folder.files + folder.version_files > MAX_FILES) {
         return Ok((BTreeMap::new(), false));

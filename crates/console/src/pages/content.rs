@@ -18,7 +18,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::archive;
 use crate::failure::Result;
-use crate::place::Place;
+use crate::place::PageLocation;
 use crate::response::{self, Response, set};
 use crate::visit::{Request, Visit};
 
@@ -88,7 +88,7 @@ pub(crate) async fn download(visit: &Visit) -> Result<Response> {
 }
 
 /// Returns a download of a file, or of a folder as a tar archive.
-pub(crate) async fn attachment(request: &Request, files: &Files, place: &Place) -> Result<Response> {
+pub(crate) async fn attachment(request: &Request, files: &Files, place: &PageLocation) -> Result<Response> {
     if !is_folder(&place.stat(files.client()).await?) {
         return file(request, files, place).await;
     }
@@ -117,7 +117,7 @@ fn is_another(request: &Request, tag: &str, modified: Option<SystemTime>) -> boo
     httpdate::parse_http_date(request.header("if-unmodified-since")).is_ok_and(|date| modified > Some(date))
 }
 
-async fn file(request: &Request, files: &Files, place: &Place) -> Result<Response> {
+async fn file(request: &Request, files: &Files, place: &PageLocation) -> Result<Response> {
     let files = files.with_client(files.client().at(place.at));
     let opened = files.open_paged(place.path.as_str()).await?;
     let node = opened.node();

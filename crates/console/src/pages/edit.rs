@@ -11,7 +11,7 @@ use super::notice::{self, selection};
 use super::restore::foresee;
 use crate::failure::{Failure, Result};
 use crate::params::one_name;
-use crate::place::Place;
+use crate::place::PageLocation;
 use crate::response::Response;
 use crate::text::{count, shown};
 use crate::visit::Visit;
@@ -19,7 +19,7 @@ use crate::visit::Visit;
 #[derive(Template)]
 #[template(path = "edit.html")]
 struct Edit<'a> {
-    place: &'a Place,
+    place: &'a PageLocation,
     token: &'a str,
     action: String,
     title: &'a str,
@@ -79,7 +79,7 @@ pub(crate) async fn new_folder(visit: &Visit) -> Result<Response> {
     Ok(notice::after(&place, "made", &[name], None))
 }
 
-fn renaming(from: &Place, to: &Place) -> Operation {
+fn renaming(from: &PageLocation, to: &PageLocation) -> Operation {
     Operation::Rename(Rename {
         from: Some(from.path.as_str().into()),
         to: Some(to.path.as_str().into()),
@@ -101,10 +101,10 @@ pub(crate) async fn rename(visit: &Visit) -> Result<Response> {
 }
 
 /// Returns the destination folder that the user has typed. Fails if it does not exist.
-async fn destination(visit: &Visit) -> Result<Place> {
+async fn destination(visit: &Visit) -> Result<PageLocation> {
     let (path, at) = (visit.params().typed_path("folder")?, Moment::PRESENT);
     match visit.client().stat(path.as_str()).await {
-        Ok(node) if is_folder(&node) => Ok(Place { path, at }),
+        Ok(node) if is_folder(&node) => Ok(PageLocation { path, at }),
         Ok(_) | Err(Error::NotFound(_)) => Err(Failure::invalid(format!("there is no folder {path}"))),
         Err(error) => Err(error.into()),
     }
@@ -123,7 +123,7 @@ pub(crate) async fn move_to(visit: &Visit) -> Result<Response> {
     Ok(notice::after(&to, "moved", &items, None))
 }
 
-async fn check_free(client: &Client, place: &Place) -> Result<()> {
+async fn check_free(client: &Client, place: &PageLocation) -> Result<()> {
     match place.find(client).await? {
         Some(_) => Err(Error::AlreadyExists(format!("already exists: {}", place.path)).into()),
         None => Ok(()),

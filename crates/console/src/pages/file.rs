@@ -15,7 +15,7 @@ use super::folder::icon_of;
 use super::notice::Notice;
 use super::public::Lookup;
 use crate::failure::{Failure, Result};
-use crate::place::{Place, encode};
+use crate::place::{PageLocation, encode};
 use crate::response::Response;
 use crate::text::{Icon, Time, decode, shown, size};
 use crate::visit::Visit;
@@ -37,7 +37,7 @@ struct Event {
     who: String,
     size: String,
     /// The path and moment at which this version can be read. `None` if the event did not create a version of a file.
-    place: Option<Place>,
+    place: Option<PageLocation>,
     /// The URL of the diff between this version and the previous one.
     diff: Option<String>,
     is_shown: bool,
@@ -46,7 +46,7 @@ struct Event {
 #[derive(Template)]
 #[template(path = "file.html")]
 struct File<'a> {
-    place: &'a Place,
+    place: &'a PageLocation,
     token: &'a str,
     notice: Option<Notice>,
     icon: Icon,
@@ -68,7 +68,7 @@ struct File<'a> {
     has_history: bool,
 }
 
-pub(crate) async fn file(visit: &Visit, asked: &Place, pair: &Pair) -> Result<Response> {
+pub(crate) async fn file(visit: &Visit, asked: &PageLocation, pair: &Pair) -> Result<Response> {
     let (node, existed) = (pair.node(), pair.then().is_some() || !asked.is_past());
     let place = &if existed { asked.clone() } else { asked.present() };
     let media = Media::of(&node.name);
@@ -113,7 +113,7 @@ pub(crate) async fn file(visit: &Visit, asked: &Place, pair: &Pair) -> Result<Re
 }
 
 /// Reads up to `most` bytes from the start of a file. Also returns the file's entry.
-async fn read(visit: &Visit, place: &Place, most: usize) -> Result<(bytes::Bytes, Node)> {
+async fn read(visit: &Visit, place: &PageLocation, most: usize) -> Result<(bytes::Bytes, Node)> {
     let files = visit.files.with_client(visit.client().at(place.at));
     let opened = files.open_paged(place.path.as_str()).await?;
     Ok((opened.read_at(0, most).await?, opened.node().clone()))
@@ -121,7 +121,7 @@ async fn read(visit: &Visit, place: &Place, most: usize) -> Result<(bytes::Bytes
 
 /// Returns the file's path in the present, which differs if a parent folder was renamed, and the file's newest
 /// versions.
-async fn history(visit: &Visit, place: &Place) -> Result<(Place, Vec<Version>)> {
+async fn history(visit: &Visit, place: &PageLocation) -> Result<(PageLocation, Vec<Version>)> {
     let (client, folder) = (visit.client(), place.parent());
     let mut directory = client.at(folder.at).stat(folder.path.as_str()).await?.inode;
     let path = place.name().to_owned();
@@ -154,7 +154,7 @@ async fn history(visit: &Visit, place: &Place) -> Result<(Place, Vec<Version>)> 
         CleanPath::parse(&format!("/{}", names.join("/")))?,
         Moment::PRESENT,
     );
-    Ok((Place { path, at }, versions))
+    Ok((PageLocation { path, at }, versions))
 }
 
 /// Returns the uids and names of the users that the signed-in user may see.
@@ -165,8 +165,13 @@ async fn users(visit: &Visit) -> Vec<(u32, String)> {
 
 /// Builds the rows of a file's history, newest first. The servers record who ended each version, and that user is the
 /// author of the next version.
-fn events(place: &Place, shown_node: &Node, versions: &[Version], users: &[(u32, String)]) -> Vec<Event> {
-    let (mut events, mut before) = (Vec::new(), None::<(&Version, Place)>);
+fn events(
+    place: &PageLocation,
+    shown_node: &Node,
+    versions: &[Version],
+    users: &[(u32, String)],
+) -> Vec<Event> {
+    let (mut events, mut before) = (Vec::new(), None::<(&Version, PageLocation)>);
     // The stamp at which a mount began to write the next version.
     let mut interim = None;
     for (number, version) in versions.iter().enumerate() {
@@ -263,7 +268,7 @@ struct Line {
 #[derive(Template)]
 #[template(path = "diff.html")]
 struct Difference<'a> {
-    place: &'a Place,
+    place: &'a PageLocation,
     times: [Time; 2],
     hunks: Vec<Vec<Line>>,
     is_cut: bool,
@@ -274,7 +279,7 @@ struct Difference<'a> {
 pub(crate) async fn diff(visit: &Visit) -> Result<Response> {
     let place = visit.params().place(visit.client()).await?;
     let from = place.at(visit.params().moment("from", visit.client()).await?);
-    let text = async |place: &Place| {
+    let text = async |place: &PageLocation| {
         let (bytes, node) = read(visit, place, COMPARED).await?;
         let text = decode(&bytes).filter(|_| node.size <= COMPARED as u64);
         let status = http::StatusCode::UNPROCESSABLE_ENTITY;

@@ -13,7 +13,7 @@ use super::file;
 use super::notice::Notice;
 use super::public::Lookup;
 use crate::failure::Result;
-use crate::place::{Place, encode};
+use crate::place::{PageLocation, encode};
 use crate::response::{self, Response, redirect};
 use crate::text::{Icon, Time, count, folded, shown, size};
 use crate::visit::Visit;
@@ -35,7 +35,7 @@ struct Row {
     name: String,
     /// The percent-encoded name, which selects this row in a form. See [`crate::params::Params::items`].
     item: String,
-    place: Place,
+    place: PageLocation,
     icon: Icon,
     is_folder: bool,
     link_to: String,
@@ -51,7 +51,7 @@ struct Row {
 }
 
 impl Row {
-    fn new(folder: &Place, pair: &Pair, lookup: &Lookup<'_>) -> Row {
+    fn new(folder: &PageLocation, pair: &Pair, lookup: &Lookup<'_>) -> Row {
         let node = pair.node();
         let place = match pair.then() {
             Some(_) => folder.child(&node.name),
@@ -105,7 +105,7 @@ pub(crate) fn icon_of(node: &Node) -> Icon {
 #[derive(Template)]
 #[template(path = "folder.html")]
 struct Folder<'a> {
-    place: &'a Place,
+    place: &'a PageLocation,
     token: &'a str,
     notice: Option<Notice>,
     existed: bool,
@@ -147,12 +147,12 @@ pub(crate) async fn files(visit: &Visit) -> Result<Response> {
                 true => CleanPath::parse(to)?,
                 false => CleanPath::parse(&format!("{}/{to}", place.parent().path.as_str()))?,
             };
-            Ok(redirect(&Place { path, at }.url("files")))
+            Ok(redirect(&PageLocation { path, at }.url("files")))
         }
     }
 }
 
-async fn folder(visit: &Visit, place: &Place, pair: &Pair) -> Result<Response> {
+async fn folder(visit: &Visit, place: &PageLocation, pair: &Pair) -> Result<Response> {
     let params = visit.params();
     let (filter, after) = (params.get("filter").trim(), params.get("after"));
     let only_changes = place.is_past() && params.has("changes");
@@ -242,12 +242,12 @@ pub(crate) async fn go(visit: &Visit) -> Result<Response> {
         CleanPath::root()
     };
     let at = params.moment("at", visit.client()).await?;
-    Ok(redirect(&Place { path, at }.url("files")))
+    Ok(redirect(&PageLocation { path, at }.url("files")))
 }
 
 #[derive(Template)]
 #[template(path = "inside.html")]
-struct Inside {
+struct FolderSummary {
     size: String,
     items: String,
     changes: String,
@@ -278,7 +278,7 @@ pub(crate) async fn inside(visit: &Visit) -> Result<Response> {
         changes += u64::from(is_there && step.pair.since() != Since::Same);
     });
     let is_complete = !summary.await?.into_result()?.is_cut;
-    let inside = Inside {
+    let inside = FolderSummary {
         size: size(bytes),
         items: count(items, "item"),
         changes: if changes == 0 {

@@ -8,7 +8,7 @@ use super::users::is_administrator;
 use crate::failure::Result;
 use crate::place::encode;
 use crate::response::{self, Response, redirect};
-use crate::signature::{self, Session, Signer};
+use crate::signature::{self, SessionCookie, Signer};
 use crate::text::Time;
 use crate::visit::Request;
 
@@ -101,7 +101,7 @@ pub(super) async fn sign_in(request: &Request, id: &str, key: &ScopedKey, next: 
     if let (Some(scope), [own]) = (&key.scope, &mut users[..]) {
         own.grants = scope.to_vec();
     }
-    let session = Session {
+    let session = SessionCookie {
         key: id.to_owned(),
         until_ms: Time::now().0 + LIFETIME * 1000,
         is_administrator: is_administrator(&users, &key.user),
@@ -110,7 +110,8 @@ pub(super) async fn sign_in(request: &Request, id: &str, key: &ScopedKey, next: 
     set_cookie(
         request,
         &mut response,
-        (&request.cookie_name(), &session.cookie(&Signer::new(&key.secret))),
+        &request.cookie_name(),
+        &session.cookie(&Signer::new(&key.secret)),
         LIFETIME,
     );
     Ok(response)
@@ -118,18 +119,13 @@ pub(super) async fn sign_in(request: &Request, id: &str, key: &ScopedKey, next: 
 
 pub(crate) fn sign_out(request: &Request) -> Response {
     let mut response = redirect("login");
-    set_cookie(request, &mut response, (&request.cookie_name(), ""), 0);
+    set_cookie(request, &mut response, &request.cookie_name(), "", 0);
     response
 }
 
 /// Sets a cookie. It has no `Path`, so it applies to the path that the browser sees, which a proxy may have changed.
 /// `SameSite=Lax` lets a link from another site open a page without a new sign-in.
-pub(super) fn set_cookie(
-    request: &Request,
-    response: &mut Response,
-    (name, value): (&str, &str),
-    seconds: i64,
-) {
+pub(super) fn set_cookie(request: &Request, response: &mut Response, name: &str, value: &str, seconds: i64) {
     let secure = if request.is_https() { "; Secure" } else { "" };
     let cookie = format!("{name}={value}; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
     if let Ok(cookie) = cookie.try_into() {

@@ -3,7 +3,7 @@
 use minfs_client::Moment;
 
 use crate::params::Params;
-use crate::place::{Place, encode};
+use crate::place::{PageLocation, encode};
 use crate::response::{Response, redirect};
 use crate::text::{count, shown};
 
@@ -30,7 +30,7 @@ pub(crate) fn selection(items: &[String]) -> String {
 
 /// Redirects to `place`, with a notice about what was `done` to `items`. `before` is the moment just before the change,
 /// which enables the undo.
-pub(crate) fn after(place: &Place, done: &str, items: &[String], before: Option<Moment>) -> Response {
+pub(crate) fn after(place: &PageLocation, done: &str, items: &[String], before: Option<Moment>) -> Response {
     let mut url = format!(
         "{}&done={done}&count={}",
         place.present().url("files"),
@@ -47,7 +47,7 @@ pub(crate) fn after(place: &Place, done: &str, items: &[String], before: Option<
 }
 
 impl Notice {
-    pub(crate) fn of(params: &Params, place: &Place) -> Option<Notice> {
+    pub(crate) fn of(params: &Params, place: &PageLocation) -> Option<Notice> {
         let items = params.items().unwrap_or_default();
         let what = match &items[..] {
             [item] => format!("“{}”", shown(item)),

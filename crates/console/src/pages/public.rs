@@ -4,7 +4,7 @@ use minfs_client::{Error, Kind, Node};
 use minfs_s3::public::{Bucket, Public, place_of};
 
 use crate::failure::{Failure, Result};
-use crate::place::Place;
+use crate::place::PageLocation;
 use crate::response::{Response, redirect};
 use crate::visit::Visit;
 
@@ -15,7 +15,7 @@ pub(super) struct Lookup<'v> {
 }
 
 impl<'v> Lookup<'v> {
-    pub(super) async fn at(visit: &'v Visit, place: &Place) -> Result<Self> {
+    pub(super) async fn at(visit: &'v Visit, place: &PageLocation) -> Result<Self> {
         let root = &visit.request.console.settings.s3_root;
         let bucket = match place_of(root, place.path.as_str(), true).filter(|_| !place.is_past()) {
             Some((bucket, _)) => match Bucket::at(visit.client(), &bucket).await {
@@ -28,7 +28,7 @@ impl<'v> Lookup<'v> {
     }
 
     /// Returns what everybody may do with `node`, or `None` if it is not accessible through S3.
-    pub(super) fn public(&self, place: &Place, node: &Node) -> Option<Public> {
+    pub(super) fn public(&self, place: &PageLocation, node: &Node) -> Option<Public> {
         let is_folder = node.kind() == Kind::Directory;
         let (path, key) = place_of(self.root, place.path.as_str(), is_folder)?;
         match &self.bucket {
@@ -41,7 +41,7 @@ impl<'v> Lookup<'v> {
     }
 
     /// Returns the label that describes the public access of `node`. The label is empty if `node` is private.
-    pub(super) fn tag(&self, place: &Place, node: &Node) -> String {
+    pub(super) fn tag(&self, place: &PageLocation, node: &Node) -> String {
         let public = self.public(place, node).filter(|public| public.is_any());
         public.map(|public| public.to_string()).unwrap_or_default()
     }

@@ -11,7 +11,7 @@ use super::edit::has_history;
 use super::folder::icon_of;
 use super::notice;
 use crate::failure::{Failure, Result};
-use crate::place::Place;
+use crate::place::PageLocation;
 use crate::response::Response;
 use crate::text::{Icon, count, shown};
 use crate::visit::Visit;
@@ -29,7 +29,7 @@ struct Line {
 #[derive(Template)]
 #[template(path = "restore.html")]
 struct Preview<'a> {
-    place: &'a Place,
+    place: &'a PageLocation,
     token: &'a str,
     keeps: bool,
     has_history: bool,
@@ -56,7 +56,7 @@ impl Preview<'_> {
 /// Computes what a restore would do, without changing anything. Also returns the paths that it would make public.
 pub(super) async fn foresee(
     visit: &Visit,
-    place: &Place,
+    place: &PageLocation,
     mode: Mode,
     mut observe: impl FnMut(&Step),
 ) -> Result<(Summary, Exposure)> {

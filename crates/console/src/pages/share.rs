@@ -12,7 +12,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use super::content;
 use super::public::Lookup;
 use crate::failure::{Failure, Result};
-use crate::place::{Place, encode};
+use crate::place::{PageLocation, encode};
 use crate::response::Response;
 use crate::signature::{Purpose, Signer};
 use crate::text::{Time, quoted};
@@ -25,14 +25,14 @@ const MAX_LIFETIME_MS: i64 = 30 * 24 * 3_600_000;
 #[derive(Template)]
 #[template(path = "share.html")]
 struct Share<'a> {
-    place: &'a Place,
+    place: &'a PageLocation,
     token: &'a str,
     link: Option<(String, Time)>,
     /// What everybody may do with the path through S3, and its S3 URL.
     public: Option<(Public, String)>,
 }
 
-async fn page(visit: &Visit, place: &Place, link: Option<(String, Time)>) -> Result<Response> {
+async fn page(visit: &Visit, place: &PageLocation, link: Option<(String, Time)>) -> Result<Response> {
     let (token, node) = (visit.token(), place.stat(visit.client()).await?);
     let public = Lookup::at(visit, place).await?.public(place, &node);
     let at = place_of(
@@ -70,13 +70,13 @@ pub(crate) async fn form(visit: &Visit) -> Result<Response> {
 }
 
 /// Returns the part of a share link that the signature covers.
-fn signed(place: &Place, key: &str, until_ms: i64) -> String {
+fn signed(place: &PageLocation, key: &str, until_ms: i64) -> String {
     format!("{}&key={}&until={until_ms}", place.url("shared"), encode(key))
 }
 
 /// Pins `place` to one moment, and fails if its path contains a symbolic link at that moment. Otherwise anyone with
 /// write access there could redirect a share link to any file that the link's creator may read.
-async fn without_links(client: &Client, place: &Place) -> Result<Place> {
+async fn without_links(client: &Client, place: &PageLocation) -> Result<PageLocation> {
     let place = match place.is_past() {
         true => place.clone(),
         false => place.at(client.present_moment(place.path.as_str()).await?),
@@ -144,7 +144,7 @@ pub(crate) async fn download(request: &Request) -> Result<Response> {
 #[derive(Template)]
 #[template(path = "connect.html")]
 struct Connect<'a> {
-    place: &'a Place,
+    place: &'a PageLocation,
     /// The example commands, each with a label such as the program's name.
     commands: Vec<(&'static str, String)>,
     has_s3: bool,

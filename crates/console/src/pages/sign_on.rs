@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use minfs_sign_on::{Attempt, Door, Refusal, SignOn};
+use minfs_sign_on::{Attempt, Refusal, SignInServer, SignOn};
 
 use super::login::{self, LIFETIME, set_cookie};
 use crate::failure::{Failure, Result};
@@ -45,7 +45,8 @@ pub(crate) async fn step(request: &Request) -> Result<Response> {
     set_cookie(
         request,
         &mut response,
-        (&cookie_name(&attempt.state()), &cookie),
+        &cookie_name(&attempt.state()),
+        &cookie,
         ATTEMPT_LIFETIME,
     );
     Ok(response)
@@ -57,7 +58,7 @@ async fn finish(request: &Request, sign_on: &SignOn) -> Result<Response> {
         .cookie(&name)
         .and_then(|it| it.split_once(':'))
         .unwrap_or_default();
-    let door = Door {
+    let frontend = SignInServer {
         client: console.client(),
         record: &console.settings.record,
         address: request.address(),
@@ -65,7 +66,7 @@ async fn finish(request: &Request, sign_on: &SignOn) -> Result<Response> {
     let parameter = |name: &str| request.params.get(name).to_owned();
     let lifetime = Duration::from_secs(LIFETIME.unsigned_abs());
     let mut response = match sign_on
-        .finish(door, Attempt::from_cookie(attempt), &parameter, lifetime)
+        .finish(frontend, Attempt::from_cookie(attempt), &parameter, lifetime)
         .await
     {
         Ok(signed_in) => {
@@ -85,7 +86,7 @@ async fn finish(request: &Request, sign_on: &SignOn) -> Result<Response> {
             refused(request, why)?
         }
     };
-    set_cookie(request, &mut response, (&name, ""), 0);
+    set_cookie(request, &mut response, &name, "", 0);
     Ok(response)
 }
 

@@ -10,7 +10,7 @@ use minfs_client::{Client, Moment, Node, Quota};
 use minfs_daemon::{times, values};
 
 use crate::failure::{Failure, Result};
-use crate::place::Place;
+use crate::place::PageLocation;
 use crate::response::{Response, redirect};
 use crate::text::{Icon, Time, number, shown, size};
 use crate::visit::Visit;
@@ -20,7 +20,7 @@ use crate::visit::Visit;
 const SEARCHED: (usize, u32) = (200, 1000);
 
 struct Limited {
-    place: Place,
+    place: PageLocation,
     path: String,
     /// For bytes and for files: the usage, the limit, and the usage in percent of the limit.
     uses: [(String, String, u64); 2],
@@ -29,7 +29,7 @@ struct Limited {
 }
 
 impl Limited {
-    fn new(place: Place, node: &Node) -> Self {
+    fn new(place: PageLocation, node: &Node) -> Self {
         let quota = node.quota.unwrap_or_default();
         let of = |used: u64, limit: Option<u64>, show: fn(u64) -> String| {
             let percent = limit.map_or(0, |limit| used.saturating_mul(100) / limit.max(1));
@@ -83,9 +83,9 @@ pub(crate) async fn quotas(visit: &Visit) -> Result<Response> {
 }
 
 /// Searches for folders with a quota. Returns them by path, and whether the search has covered the whole tree.
-async fn search(client: &Client) -> Result<(BTreeMap<String, (Place, Node)>, bool)> {
+async fn search(client: &Client) -> Result<(BTreeMap<String, (PageLocation, Node)>, bool)> {
     let (path, at) = (CleanPath::root(), Moment::PRESENT);
-    let mut level = vec![(Place { path, at }, client.stat("/").await?)];
+    let mut level = vec![(PageLocation { path, at }, client.stat("/").await?)];
     let (mut found, mut left, mut is_complete) = (BTreeMap::new(), SEARCHED.0, true);
     while !level.is_empty() {
         // Skip folders without subfolders. A folder's link count is two, plus one for each subfolder.
@@ -113,7 +113,7 @@ async fn search(client: &Client) -> Result<(BTreeMap<String, (Place, Node)>, boo
     Ok((found, is_complete))
 }
 
-async fn folders_in(client: &Client, parent: Place) -> Result<(Vec<(Place, Node)>, bool)> {
+async fn folders_in(client: &Client, parent: PageLocation) -> Result<(Vec<(PageLocation, Node)>, bool)> {
     let mut pages = client.pages(parent.path.as_str(), "")?.after("", SEARCHED.1);
     let (mut folders, mut names) = (Vec::new(), 0);
     while let Some(nodes) = pages.next().await? {
@@ -149,7 +149,7 @@ pub(crate) async fn set_quota(visit: &Visit) -> Result<Response> {
         files: typed("files").map(count).transpose().map_err(Failure::invalid)?,
     };
     visit.client().set_quota(path.as_str(), quota).await?;
-    Ok(redirect(&Place { path, at }.url("quotas")))
+    Ok(redirect(&PageLocation { path, at }.url("quotas")))
 }
 
 #[derive(Template)]
@@ -157,7 +157,7 @@ pub(crate) async fn set_quota(visit: &Visit) -> Result<Response> {
 struct Snapshots<'a> {
     token: &'a str,
     /// For each snapshot: its name, the root folder at its moment, and whether it keeps disk space from being freed.
-    snapshots: Vec<(String, Place, bool)>,
+    snapshots: Vec<(String, PageLocation, bool)>,
     horizon: Option<Time>,
 }
 
@@ -168,7 +168,7 @@ pub(crate) async fn snapshots(visit: &Visit) -> Result<Response> {
     let snapshots = past.snapshots.into_iter().map(|snapshot| {
         let (path, at) = (CleanPath::root(), Moment::of_change(snapshot.at));
         let holds_space = past.holding_space.contains(&snapshot.name);
-        (snapshot.name, Place { path, at }, holds_space)
+        (snapshot.name, PageLocation { path, at }, holds_space)
     });
     let page = Snapshots {
         token: visit.token(),

@@ -13,7 +13,7 @@ use minfs_client::{AttributeChange, Error, Kind, Operation};
 use tokio::time::timeout;
 
 use crate::failure::{Failure, Result};
-use crate::place::Place;
+use crate::place::PageLocation;
 use crate::response::{self, Response};
 use crate::visit::Visit;
 
@@ -41,7 +41,7 @@ pub(crate) async fn prepare(visit: &Visit) -> Result<Response> {
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-async fn check_place(visit: &Visit, place: &Place) -> Result<()> {
+async fn check_place(visit: &Visit, place: &PageLocation) -> Result<()> {
     match place.find(visit.client()).await? {
         Some(node) if is_folder(&node) => Err(Error::from(refusals::is_a_directory(&place.path)).into()),
         Some(_) if !visit.params().has("replace") => {

@@ -25,21 +25,21 @@ pub(super) const MAX_BYTES: u64 = 64 << 10;
 
 /// A key of the operator.
 #[derive(PartialEq, Eq)]
-pub(super) struct Key([u8; 32]);
+pub(super) struct OperatorKey([u8; 32]);
 
 /// All keys that a server was given. The first one is current.
 pub(super) struct Keys {
-    all: Vec<Key>,
+    all: Vec<OperatorKey>,
     files: Vec<PathBuf>,
 }
 
-/// The key of a directory, encrypted with a [`Key`].
+/// The key of a directory, encrypted with a [`OperatorKey`].
 pub(super) struct Wrapped {
     pub key_id: String,
     sealed: Vec<u8>,
 }
 
-impl Key {
+impl OperatorKey {
     /// Returns an id that identifies the key without revealing anything about it.
     pub fn id(&self) -> String {
         hex(&hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"key id").as_ref()[..8])
@@ -85,16 +85,16 @@ impl Wrapped {
 
 /// Parses an operator's key file, which contains either one hex or Base64 key per line, or a single raw key of 32
 /// bytes.
-fn parse(bytes: &[u8]) -> Option<Vec<Key>> {
+fn parse(bytes: &[u8]) -> Option<Vec<OperatorKey>> {
     let of_line = |line: &str| {
         let base64 = line.trim_end_matches('=').replace('-', "+").replace('_', "/");
         let decoded =
             from_hex(line.trim_start_matches("0x")).or_else(|| BASE64_STANDARD_NO_PAD.decode(base64).ok())?;
-        Some(Key(decoded.try_into().ok()?))
+        Some(OperatorKey(decoded.try_into().ok()?))
     };
     let text = text_file::decode(bytes).unwrap_or_default();
     let lines = text.lines().map(str::trim);
-    let of_text: Option<Vec<Key>> = lines
+    let of_text: Option<Vec<OperatorKey>> = lines
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .map(of_line)
         .collect();
@@ -107,7 +107,7 @@ fn parse(bytes: &[u8]) -> Option<Vec<Key>> {
         let is_text = raw
             .iter()
             .all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
-        (!is_text).then(|| vec![Key(*raw)])
+        (!is_text).then(|| vec![OperatorKey(*raw)])
     })
 }
 
@@ -148,7 +148,7 @@ impl Keys {
         }
     }
 
-    pub fn current(&self) -> &Key {
+    pub fn current(&self) -> &OperatorKey {
         &self.all[0]
     }
 
@@ -188,7 +188,7 @@ impl Keys {
 
 impl std::fmt::Display for Keys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let ids = Vec::from_iter(self.all.iter().map(Key::id));
+        let ids = Vec::from_iter(self.all.iter().map(OperatorKey::id));
         let files = Vec::from_iter(self.files.iter().map(|file| file.display().to_string()));
         write!(f, "{} ({})", ids.join(", "), files.join(", "))
     }
@@ -214,10 +214,10 @@ mod tests {
             (BASE64_STANDARD.encode(KEY) + "\n").into(),
             BASE64_URL_SAFE.encode(KEY).into(),
         ] {
-            assert!(parse(&saved) == Some(vec![Key(KEY)]), "{saved:?}");
+            assert!(parse(&saved) == Some(vec![OperatorKey(KEY)]), "{saved:?}");
         }
         let two = format!("{}\n{}", hex(&[1; 32]), BASE64_STANDARD.encode(KEY));
-        assert!(parse(two.as_bytes()) == Some(vec![Key([1; 32]), Key(KEY)]));
+        assert!(parse(two.as_bytes()) == Some(vec![OperatorKey([1; 32]), OperatorKey(KEY)]));
         for wrong in [
             "",
             "\n",
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn a_damaged_copy_is_never_taken_for_one_of_another_key() {
         let keys = |byte| Keys {
-            all: vec![Key([byte; 32])],
+            all: vec![OperatorKey([byte; 32])],
             files: Vec::new(),
         };
         let text = keys(1).current().wrap(&[9; 64]);

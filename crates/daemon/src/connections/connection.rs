@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::metrics::Reason;
-use super::socket::Progress;
+use super::socket::SocketActivity;
 use super::table::Table;
 
 /// Called when the client has disconnected.
@@ -28,7 +28,7 @@ pub struct Connection {
     /// Only `Table` may change `verified` and `excess`, because it indexes connections by these flags.
     pub(super) verified: AtomicBool,
     pub(super) excess: AtomicBool,
-    pub(super) progress: Progress,
+    pub(super) progress: SocketActivity,
     pub(super) caller: OnceLock<Caller>,
     pub(super) on_disconnect: OnceLock<OnDisconnect>,
 }
@@ -42,7 +42,7 @@ impl Connection {
             abort,
             verified: AtomicBool::new(false),
             excess: AtomicBool::new(false),
-            progress: Progress::new(),
+            progress: SocketActivity::new(),
             caller: OnceLock::new(),
             on_disconnect: OnceLock::new(),
         }

@@ -80,7 +80,8 @@ impl Port {
     pub fn serve<'s>(self, protocol: Arc<dyn Protocol>, stop: BoxFuture<'s, ()>) -> BoxFuture<'s, ()> {
         let (stopping, stopped) = watch::channel(());
         let table = Table::new(
-            (self.connections, self.excess),
+            self.connections,
+            self.excess,
             self.max_unverified,
             self.when_full,
             self.counts,

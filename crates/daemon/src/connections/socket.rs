@@ -20,7 +20,7 @@ const PREFACE_BYTES: u64 = 24;
 /// The activity of a connection: how many bytes it has received, when it last transferred a byte, and whether writes
 /// are blocked. The socket updates these values, and the timeouts read them.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct SocketActivity {
     opened: Instant,
     received: AtomicU64,
     /// The time of the last read or write, in microseconds after `opened`.
@@ -30,9 +30,9 @@ pub(super) struct Progress {
     blocked_since: AtomicU64,
 }
 
-impl Progress {
+impl SocketActivity {
     pub(super) fn new() -> Self {
-        Progress {
+        SocketActivity {
             opened: Instant::now(),
             received: AtomicU64::new(0),
             moved: AtomicU64::new(0),

@@ -70,15 +70,15 @@ impl Class {
 }
 
 /// The connections of one address, as one map per [`Class`], keyed by connection id.
-type Held = [HashMap<u64, Arc<Connection>>; 3];
+type AddressConnections = [HashMap<u64, Arc<Connection>>; 3];
 
-fn count(held: &Held) -> usize {
+fn count(held: &AddressConnections) -> usize {
     held.iter().map(HashMap::len).sum()
 }
 
 #[derive(Default)]
 struct Open {
-    by_address: HashMap<IpAddr, Held>,
+    by_address: HashMap<IpAddr, AddressConnections>,
     by_class: [usize; 3],
 }
 
@@ -140,7 +140,8 @@ pub(super) struct Table {
 
 impl Table {
     pub fn new(
-        (connections, excess): (usize, usize),
+        connections: usize,
+        excess: usize,
         max_unverified: usize,
         when_full: WhenFull,
         counts: Arc<Counts>,
@@ -167,7 +168,7 @@ impl Table {
 
     /// Reserves a slot for a new connection, evicting another connection if necessary. Returns `None` if no slot can be
     /// freed.
-    pub fn admit(&self, connection: &Arc<Connection>) -> Option<Place> {
+    pub fn admit(&self, connection: &Arc<Connection>) -> Option<ConnectionSlot> {
         let mut open = self.lock();
         let has_too_many_unverified = open.by_class[Class::Unverified as usize] >= self.max_unverified;
         if has_too_many_unverified || open.by_class.iter().sum::<usize>() >= self.connections + self.excess {
@@ -188,7 +189,7 @@ impl Table {
         open.insert(connection.clone());
         OPEN_IN_PROCESS.fetch_add(1, Ordering::Relaxed);
         self.counts.opened();
-        Some(Place(connection.clone()))
+        Some(ConnectionSlot(connection.clone()))
     }
 
     /// Tries to evict a verified connection to make room for a new client. `own` is the number of connections from that
@@ -245,9 +246,9 @@ impl Table {
 }
 
 /// A connection's slot in its port's table. Dropping this value frees the slot.
-pub(super) struct Place(Arc<Connection>);
+pub(super) struct ConnectionSlot(Arc<Connection>);
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.0.table.lock().remove(&self.0);
         self.0.table.counts.ended();

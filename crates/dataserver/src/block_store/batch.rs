@@ -9,7 +9,7 @@ use minfs_proto::ids::BlockId;
 
 use super::footer::Checksums;
 use super::index::State;
-use super::packs::{Change, Content};
+use super::packs::{PackChange, SmallBlockData};
 use super::write::check_room;
 use super::{BlockStore, Inner, ReadError, copy, on_thread};
 
@@ -28,7 +28,7 @@ impl BlockStore {
         for (at, (block, pieces)) in blocks.into_iter().enumerate() {
             let length = pieces.iter().map(|piece| piece.len() as u64).sum();
             match length < self.inner.packed_below {
-                true => small.push((at, (block, Content::new(pieces)))),
+                true => small.push((at, (block, SmallBlockData::new(pieces)))),
                 false => large.push(self.put_large(at, block, pieces, length)),
             }
         }
@@ -43,7 +43,10 @@ impl BlockStore {
         results.into_iter().map(|(_, result)| result).collect()
     }
 
-    async fn put_small(&self, blocks: Vec<(usize, (BlockId, Content))>) -> Vec<(usize, io::Result<()>)> {
+    async fn put_small(
+        &self,
+        blocks: Vec<(usize, (BlockId, SmallBlockData))>,
+    ) -> Vec<(usize, io::Result<()>)> {
         let (places, blocks): (Vec<usize>, _) = blocks.into_iter().unzip();
         let stored = self.inner.put(blocks).await;
         let result = |at| (at, copy(&stored));
@@ -93,7 +96,7 @@ impl BlockStore {
             if length < self.inner.packed_below {
                 return self
                     .inner
-                    .commit(vec![(block, Change::Put(Content::new(pieces)))])
+                    .commit(vec![(block, PackChange::Put(SmallBlockData::new(pieces)))])
                     .await;
             }
             writer = writer.append(pieces).await?;
@@ -123,7 +126,7 @@ impl BlockStore {
         };
         let removal = |block| {
             let (only, then) = (None, None);
-            (block, Change::Remove { only, then })
+            (block, PackChange::Remove { only, then })
         };
         let small = blocks.iter().zip(&packed).filter(|(_, packed)| **packed);
         let small: Vec<_> = small.map(|(block, _)| removal(*block)).collect();
@@ -163,18 +166,18 @@ impl BlockStore {
 
 impl Inner {
     /// Puts small blocks into a pack, all in one flush.
-    pub(super) async fn put(self: &Arc<Self>, blocks: Vec<(BlockId, Content)>) -> io::Result<()> {
+    pub(super) async fn put(self: &Arc<Self>, blocks: Vec<(BlockId, SmallBlockData)>) -> io::Result<()> {
         check_room(
             self,
             blocks.iter().all(|(block, _)| block.shard().is_some()),
             blocks.iter().map(|(_, content)| u64::from(content.length)).sum(),
         )?;
-        let put = |(block, content)| (block, Change::Put(content));
+        let put = |(block, content)| (block, PackChange::Put(content));
         self.commit(blocks.into_iter().map(put).collect()).await
     }
 
     /// Changes packed blocks, and removes old files of these blocks.
-    async fn commit(self: &Arc<Self>, changes: Vec<(BlockId, Change)>) -> io::Result<()> {
+    async fn commit(self: &Arc<Self>, changes: Vec<(BlockId, PackChange)>) -> io::Result<()> {
         self.clean().await?;
         self.packs.commit(changes).await?;
         self.clean().await
@@ -189,11 +192,11 @@ impl Inner {
     }
 }
 
-impl Content {
-    fn new(pieces: Vec<Bytes>) -> Content {
+impl SmallBlockData {
+    fn new(pieces: Vec<Bytes>) -> SmallBlockData {
         let mut checksums = Checksums::default();
         pieces.iter().for_each(|piece| checksums.add(piece));
-        Content {
+        SmallBlockData {
             length: checksums.length() as u32,
             checksums: checksums.finish(),
             pieces,

@@ -12,7 +12,7 @@ use minfs_proto::ids::BlockId;
 use super::footer::{Damage, SMALLEST_FILE};
 use super::index::{Stamp, State};
 use super::layout::Kind;
-use super::packs::{Change, PackFile, Place};
+use super::packs::{PackChange, PackFile, PackLocation};
 use super::{Inner, is_closed_error};
 
 impl Inner {
@@ -105,7 +105,7 @@ impl Inner {
             }
             // The file must be durable before the copy in the pack is deleted.
             durable::sync_dir(folder)?;
-            let removal = Change::Remove {
+            let removal = PackChange::Remove {
                 only: None,
                 then: state,
             };
@@ -180,7 +180,13 @@ impl Inner {
     }
 
     /// Quarantines a damaged block of a pack, if it is still there: its data become the file `<id>.corrupt`.
-    pub(super) fn quarantine_packed(&self, block: BlockId, place: Place, pack: &PackFile, damage: &Damage) {
+    pub(super) fn quarantine_packed(
+        &self,
+        block: BlockId,
+        place: PackLocation,
+        pack: &PackFile,
+        damage: &Damage,
+    ) {
         let _lock = self.lock(block);
         let now = self.index().get(block);
         if self.is_closed() || now != Some(State::Packed(place)) {
@@ -194,7 +200,7 @@ impl Inner {
             .and_then(|()| self.disk.check_directory())
             .and_then(|()| durable::create_dir_all(&self.layout.folder(block)))
             .and_then(|()| durable::replace_file(&path, &pack.read_damaged(place)));
-        let removal = Change::Remove {
+        let removal = PackChange::Remove {
             only: Some(place),
             then: Some(State::Corrupt),
         };

@@ -15,7 +15,7 @@ use minfs_proto::ids::BlockId;
 use minfs_proto::reports::{BlockChanges, MAX_BLOCKS, digest_of};
 use tokio::sync::watch;
 
-use super::packs::{PackFile, Place};
+use super::packs::{PackFile, PackLocation};
 use super::sorted::SortedMap;
 
 /// A hash of a file's size and modification time, used to detect writes by other programs.
@@ -37,7 +37,7 @@ pub(super) enum State {
     /// last verified, or `None` if it has not been verified yet.
     File(Option<Stamp>),
     /// The block is good, and in a pack.
-    Packed(Place),
+    Packed(PackLocation),
     /// The block is damaged. Its file ends with `.corrupt`.
     Corrupt,
 }
@@ -179,7 +179,7 @@ impl Index {
         }
     }
 
-    fn live(&mut self, place: Place, change: impl FnOnce(u32) -> u32) {
+    fn live(&mut self, place: PackLocation, change: impl FnOnce(u32) -> u32) {
         if let Some(pack) = self.packs.get_mut(&place.pack) {
             pack.live = change(pack.live);
         }

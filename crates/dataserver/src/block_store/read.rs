@@ -17,7 +17,7 @@ use super::buffers::Buffer;
 use super::footer::{CHUNK, Damage, Fault, Footer, read_cached, read_cached_part, read_part};
 use super::index::{Stamp, State};
 use super::layout::Kind;
-use super::packs::{Content, PackFile, Place};
+use super::packs::{PackFile, PackLocation, SmallBlockData};
 
 /// A byte range that selects a whole block, whatever its length.
 pub const WHOLE: Range<u64> = 0..u64::MAX;
@@ -283,10 +283,10 @@ fn handle_fault(store: &Inner, block: BlockId, file: &File, fault: Fault) -> Rea
 pub(super) fn read_packed(
     store: &Inner,
     block: BlockId,
-    place: Place,
+    place: PackLocation,
     pack: &PackFile,
     range: &Range<u64>,
-) -> Result<Content, ReadError> {
+) -> Result<SmallBlockData, ReadError> {
     match pack
         .read(block, place, range, read_part)
         .map_err(|fault| blame(store, fault))
@@ -302,13 +302,13 @@ pub(super) fn read_packed(
 
 impl Inner {
     /// Reads a whole packed block.
-    pub(super) fn read_whole(&self, block: BlockId) -> Result<Content, ReadError> {
+    pub(super) fn read_whole(&self, block: BlockId) -> Result<SmallBlockData, ReadError> {
         let (place, pack) = self.packed(block)?;
         read_packed(self, block, place, &pack, &WHOLE)
     }
 
     /// Returns the location of a packed block, and its open pack.
-    fn packed(&self, block: BlockId) -> Result<(Place, Arc<PackFile>), ReadError> {
+    fn packed(&self, block: BlockId) -> Result<(PackLocation, Arc<PackFile>), ReadError> {
         let index = self.index();
         let Some(State::Packed(place)) = index.get(block) else {
             return Err(ReadError::Missing(block));

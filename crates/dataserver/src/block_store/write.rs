@@ -19,7 +19,7 @@ use super::buffers::Buffer;
 use super::direct::Direct;
 use super::disk::drop_cache;
 use super::footer::{Checksums, Footer, MAX_BLOCK};
-use super::packs::Content;
+use super::packs::SmallBlockData;
 use super::space::space;
 use super::{Inner, on_thread};
 
@@ -178,7 +178,7 @@ impl BlockWriter {
         let begun = Instant::now();
         let (store, block) = (self.store.clone(), self.block);
         if self.length() < store.packed_below {
-            let content = Content {
+            let content = SmallBlockData {
                 pieces: std::mem::take(&mut self.small),
                 length: self.checksums.length() as u32,
                 checksums: std::mem::take(&mut self.checksums).finish(),

@@ -18,7 +18,7 @@ fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
     format!("{BOM}{text}").encode_utf16().flat_map(unit).collect()
 }
 
-fn refusal(file: impl AsRef<[u8]>, content: Content) -> String {
+fn refusal(file: impl AsRef<[u8]>, content: PemKind) -> String {
     let file = file.as_ref();
     let refused = parse(file, content).err();
     refused.unwrap_or_else(|| panic!("was read: {}", String::from_utf8_lossy(file)))
@@ -26,7 +26,7 @@ fn refusal(file: impl AsRef<[u8]>, content: Content) -> String {
 
 #[test]
 fn every_spelling_gives_both_blocks() {
-    for (content, label) in [(Content::Lists, LIST), (Content::Certificates, CERTIFICATE)] {
+    for (content, label) in [(PemKind::Lists, LIST), (PemKind::Certificates, CERTIFICATE)] {
         let blocks = [block(label, 0xa1), block(label, 0xb2)];
         let [a, b] = blocks.each_ref().map(Block::to_pem);
         let both = format!("{a}{b}");
@@ -58,7 +58,7 @@ fn every_spelling_gives_both_blocks() {
 
 #[test]
 fn what_is_not_understood_is_refused() {
-    for (content, label) in [(Content::Lists, LIST), (Content::Certificates, CERTIFICATE)] {
+    for (content, label) in [(PemKind::Lists, LIST), (PemKind::Certificates, CERTIFICATE)] {
         let [a, b] = [0xa1, 0xb2].map(|byte| block(label, byte).to_pem());
         let lines: Vec<_> = a.split_inclusive('\n').collect();
         for (file, why) in [
@@ -119,9 +119,9 @@ fn what_is_not_understood_is_refused() {
 fn certificates_may_have_any_text_before_them_and_lists_only_their_description() {
     let title = format!("Example Root\n{}\nsubject=CN = a\n", "=".repeat(70));
     let file = title.clone() + &block(CERTIFICATE, 1).to_pem();
-    assert!(parse(file.as_bytes(), Content::Certificates) == Ok(vec![block(CERTIFICATE, 1)]));
+    assert!(parse(file.as_bytes(), PemKind::Certificates) == Ok(vec![block(CERTIFICATE, 1)]));
     for text in [title, DESCRIBED_LIST.repeat(2)] {
-        let said = refusal(text + &block(LIST, 1).to_pem(), Content::Lists);
+        let said = refusal(text + &block(LIST, 1).to_pem(), PemKind::Lists);
         assert!(said.contains("belongs to no revocation list"), "{said}");
     }
 }
@@ -130,12 +130,12 @@ fn certificates_may_have_any_text_before_them_and_lists_only_their_description()
 fn one_file_may_have_a_key_and_its_certificate() {
     let blocks = [block(PARAMETERS, 1), block(KEYS[1], 2), block(CERTIFICATE, 3)];
     let file = blocks.each_ref().map(Block::to_pem).concat();
-    assert!(parse(file.as_bytes(), Content::Key).as_deref() == Ok(&blocks[1..2]));
-    assert!(parse(file.as_bytes(), Content::Chain).as_deref() == Ok(&blocks[2..]));
+    assert!(parse(file.as_bytes(), PemKind::Key).as_deref() == Ok(&blocks[1..2]));
+    assert!(parse(file.as_bytes(), PemKind::Chain).as_deref() == Ok(&blocks[2..]));
     assert_eq!(
-        refusal(file.repeat(2), Content::Key),
+        refusal(file.repeat(2), PemKind::Key),
         "has more than one private key"
     );
     let encrypted = block("ENCRYPTED PRIVATE KEY", 1).to_pem();
-    assert!(refusal(encrypted, Content::Key).contains("without a password"));
+    assert!(refusal(encrypted, PemKind::Key).contains("without a password"));
 }

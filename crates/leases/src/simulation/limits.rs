@@ -14,9 +14,7 @@ fn by(session: u64, now_ms: i64) -> By {
 }
 
 fn gets(records: &mut Records, by: By, way: &[u64], mode: Mode) -> bool {
-    take(records, by, 0, way, (mode, Manner::Plain))
-        .unwrap()
-        .is_some()
+    take(records, by, 0, way, mode, Manner::Plain).unwrap().is_some()
 }
 
 #[test]
@@ -142,7 +140,7 @@ fn a_queue_takes_as_many_bytes_as_it_has_committed_lately() {
 fn the_next_turn_is_that_of_whoever_has_waited_and_a_slow_recall_ends_the_turns() {
     let records = &mut Records::default();
     let gets_turn = |records: &mut Records, by| {
-        let taken = take(records, by, 0, &way(4), (Mode::Write, Manner::InTurn));
+        let taken = take(records, by, 0, &way(4), Mode::Write, Manner::InTurn);
         taken.unwrap().is_some()
     };
     assert!(gets_turn(records, by(1, 0)));

@@ -211,7 +211,7 @@ impl Servers {
                 manner,
             ) => {
                 let mut with_it = self.records.clone();
-                match table::take(&mut with_it, by, generation, &way(directory), (mode, manner)).unwrap() {
+                match table::take(&mut with_it, by, generation, &way(directory), mode, manner).unwrap() {
                     Some(need) if self.is_free(by, &[need]) => self.records = with_it,
                     Some(_) if manner == Manner::InTurn => {
                         turns::wait(&mut self.records, by, directory).unwrap();

@@ -11,9 +11,9 @@ use super::OpenFile;
 use super::ranges::Ranges;
 
 /// Identifies a lock holder: the kernel's lock owner id, and `true` for `flock` or `false` for `fcntl`.
-pub(super) type Key = (u64, bool);
+pub(super) type LockOwnerKey = (u64, bool);
 
-pub(super) fn key_of(lock: &Lock) -> Key {
+pub(super) fn key_of(lock: &Lock) -> LockOwnerKey {
     (lock.owner, lock.flock)
 }
 
@@ -68,7 +68,7 @@ impl Holder {
 
 /// All owners that hold at least one lock on the file.
 #[derive(Default)]
-pub(super) struct Holders(pub HashMap<Key, Holder>);
+pub(super) struct Holders(pub HashMap<LockOwnerKey, Holder>);
 
 impl Holders {
     /// The number of locks.

@@ -20,9 +20,9 @@ const MAX_PIECES: usize = 64;
 /// The cached ranges with their file offsets, oldest first. Newer ranges override older ones, so eviction must start
 /// with the oldest, or stale bytes would reappear.
 #[derive(Default)]
-pub(super) struct Known(VecDeque<(u64, Bytes, OwnedSemaphorePermit)>);
+pub(super) struct KnownRanges(VecDeque<(u64, Bytes, OwnedSemaphorePermit)>);
 
-impl Known {
+impl KnownRanges {
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }

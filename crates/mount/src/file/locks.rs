@@ -21,8 +21,8 @@ use minfs_client::{Operation, Outcome, Reason, Session};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::held_locks::{Holder, Holders, Key, key_of};
-use super::{File, Occasion, OpenFile};
+use super::held_locks::{Holder, Holders, LockOwnerKey, key_of};
+use super::{File, OpenFile, RefreshReason};
 use crate::attributes::now;
 use crate::errno::{Result, errno, gone};
 use crate::fs::{Fs, locked};
@@ -50,13 +50,13 @@ const FEW: usize = 256;
 #[derive(Default)]
 pub(super) struct Locks {
     /// Held during each lock request, so that requests reach the servers in the order in which the kernel sent them.
-    order: tokio::sync::Mutex<Order>,
+    order: tokio::sync::Mutex<LockOrdering>,
     holders: Mutex<Holders>,
     unlocked: Notify,
 }
 
 #[derive(Default)]
-struct Order {
+struct LockOrdering {
     /// When the current series of back-to-back locks began, and when a lock was last released.
     began: Option<Instant>,
     freed: Option<Instant>,
@@ -68,7 +68,7 @@ struct Order {
     tested: [Option<(Writing, bool)>; 2],
 }
 
-impl Order {
+impl LockOrdering {
     /// Pauses if this mount has kept the file locked for too long. Called before taking the first lock on an unlocked
     /// file.
     async fn leave_gap(&mut self) {
@@ -83,7 +83,7 @@ impl Order {
     }
 }
 
-fn unlock_of((owner, flock): Key) -> Lock {
+fn unlock_of((owner, flock): LockOwnerKey) -> Lock {
     Lock {
         owner,
         flock,
@@ -98,7 +98,7 @@ impl File {
         &self,
         fs: &Fs,
         session: &Session,
-        order: &mut Order,
+        order: &mut LockOrdering,
         mut lock: Lock,
     ) -> Result<Option<LockConflict>> {
         {
@@ -122,7 +122,13 @@ impl File {
     }
 
     /// Tries to grant `lock` locally under a write lease. Returns `None` if the request must wait for the servers.
-    async fn queue_lock(&self, fs: &Fs, session: &Session, order: &mut Order, lock: &Lock) -> Option<()> {
+    async fn queue_lock(
+        &self,
+        fs: &Fs,
+        session: &Session,
+        order: &mut LockOrdering,
+        lock: &Lock,
+    ) -> Option<()> {
         // Wait for a running commit of this file, because no operation on the file can be queued during a commit.
         let _gate = self.gate.read().await;
         let (file, tested) = (lock.file.as_ref()?, &mut order.tested[usize::from(lock.flock)]);
@@ -150,7 +156,7 @@ impl File {
     }
 
     /// Commits the file's writes, and then unlocks the byte range of `lock`.
-    async fn unlock(self: &Arc<Self>, fs: &Arc<Fs>, order: &mut Order, lock: Lock) -> Result<()> {
+    async fn unlock(self: &Arc<Self>, fs: &Arc<Fs>, order: &mut LockOrdering, lock: Lock) -> Result<()> {
         let holder = locked(&self.locks.holders)
             .0
             .get(&key_of(&lock))
@@ -170,7 +176,11 @@ impl File {
     }
 
     /// Releases all locks of the holders for which `is_meant` returns true.
-    pub(super) async fn unlock_all(self: &Arc<Self>, fs: &Arc<Fs>, is_meant: impl Fn(Key, &Holder) -> bool) {
+    pub(super) async fn unlock_all(
+        self: &Arc<Self>,
+        fs: &Arc<Fs>,
+        is_meant: impl Fn(LockOwnerKey, &Holder) -> bool,
+    ) {
         let meant = || {
             let holders = locked(&self.locks.holders);
             holders
@@ -258,7 +268,7 @@ impl OpenFile {
             let unlocked = file.locks.unlocked.notified();
             let Some(conflict) = self.try_lock(call, &lock, waits).await? else {
                 return file
-                    .catch_up(fs, Occasion::Lock)
+                    .catch_up(fs, RefreshReason::Lock)
                     .await
                     .map(|attr| self.note_size(attr.size));
             };
@@ -305,7 +315,7 @@ impl OpenFile {
             file.state().address.clone(),
         );
         let turn = fs
-            .take_turn(&session, &address, (is_first, lock.mode() == LockMode::Exclusive))
+            .take_turn(&session, &address, is_first, lock.mode() == LockMode::Exclusive)
             .await;
         order.is_unsure &= !is_first;
         if is_first && turn.is_none() {

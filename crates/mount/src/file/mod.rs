@@ -39,19 +39,19 @@ use minfs_client::{Node, Operation, Session};
 use rustix::fs::OFlags;
 use tokio::sync::RwLock;
 
-use self::known::Known;
+use self::known::KnownRanges;
 pub(crate) use self::locks::END;
 use self::locks::Locks;
 use self::pages::{KernelView, Pages};
 use self::read::{ReadAhead, View};
-pub(crate) use self::show::Occasion;
+pub(crate) use self::show::RefreshReason;
 pub(crate) use self::small::{SMALL, SmallFiles};
 use self::write::Pending;
 pub(crate) use self::write::{Admitted, MAX_BUFFERED, Placement};
 use crate::attributes::{attr_of, now};
 use crate::errno::Result;
 use crate::fs::{Fs, locked};
-use crate::inodes::{Address, What};
+use crate::inodes::{Address, InodeKind};
 use crate::losses::ANY;
 use crate::processes::process_of;
 
@@ -89,7 +89,7 @@ struct State {
     /// The blocks of the last outdated version that was at least as long as the size that the kernel may have cached.
     /// See [`OpenFile::former_bytes`].
     former: Option<Arc<Opened>>,
-    known: Known,
+    known: KnownRanges,
     kernel: KernelView,
     shown_at: Instant,
     /// Whether the file was created with `O_TMPFILE` and is not linked yet. No other client can change such a file.
@@ -242,7 +242,7 @@ impl File {
         if !is_known {
             self.refresh(fs, Duration::ZERO).await?;
         }
-        Ok(self.show(fs, Occasion::Stat, asked).await)
+        Ok(self.show(fs, RefreshReason::Stat, asked).await)
     }
 
     pub(crate) fn move_to(&self, address: Address) {
@@ -332,7 +332,7 @@ impl Fs {
             .inodes()
             .get(number)
             .map(|inode| (inode.what.clone(), inode.pages, inode.attr.size));
-        let Some((What::Real(address), pages, size)) = known else {
+        let Some((InodeKind::Real(address), pages, size)) = known else {
             return Err(Errno::ESTALE);
         };
         let state = State {
@@ -344,7 +344,7 @@ impl Fs {
             as_of: None,
             view: None,
             former: None,
-            known: Known::default(),
+            known: KnownRanges::default(),
             kernel: KernelView::new(pages.map_or(Pages::None, |_| Pages::Current), size),
             shown_at: Instant::now(),
             is_unnamed: false,
@@ -407,7 +407,7 @@ impl Fs {
             true => file.refresh(self, Duration::ZERO).await?,
             false => file.locate(self).await?,
         }
-        file.show(self, Occasion::Other, Instant::now()).await;
+        file.show(self, RefreshReason::Other, Instant::now()).await;
         Ok(self.open_files.add(OpenFile::new(self, file, flags, false)))
     }
 

@@ -151,7 +151,7 @@ impl ReadAhead {
 }
 
 /// The next step of a read.
-enum Plan {
+enum ReadStep {
     /// Wait for the second part of an append that the kernel has split.
     Wait,
     Flush,
@@ -212,14 +212,14 @@ impl File {
         Ok(())
     }
 
-    fn plan(&self, wanted: &Range<u64>) -> Plan {
+    fn plan(&self, wanted: &Range<u64>) -> ReadStep {
         let state = self.state();
         let range = wanted.start..wanted.end.min(state.pending.size_after(state.node.size));
         let Some(buffered) = state.pending.bytes_in(&range, state.node.size) else {
             return if state.pending.is_within_append() {
-                Plan::Wait
+                ReadStep::Wait
             } else {
-                Plan::Flush
+                ReadStep::Flush
             };
         };
         let buffered = [state.known.bytes_in(&range), buffered].concat();
@@ -229,11 +229,11 @@ impl File {
             .for_each(|(at, data)| covered.insert(*at..at + data.len() as u64));
         let committed = range.start..range.end.min(state.node.size);
         if committed.is_empty() || covered.covers(&committed) {
-            return Plan::Read(range, None, buffered);
+            return ReadStep::Read(range, None, buffered);
         }
         match state.view.as_ref().filter(|view| !view.written.overlaps(&range)) {
-            Some(view) => Plan::Read(range, Some(view.opened.clone()), buffered),
-            None => Plan::Locate,
+            Some(view) => ReadStep::Read(range, Some(view.opened.clone()), buffered),
+            None => ReadStep::Locate,
         }
     }
 
@@ -288,12 +288,12 @@ impl File {
         let mut may_be_small = by.is_some_and(|open| !open.has_written());
         loop {
             match self.plan(&wanted) {
-                Plan::Wait => tokio::time::sleep(Duration::from_millis(1)).await,
-                Plan::Flush => self.flush(fs).await,
-                Plan::Locate if std::mem::take(&mut may_be_small) => self.fetch_if_small(fs).await?,
-                Plan::Locate => self.locate(fs).await?,
-                Plan::Read(range, None, buffered) => return Ok(joined(&range, Vec::new(), buffered)),
-                Plan::Read(range, Some(opened), buffered) => {
+                ReadStep::Wait => tokio::time::sleep(Duration::from_millis(1)).await,
+                ReadStep::Flush => self.flush(fs).await,
+                ReadStep::Locate if std::mem::take(&mut may_be_small) => self.fetch_if_small(fs).await?,
+                ReadStep::Locate => self.locate(fs).await?,
+                ReadStep::Read(range, None, buffered) => return Ok(joined(&range, Vec::new(), buffered)),
+                ReadStep::Read(range, Some(opened), buffered) => {
                     match Self::fetch(fs, by.map(|open| &open.read_ahead), &opened, &range).await {
                         Ok(chunks) => return Ok(joined(&range, chunks, buffered)),
                         Err(error) => self.recover(&opened, error).await?,

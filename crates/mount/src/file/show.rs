@@ -26,7 +26,7 @@ const LAST_BYTE_WITHIN: Duration = Duration::from_secs(1);
 
 /// The event that triggers an update of the kernel's view of a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Occasion {
+pub(crate) enum RefreshReason {
     /// The kernel requested the file's attributes or looked up its name.
     Stat,
     /// The kernel requested the attributes in preparation for a read or seek.
@@ -58,12 +58,16 @@ impl<F: Deref<Target = File>> Drop for Resizing<F> {
 impl File {
     /// Fetches the file's current version and updates the kernel's cache. Must not be called for a request during which
     /// the kernel holds a page locked, because invalidation would wait for that page.
-    pub(crate) async fn catch_up(self: &Arc<Self>, fs: &Arc<Fs>, occasion: Occasion) -> Result<FileAttr> {
+    pub(crate) async fn catch_up(
+        self: &Arc<Self>,
+        fs: &Arc<Fs>,
+        occasion: RefreshReason,
+    ) -> Result<FileAttr> {
         let asked = Instant::now();
         let is_private = {
             let mut state = self.state();
             state.shown_at = asked;
-            state.is_unnamed && occasion == Occasion::Read
+            state.is_unnamed && occasion == RefreshReason::Read
         };
         self.refresh(fs, if is_private { Duration::MAX } else { Duration::ZERO })
             .await?;
@@ -72,8 +76,13 @@ impl File {
 
     /// Brings the kernel's cache up to the last known version of the file, and returns that version's attributes.
     /// `asked` is the arrival time of the request.
-    pub(crate) async fn show(self: &Arc<Self>, fs: &Arc<Fs>, occasion: Occasion, asked: Instant) -> FileAttr {
-        let answers = matches!(occasion, Occasion::Stat | Occasion::Read);
+    pub(crate) async fn show(
+        self: &Arc<Self>,
+        fs: &Arc<Fs>,
+        occasion: RefreshReason,
+        asked: Instant,
+    ) -> FileAttr {
+        let answers = matches!(occasion, RefreshReason::Stat | RefreshReason::Read);
         loop {
             let (seen, has_grown) = {
                 let state = self.state();
@@ -117,9 +126,7 @@ impl File {
                     last.map(|byte| (attr.size - 1, byte)),
                     Resizing::begin(self.clone()),
                 );
-                fs.notices
-                    .show(self.number, drops, last, (showing, resizing))
-                    .await;
+                fs.notices.show(self.number, drops, last, showing, resizing).await;
             }
             return attr;
         }
@@ -159,11 +166,11 @@ impl File {
     }
 
     /// Reads one byte. Returns `None` on failure, in which case the kernel learns the new size from a later reply.
-    async fn byte_at(self: &Arc<Self>, fs: &Arc<Fs>, offset: u64, occasion: Occasion) -> Option<u8> {
+    async fn byte_at(self: &Arc<Self>, fs: &Arc<Fs>, offset: u64, occasion: RefreshReason) -> Option<u8> {
         let read = self.read(fs, offset..offset + 1, None);
         let chunks = match occasion {
-            Occasion::Read | Occasion::Lock => read.await,
-            Occasion::Stat | Occasion::Other => timeout(LAST_BYTE_WITHIN, read).await.ok()?,
+            RefreshReason::Read | RefreshReason::Lock => read.await,
+            RefreshReason::Stat | RefreshReason::Other => timeout(LAST_BYTE_WITHIN, read).await.ok()?,
         };
         chunks.ok()?.concat().pop()
     }
@@ -214,7 +221,7 @@ impl File {
             // Skip the update if a kernel request arrived in the meantime. That request does the update itself, and a
             // notification would make the kernel ignore its reply.
             if file.glance(&fs).await.is_ok() && file.state().shown_at == began {
-                file.show(&fs, Occasion::Other, began).await;
+                file.show(&fs, RefreshReason::Other, began).await;
             }
         });
     }
@@ -244,8 +251,6 @@ impl File {
             state.kernel.pages = Pages::None;
         }
         let resizing = Resizing::begin(self.clone());
-        fs.notices
-            .show(self.number, true, None, (showing, resizing))
-            .await;
+        fs.notices.show(self.number, true, None, showing, resizing).await;
     }
 }

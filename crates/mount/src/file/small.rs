@@ -27,11 +27,11 @@ const RECENT: Duration = Duration::from_millis(250);
 const OVERHEAD: u64 = 512;
 
 /// A future that yields a file's version and content, or `None` if the fetch failed.
-type Content = Shared<BoxFuture<'static, Option<(u64, Bytes)>>>;
+type FetchedVersion = Shared<BoxFuture<'static, Option<(u64, Bytes)>>>;
 
 #[derive(Default)]
 pub(crate) struct SmallFiles {
-    contents: HashMap<u64, Content>,
+    contents: HashMap<u64, FetchedVersion>,
     /// The inode and memory use of each entry, oldest first, for eviction.
     order: VecDeque<(u64, u64)>,
     bytes: u64,
@@ -57,7 +57,7 @@ impl SmallFiles {
         }
     }
 
-    fn add(&mut self, node: &Node, content: Content) {
+    fn add(&mut self, node: &Node, content: FetchedVersion) {
         self.contents.insert(node.inode, content);
         self.order.push_back((node.inode, node.size + OVERHEAD));
         self.bytes += node.size + OVERHEAD;

@@ -184,11 +184,12 @@ impl State {
     fn queue(
         &mut self,
         fs: &Fs,
-        (session, bytes): (&Session, u64),
+        session: &Session,
+        bytes: u64,
         patch: impl FnOnce(&mut Self) -> Option<Patch>,
     ) -> Option<()> {
         let (file, mut data) = (self.address.handle(), Bytes::new());
-        let node = fs.leases.queue_content(session, (&file, bytes), || {
+        let node = fs.leases.queue_content(session, &file, bytes, || {
             let mut patch = patch(self)?;
             self.address_patch(&mut patch);
             data = patch.content.first().cloned().unwrap_or_default().1;
@@ -379,7 +380,7 @@ impl File {
         let (session, bytes) = (batch.admitted.session.clone(), batch.dirty.end());
         let is_whole = batch.dirty.0.keys().eq([&0]) && bytes <= SMALL;
         (is_whole && state.pending.sealed.is_empty() && state.node.size == 0).then_some(())?;
-        state.queue(fs, (&session, bytes), |state| {
+        state.queue(fs, &session, bytes, |state| {
             let mut batch = state.pending.collecting.take()?;
             batch.dirty.0.values_mut().for_each(Vec::shrink_to_fit);
             Some(batch.into_patch().0)
@@ -391,7 +392,7 @@ impl File {
             return;
         };
         let (patch, Admitted { session, room, .. }) = batch.into_patch();
-        drop(self.enqueue(fs, state, (session, patch), Some(room)));
+        drop(self.enqueue(fs, state, session, patch, Some(room)));
     }
 
     /// Commits `write`, such as a truncation, after all buffered writes. If the servers reject it, that does not count
@@ -408,18 +409,19 @@ impl File {
         // Do not queue if the file was locked: the servers would reject the write if they have revoked the lock.
         let is_plain = state.pending.is_empty() && state.has_locked.is_none();
         let may_queue = gate.is_ok() && patch.write.truncate == Some(0) && is_plain;
-        if may_queue && state.queue(fs, (&session, 0), |_| Some(patch.clone())).is_some() {
+        if may_queue && state.queue(fs, &session, 0, |_| Some(patch.clone())).is_some() {
             return None;
         }
         self.seal_in(fs, &mut state);
-        Some(self.enqueue(fs, &mut state, (session, patch), None))
+        Some(self.enqueue(fs, &mut state, session, patch, None))
     }
 
     fn enqueue(
         self: &Arc<Self>,
         fs: &Arc<Fs>,
         state: &mut State,
-        (session, mut patch): (Session, Patch),
+        session: Session,
+        mut patch: Patch,
         room: Option<OwnedSemaphorePermit>,
     ) -> Done {
         state.address_patch(&mut patch);

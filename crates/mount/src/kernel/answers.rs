@@ -11,7 +11,7 @@ use rustix::fs::OFlags;
 
 use crate::attributes::attr_of;
 use crate::file::has;
-use crate::inodes::Place;
+use crate::inodes::ChildName;
 use crate::requests::Requests;
 
 /// The inode generation is always 0, because inode numbers are never reused.
@@ -49,7 +49,7 @@ impl Requests {
     pub(super) fn entry<A: Into<Option<FileAttr>>>(
         &self,
         req: &Request,
-        place: &Place,
+        place: &ChildName,
     ) -> impl FnOnce(ReplyEntry, A) + use<A> {
         let (fs, pid, place) = (self.fs.clone(), req.pid(), place.clone());
         move |reply, found| {
@@ -73,7 +73,7 @@ impl Requests {
     pub(super) fn created(
         &self,
         req: &Request,
-        place: Option<Place>,
+        place: Option<ChildName>,
         flags: i32,
     ) -> impl FnOnce(ReplyCreate, (FileAttr, u64)) + use<> {
         let (fs, pid) = (self.fs.clone(), req.pid());

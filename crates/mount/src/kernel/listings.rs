@@ -11,8 +11,8 @@ use minfs_client::Node;
 use super::answers::GENERATION;
 use crate::attributes::attr_of;
 use crate::fs::Fs;
-use crate::inodes::Place;
-use crate::listing::{Entry, Window};
+use crate::inodes::ChildName;
+use crate::listing::{ReaddirEntry, Window};
 
 /// The size of `fuse_direntplus` without the name. An entry is padded to eight bytes.
 const ENTRY_BYTES: usize = 152;
@@ -33,7 +33,7 @@ pub(super) fn answer(window: &Window, offset: u64, mut reply: ReplyDirectory) {
 ///
 /// The size is invalid on purpose: the kernel then lists the entry, ignores its attributes, and sends a `FORGET`. The
 /// protocol intends node id 0 for this case, but fuser would also report that 0 to the program as the inode number.
-fn without_attributes(entry: &Entry) -> FileAttr {
+fn without_attributes(entry: &ReaddirEntry) -> FileAttr {
     FileAttr {
         kind: entry.kind,
         size: u64::MAX,
@@ -44,8 +44,11 @@ fn without_attributes(entry: &Entry) -> FileAttr {
 impl Fs {
     /// Looks up a listed entry in the cache alone. Returns `None` for an open file, whose attributes must go through
     /// `File::show`.
-    fn look_up_cached(&self, directory: u64, entry: &Entry) -> Option<(Place, FileAttr)> {
-        let (parent, place) = (self.present(directory).ok()?, Place::new(directory, &entry.name));
+    fn look_up_cached(&self, directory: u64, entry: &ReaddirEntry) -> Option<(ChildName, FileAttr)> {
+        let (parent, place) = (
+            self.present(directory).ok()?,
+            ChildName::new(directory, &entry.name),
+        );
         let node = self.leases.child(parent.inode, &place.name)?;
         (node.inode == entry.number && self.open_file(entry.number).is_none())
             .then(|| (place.clone(), self.enter(&parent, place, &node)))
@@ -55,7 +58,9 @@ impl Fs {
     pub(super) fn answer_with_attributes(
         &self,
         thread: u32,
-        (directory, window, offset): (u64, &Window, u64),
+        directory: u64,
+        window: &Window,
+        offset: u64,
         mut reply: ReplyDirectoryPlus,
     ) {
         let (mut room, mut entries) = (reply.remaining_capacity(), Vec::new());

@@ -33,7 +33,7 @@ use tokio::sync::oneshot;
 use self::answers::{caching, done, sized};
 use self::write::Write;
 use crate::file::END;
-use crate::inodes::Place;
+use crate::inodes::ChildName;
 use crate::metadata::Changes;
 use crate::names::new_node;
 use crate::processes::account_of;
@@ -45,7 +45,7 @@ const LOCK_MODES: [LockMode; 3] = [LockMode::Shared, LockMode::Exclusive, LockMo
 
 const SEEK_HOLE: i32 = 4;
 
-fn lock_of(owner: LockOwner, (start, end): (u64, u64), kind: i32, pid: u32) -> Lock {
+fn lock_of(owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32) -> Lock {
     let mode = LOCK_MODES.get(kind as usize).copied().unwrap_or(LockMode::Unlock);
     Lock {
         owner: owner.0,
@@ -81,7 +81,7 @@ impl Requests {
     fn make(
         &self,
         named: (&'static str, &Request),
-        place: Place,
+        place: ChildName,
         (node, umask): (Node, u32),
         reply: ReplyEntry,
     ) {
@@ -90,7 +90,13 @@ impl Requests {
         self.serve(named, reply, work, entry);
     }
 
-    fn remove(&self, named: (&'static str, &Request), place: Place, is_directory: bool, reply: ReplyEmpty) {
+    fn remove(
+        &self,
+        named: (&'static str, &Request),
+        place: ChildName,
+        is_directory: bool,
+        reply: ReplyEmpty,
+    ) {
         let work = |call: Call| async move { call.fs.remove(call.pid, place, is_directory).await };
         self.serve(named, reply, work, done);
     }
@@ -139,7 +145,7 @@ impl Filesystem for Requests {
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let place = Place::new(parent.0, name);
+        let place = ChildName::new(parent.0, name);
         let entry = self.entry(req, &place);
         let work = |call: Call| async move {
             let found = match &*place.name {
@@ -248,7 +254,12 @@ impl Filesystem for Requests {
             device: rdev.into(),
             ..new_node(mode, owner)
         };
-        self.make(("mknod", req), Place::new(parent.0, name), (node, umask), reply);
+        self.make(
+            ("mknod", req),
+            ChildName::new(parent.0, name),
+            (node, umask),
+            reply,
+        );
     }
 
     fn mkdir(
@@ -262,7 +273,12 @@ impl Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let node = new_node(mode | FileType::Directory.as_raw_mode(), owner);
-        self.make(("mkdir", req), Place::new(parent.0, name), (node, umask), reply);
+        self.make(
+            ("mkdir", req),
+            ChildName::new(parent.0, name),
+            (node, umask),
+            reply,
+        );
     }
 
     fn symlink(
@@ -278,7 +294,7 @@ impl Filesystem for Requests {
             link_to: escape(to.as_os_str()),
             ..new_node(0o777 | FileType::Symlink.as_raw_mode(), owner)
         };
-        self.make(("symlink", req), Place::new(parent.0, name), (node, 0), reply);
+        self.make(("symlink", req), ChildName::new(parent.0, name), (node, 0), reply);
     }
 
     fn create(
@@ -293,9 +309,9 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let (place, node) = (Place::new(parent.0, name), new_node(mode, owner));
+        let (place, node) = (ChildName::new(parent.0, name), new_node(mode, owner));
         let created = self.created(req, Some(place.clone()), flags);
-        let work = |call: Call| async move { call.fs.create(call.pid, place, (node, umask), flags).await };
+        let work = |call: Call| async move { call.fs.create(call.pid, place, node, umask, flags).await };
         self.serve(("create", req), reply, work, created);
     }
 
@@ -310,17 +326,20 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let new = (new_node(mode, owner), umask);
-        let work = |call: Call| async move { call.fs.create_unnamed(call.pid, parent.0, new, flags).await };
+        let work = |call: Call| async move {
+            call.fs
+                .create_unnamed(call.pid, parent.0, new_node(mode, owner), umask, flags)
+                .await
+        };
         self.serve(("create", req), reply, work, self.created(req, None, flags));
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.remove(("unlink", req), Place::new(parent.0, name), false, reply);
+        self.remove(("unlink", req), ChildName::new(parent.0, name), false, reply);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.remove(("rmdir", req), Place::new(parent.0, name), true, reply);
+        self.remove(("rmdir", req), ChildName::new(parent.0, name), true, reply);
     }
 
     fn rename(
@@ -334,13 +353,16 @@ impl Filesystem for Requests {
         whiteout: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let (from, to) = (Place::new(parent.0, name), Place::new(new_parent.0, new_name));
+        let (from, to) = (
+            ChildName::new(parent.0, name),
+            ChildName::new(new_parent.0, new_name),
+        );
         let work = |call: Call| async move { call.fs.rename(call.pid, from, to, flags, whiteout).await };
         self.serve(("rename", req), reply, work, done);
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let place = Place::new(parent.0, name);
+        let place = ChildName::new(parent.0, name);
         let entry = self.entry(req, &place);
         let work = |call: Call| async move { call.fs.link(call.pid, ino.0, place).await };
         self.serve(("link", req), reply, work, entry);
@@ -463,7 +485,7 @@ impl Filesystem for Requests {
         let (fs, pid) = (self.fs.clone(), req.pid());
         let work = |call: Call| async move { call.fs.list(ino.0, fh.0, offset).await };
         self.serve(("readdir", req), reply, work, move |reply, window| {
-            fs.answer_with_attributes(pid, (ino.0, &window, offset), reply)
+            fs.answer_with_attributes(pid, ino.0, &window, offset, reply)
         });
     }
 
@@ -538,7 +560,7 @@ impl Filesystem for Requests {
     ) {
         let lock = Lock {
             test: true,
-            ..lock_of(owner, (start, end), kind, pid)
+            ..lock_of(owner, start, end, kind, pid)
         };
         let work = |call: Call| async move { call.fs.open_files.get(fh.0)?.test_lock(&call, lock).await };
         self.serve(
@@ -572,7 +594,7 @@ impl Filesystem for Requests {
         self.lock(
             ("setlk", req),
             fh,
-            lock_of(owner, (start, end), kind, pid),
+            lock_of(owner, start, end, kind, pid),
             waits,
             reply,
         );
@@ -591,7 +613,7 @@ impl Filesystem for Requests {
     ) {
         let lock = Lock {
             flock: true,
-            ..lock_of(owner, (0, END), kind, pid)
+            ..lock_of(owner, 0, END, kind, pid)
         };
         self.lock(("flock", req), fh, lock, waits, reply);
     }

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, FutureExt, Shared, join_all};
 
 use super::{Leases, PATIENCE, READ, State};
 use crate::fs::Fs;
-use crate::inodes::{Address, Place};
+use crate::inodes::{Address, ChildName};
 
 /// Two listings count as a tree walk if they occur within this time.
 const RECENT: Duration = Duration::from_secs(1);
@@ -82,7 +82,7 @@ impl Leases {
 impl Fs {
     /// Starts prefetching if the program is walking a tree. Called when a program begins to list `directory`, whose
     /// parent and name are `place`.
-    pub(crate) fn list_ahead(self: &Arc<Self>, directory: &Address, place: &Place) {
+    pub(crate) fn list_ahead(self: &Arc<Self>, directory: &Address, place: &ChildName) {
         if !directory.is_present() || self.leases.most.is_none() {
             return;
         }

@@ -15,7 +15,7 @@ use std::time::Instant;
 use fuser::FileType;
 use minfs_client::{Kind, Node};
 
-use crate::listing::Entry;
+use crate::listing::ReaddirEntry;
 
 /// The memory limit of the cache. At three quarters of this limit, the mount starts to give back the leases of the
 /// least recently used directories.
@@ -35,7 +35,7 @@ pub(super) type Tick = u64;
 #[derive(Default)]
 pub(super) struct Directory {
     /// The cached entries. A value of `None` records that the name does not exist.
-    pub names: BTreeMap<Arc<str>, Option<Entry>>,
+    pub names: BTreeMap<Arc<str>, Option<ReaddirEntry>>,
     /// `names` contains every entry up to and including this name. If `is_complete` is set, it contains the whole
     /// directory.
     pub listed: String,
@@ -103,7 +103,7 @@ impl Directory {
     }
 
     /// Returns the entries that sort after the name `after`, as far as the cached listing has no gaps.
-    pub fn behind(&self, after: &str) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
+    pub fn behind(&self, after: &str) -> impl Iterator<Item = (&Arc<str>, &ReaddirEntry)> {
         let names = self
             .names
             .range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
@@ -137,7 +137,7 @@ impl Cache {
         self.take_node(directory);
     }
 
-    fn dropped(&mut self, directory: u64, name: &str, entry: Option<Entry>) {
+    fn dropped(&mut self, directory: u64, name: &str, entry: Option<ReaddirEntry>) {
         self.bytes -= bytes_of_name(name);
         if let Some(entry) = entry.filter(|it| self.node(it.number).is_some_and(|(of, _)| of == directory)) {
             self.take_node(entry.number);
@@ -162,7 +162,7 @@ impl Cache {
     }
 
     /// Looks up a name. Returns `None` if the cache cannot tell, and `Some(None)` if the name is known not to exist.
-    pub fn name(&self, directory: u64, name: &str) -> Option<Option<&Entry>> {
+    pub fn name(&self, directory: u64, name: &str) -> Option<Option<&ReaddirEntry>> {
         let known = self.peek(directory)?;
         known
             .names
@@ -173,7 +173,7 @@ impl Cache {
 
     /// Sets the value that [`Self::name`] returns for this name. Drops the cached attributes of the file that had the
     /// name before.
-    pub fn set_name(&mut self, directory: u64, name: &str, new: Option<Option<Entry>>) {
+    pub fn set_name(&mut self, directory: u64, name: &str, new: Option<Option<ReaddirEntry>>) {
         let Some(known) = self.directories.get_mut(&directory) else {
             return;
         };
@@ -258,7 +258,7 @@ impl Cache {
             self.set_name(
                 directory,
                 name,
-                Some(found.map(|node| Entry::of(node.inode, node))),
+                Some(found.map(|node| ReaddirEntry::of(node.inode, node))),
             );
         }
         // Do not replace cached attributes. They are equally current, and the kernel's pages are tied to their version
@@ -270,7 +270,7 @@ impl Cache {
     }
 
     /// Caches one page of a listing: the entries `nodes`, which follow the name `after`.
-    pub fn keep_page(&mut self, directory: u64, (after, is_last): (&str, bool), nodes: &[Node], asked: Tick) {
+    pub fn keep_page(&mut self, directory: u64, after: &str, is_last: bool, nodes: &[Node], asked: Tick) {
         let has_all = self.may_keep(directory, directory, asked)
             && nodes
                 .iter()
@@ -347,7 +347,7 @@ mod tests {
             cache.open(1);
             let asked = cache.tick();
             meanwhile(&mut cache);
-            cache.keep_page(1, ("", true), &page, asked);
+            cache.keep_page(1, "", true, &page, asked);
             let kept = (cache.name(1, "missing").is_some(), cache.node(7).is_some());
             cache.close(1);
             assert_eq!((cache.bytes, cache.nodes.len()), (0, 0));

@@ -379,7 +379,8 @@ impl Leases {
     pub(crate) fn queue_content(
         &self,
         session: &Session,
-        (file, bytes): (&Handle, u64),
+        file: &Handle,
+        bytes: u64,
         patch: impl FnOnce() -> Option<(Files, Patch)>,
     ) -> Option<Node> {
         let state = &mut *self.state();
@@ -456,7 +457,8 @@ impl Fs {
     pub(crate) async fn change(
         &self,
         pid: u32,
-        (change, expected): (Operation, Expected),
+        change: Operation,
+        expected: Expected,
         time: Time,
         mut effect: Effect,
     ) -> Result<u64> {

@@ -10,8 +10,8 @@ use minfs_client::{Kind, Node, Replace};
 
 use super::cache::{Cache, Tick};
 use crate::attributes::{keep_atime, set_written};
-use crate::inodes::Place;
-use crate::listing::Entry;
+use crate::inodes::ChildName;
+use crate::listing::ReaddirEntry;
 
 /// The maximum number of directory levels through which a write lease is inherited. This keeps a queued `mkdir` within
 /// the servers' depth limit.
@@ -25,7 +25,7 @@ const MAX_INHERITED: usize = 16 << 10;
 pub(crate) struct Name {
     /// The inode of the parent directory.
     pub(crate) directory: u64,
-    pub(crate) place: Place,
+    pub(crate) place: ChildName,
     /// The inode that the name last referred to, if any.
     pub(crate) inode: Option<u64>,
 }
@@ -59,7 +59,7 @@ pub(super) fn plain_handle(cache: &Cache, file: &Handle) -> Option<u64> {
 }
 
 impl Name {
-    fn entry<'c>(&self, cache: &'c Cache) -> Option<Option<&'c Entry>> {
+    fn entry<'c>(&self, cache: &'c Cache) -> Option<Option<&'c ReaddirEntry>> {
         cache.name(self.directory, &self.place.name)
     }
 
@@ -72,11 +72,12 @@ impl Name {
 
     /// Updates this name in the cache. `new` is `Some(None)` if the name was removed, and `None` if the result is
     /// unknown. Returns whether the parent directory is cached.
-    fn set(&self, cache: &mut Cache, new: Option<Option<Entry>>, (time, began): (Time, Tick)) -> bool {
+    fn set(&self, cache: &mut Cache, new: Option<Option<ReaddirEntry>>, (time, began): (Time, Tick)) -> bool {
         if !cache.is_held_since(self.directory, began) {
             return false;
         }
-        let count = |entry: Option<&Entry>| i64::from(entry.is_some_and(|it| it.kind == FileType::Directory));
+        let count =
+            |entry: Option<&ReaddirEntry>| i64::from(entry.is_some_and(|it| it.kind == FileType::Directory));
         let more = new
             .as_ref()
             .zip(self.entry(cache))
@@ -88,7 +89,7 @@ impl Name {
             }
             None => drop(cache.take_node(self.directory)),
         }
-        let named = |entry| Entry {
+        let named = |entry| ReaddirEntry {
             name: self.place.local_name(),
             ..entry
         };
@@ -186,7 +187,7 @@ impl Effect {
     pub(super) fn apply(&self, cache: &mut Cache, when: (Time, Tick), is_queued: bool) {
         match self {
             Effect::Create(name, node) => {
-                let is_cached = name.set(cache, Some(Some(Entry::of(node.inode, node))), when);
+                let is_cached = name.set(cache, Some(Some(ReaddirEntry::of(node.inode, node))), when);
                 let node = Node {
                     version: cache.tick(),
                     ..(**node).clone()
@@ -198,7 +199,9 @@ impl Effect {
                 }
             }
             Effect::Link(name, inode) => {
-                let entry = cache.take_node(*inode).map(|node| Some(Entry::of(*inode, &node)));
+                let entry = cache
+                    .take_node(*inode)
+                    .map(|node| Some(ReaddirEntry::of(*inode, &node)));
                 name.set(cache, entry, when);
             }
             Effect::Remove(name) => {
@@ -206,7 +209,8 @@ impl Effect {
                 name.set(cache, Some(None), when);
             }
             Effect::Rename(from, to, replace) => {
-                let [moved, other] = [from, to].map(|name| name.entry(cache).map(Option::<&Entry>::cloned));
+                let [moved, other] =
+                    [from, to].map(|name| name.entry(cache).map(Option::<&ReaddirEntry>::cloned));
                 let [node, _] = [from, to].map(|name| cache.take_node(name.inode?));
                 // A rename between two hard links of one file does nothing. The mount can rule that out only if both
                 // names are cached.

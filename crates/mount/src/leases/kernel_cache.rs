@@ -24,7 +24,7 @@ use tokio::time::{timeout, timeout_at};
 use super::{Leases, Name, State};
 use crate::attributes::attr_of;
 use crate::fs::Fs;
-use crate::inodes::Place;
+use crate::inodes::ChildName;
 use crate::processes::have_run;
 
 /// The maximum time for which the kernel may cache a name or attributes.
@@ -43,15 +43,15 @@ type Task = Shared<BoxFuture<'static, ()>>;
 /// The names and attributes that the kernel may have cached under one directory's lease, and the threads that requested
 /// them. Each is stored with the time of the reply.
 #[derive(Default)]
-struct Told {
-    names: HashMap<Place, Instant>,
+struct KernelEntries {
+    names: HashMap<ChildName, Instant>,
     attributes: HashMap<u64, Instant>,
     threads: HashMap<u32, Instant>,
 }
 
 #[derive(Default)]
 pub(super) struct KernelCache {
-    told: HashMap<u64, Told>,
+    told: HashMap<u64, KernelEntries>,
     /// The running invalidations, each with the inode of its directory.
     sweeps: Vec<(u64, Task)>,
     gates: Vec<(u64, Task)>,
@@ -97,7 +97,12 @@ impl KernelCache {
 impl State {
     /// Returns how long the kernel may cache a reply to `thread` about `directory`. If caching is allowed, calls `note`
     /// to record what must be invalidated later.
-    fn tell(&mut self, directory: u64, thread: u32, note: impl FnOnce(&mut Told, Instant)) -> Duration {
+    fn tell(
+        &mut self,
+        directory: u64,
+        thread: u32,
+        note: impl FnOnce(&mut KernelEntries, Instant),
+    ) -> Duration {
         let is_swept = || {
             [&self.kernel.sweeps, &self.kernel.gates]
                 .iter()
@@ -142,7 +147,7 @@ impl Leases {
         join_all(running(&state.kernel.sweeps, directory)).map(drop)
     }
 
-    fn expire(&self, names: HashMap<Place, Instant>) -> Task {
+    fn expire(&self, names: HashMap<ChildName, Instant>) -> Task {
         let notices = self.notices.clone();
         task(async move {
             if let Some(last) = names.values().max().copied() {
@@ -202,7 +207,7 @@ impl Answering<'_> {
     /// `open` contains the result of `File::shown`.
     pub(crate) fn times(
         &mut self,
-        place: Option<Place>,
+        place: Option<ChildName>,
         found: Option<(u64, &FileAttr)>,
         open: Option<Option<(u64, FileAttr)>>,
     ) -> (Duration, Duration) {
@@ -247,7 +252,7 @@ impl Fs {
     pub(crate) fn answer(
         &self,
         thread: u32,
-        place: Option<Place>,
+        place: Option<ChildName>,
         found: Option<(u64, &FileAttr)>,
         answer: impl FnOnce(Duration, Duration),
     ) {

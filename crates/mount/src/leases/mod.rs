@@ -122,7 +122,7 @@ impl State {
         session: &Session,
         directory: u64,
         (mode, manner): Way,
-    ) -> impl Future<Output = (rooms::Asked, minfs_client::Result<Outcome>)> + use<> {
+    ) -> impl Future<Output = (rooms::RoomRequest, minfs_client::Result<Outcome>)> + use<> {
         let take = TakeLease {
             directory,
             write: mode == Mode::Write,
@@ -137,7 +137,7 @@ impl State {
 
     /// Records the quota space that the servers booked along with a lease. Returns the inode of the directory that has
     /// the quota.
-    fn booked(&mut self, asked: rooms::Asked, answer: &minfs_client::Result<Outcome>) -> Option<u64> {
+    fn booked(&mut self, asked: rooms::RoomRequest, answer: &minfs_client::Result<Outcome>) -> Option<u64> {
         let Ok(Outcome::Booked(booked)) = answer else {
             return None;
         };

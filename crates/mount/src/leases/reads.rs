@@ -13,8 +13,8 @@ use super::cache::Tick;
 use super::{Leases, State};
 use crate::errno::{Result, gone, patiently};
 use crate::fs::Fs;
-use crate::inodes::{Address, Place};
-use crate::listing::{Entry, PAGE};
+use crate::inodes::{Address, ChildName};
+use crate::listing::{PAGE, ReaddirEntry};
 
 /// One in this many lookup misses in a directory fetches a whole page of names, starting with the third miss.
 const MISSES_PER_PAGE: u32 = 32;
@@ -25,7 +25,7 @@ impl State {
         self.is_valid(directory).then_some(node)
     }
 
-    pub(super) fn name(&self, directory: u64, name: &str) -> Option<Option<&Entry>> {
+    pub(super) fn name(&self, directory: u64, name: &str) -> Option<Option<&ReaddirEntry>> {
         self.cache
             .name(directory, name)
             .filter(|_| self.is_valid(directory))
@@ -96,7 +96,7 @@ impl Leases {
     pub(crate) fn neighbours(
         &self,
         file: &Address,
-        above: Option<&Place>,
+        above: Option<&ChildName>,
         most: usize,
     ) -> Vec<(Address, Node)> {
         let (state, own) = (self.state(), Arc::<str>::from(&*file.target.path));
@@ -144,7 +144,7 @@ impl Leases {
         (known.misses == 3).then(|| known.listed.clone())
     }
 
-    fn page(&self, directory: u64, after: &str) -> Option<(Vec<Entry>, String)> {
+    fn page(&self, directory: u64, after: &str) -> Option<(Vec<ReaddirEntry>, String)> {
         let mut state = self.state();
         state.is_valid(directory).then_some(())?;
         let known = state.cache.directory(directory)?;
@@ -274,7 +274,7 @@ impl Fs {
 
     /// Returns one page of the entries that follow the name `after`, and the last name in that page. A page with fewer
     /// than [`PAGE`] entries is the final one.
-    pub(crate) async fn page(&self, directory: &Address, after: &str) -> Result<(Vec<Entry>, String)> {
+    pub(crate) async fn page(&self, directory: &Address, after: &str) -> Result<(Vec<ReaddirEntry>, String)> {
         if directory.is_present() {
             self.leases.awaits_ahead(directory.inode).await;
             if let Some(page) = self.leases.page(directory.inode, after) {
@@ -286,7 +286,11 @@ impl Fs {
     }
 
     /// Fetches one page of a listing from the servers, and caches it if possible.
-    pub(super) async fn fetch_page(&self, directory: &Address, after: &str) -> Result<(Vec<Entry>, String)> {
+    pub(super) async fn fetch_page(
+        &self,
+        directory: &Address,
+        after: &str,
+    ) -> Result<(Vec<ReaddirEntry>, String)> {
         let (client, asked) = (
             self.client(directory.tree.moment),
             self.leases.settled(directory.inode).await,
@@ -304,12 +308,12 @@ impl Fs {
                     self.leases
                         .state()
                         .cache
-                        .keep_page(directory.inode, (&last, is_last), nodes, asked);
+                        .keep_page(directory.inode, &last, is_last, nodes, asked);
                 }
                 entries.extend(
                     nodes
                         .iter()
-                        .map(|node| Entry::of(directory.tree.number(node.inode), node)),
+                        .map(|node| ReaddirEntry::of(directory.tree.number(node.inode), node)),
                 );
                 last = nodes.last().map_or(last, |node| node.name.clone());
                 if page.is_none() {

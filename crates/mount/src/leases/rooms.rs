@@ -20,16 +20,16 @@ use super::cache::Tick;
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// A lease request's position in the queue, and the total space used by the changes queued before it.
-pub(super) type Asked = (Tick, Room);
+pub(super) type RoomRequest = (Tick, Room);
 
 #[derive(Default)]
 pub(super) struct Rooms {
     /// The remaining booked space, keyed by the directory that has the quota.
-    left: HashMap<u64, Left>,
+    left: HashMap<u64, RemainingRoom>,
     added: Room,
 }
 
-struct Left {
+struct RemainingRoom {
     room: Room,
     booked: Room,
     as_of: Tick,
@@ -37,14 +37,14 @@ struct Left {
 }
 
 impl Rooms {
-    pub fn ask(&self, now: Tick) -> Asked {
+    pub fn ask(&self, now: Tick) -> RoomRequest {
         (now, self.added)
     }
 
-    pub fn answered(&mut self, (as_of, added): Asked, Booked { quota, bytes, files }: Booked) {
+    pub fn answered(&mut self, (as_of, added): RoomRequest, Booked { quota, bytes, files }: Booked) {
         if self.left.get(&quota).is_none_or(|left| left.as_of < as_of) {
             let (booked, since) = (Room { bytes, files }, self.added.each(added, u64::wrapping_sub));
-            let left = Left {
+            let left = RemainingRoom {
                 room: booked.each(since, u64::saturating_sub),
                 booked,
                 as_of,
@@ -66,7 +66,7 @@ impl Rooms {
 
     /// Returns whether to book more space: either half of the booking is used, or very little is left.
     pub fn wants_more(&mut self, quota: u64) -> bool {
-        let is_low = |Left { room, booked, .. }: &Left| {
+        let is_low = |RemainingRoom { room, booked, .. }: &RemainingRoom| {
             room.files <= booked.files / 2 || room.bytes <= (booked.bytes / 2).max(crate::file::SMALL)
         };
         let left = self.left.get_mut(&quota);

@@ -138,7 +138,8 @@ impl Fs {
         &self,
         session: &Session,
         file: &Address,
-        (is_first, is_exclusive): (bool, bool),
+        is_first: bool,
+        is_exclusive: bool,
     ) -> Option<Arc<()>> {
         let (leases, directory) = (&self.leases, file.target.directory);
         leases.obey_if_due();

@@ -97,7 +97,7 @@ pub fn load(dir: &Path) -> io::Result<Index> {
             ));
         }
         let bytes = read(&path)?;
-        let place = replay(&mut index, (&path, bytes.clone()), Some(chunk) == chunks.last())?;
+        let place = replay(&mut index, &path, bytes.clone(), Some(chunk) == chunks.last())?;
         last_write = Some((path, place.start, bytes.slice(place)));
     }
     let first = index.state.purged.next_index();
@@ -138,7 +138,8 @@ fn write_again(path: &Path, at: usize, bytes: &[u8]) -> io::Result<()> {
 /// write.
 pub(super) fn replay(
     index: &mut Index,
-    (path, bytes): (&Path, Bytes),
+    path: &Path,
+    bytes: Bytes,
     is_newest: bool,
 ) -> io::Result<Range<usize>> {
     let (mut at, mut last_write) = (0, 0);

@@ -63,7 +63,7 @@ impl Draft {
 /// Returns the offset at which the log would continue after a restart, or `None` if the file is refused as damaged.
 fn end_of(file: Vec<u8>) -> Option<usize> {
     let mut index = Index::default();
-    replay(&mut index, (Path::new("log"), Bytes::from(file)), true).ok()?;
+    replay(&mut index, Path::new("log"), Bytes::from(file), true).ok()?;
     Some(index.end as usize)
 }
 

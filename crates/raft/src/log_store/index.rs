@@ -32,7 +32,7 @@ pub struct Index {
 }
 
 /// Where an entry is.
-pub enum Place<'a> {
+pub enum EntryLocation<'a> {
     Memory(&'a Entry),
     /// The entry is at byte `offset` of the file that begins at the position `chunk`.
     Disk {
@@ -144,16 +144,16 @@ impl Index {
     }
 
     /// Returns the location and record size of each entry in `wanted`. Indexes that are not in the log are skipped.
-    pub fn find(&self, wanted: Range<u64>) -> impl Iterator<Item = (Place<'_>, usize)> {
+    pub fn find(&self, wanted: Range<u64>) -> impl Iterator<Item = (EntryLocation<'_>, usize)> {
         let all = self.entries();
         (wanted.start.max(all.start)..wanted.end.min(all.end)).map(move |index| {
             let nth = (index - all.start) as usize;
             let Range { start, end } = self.places[nth];
             let place = match nth.checked_sub(self.first_cached()) {
-                Some(cached) => Place::Memory(&self.cache[cached]),
+                Some(cached) => EntryLocation::Memory(&self.cache[cached]),
                 None => {
                     let chunk = self.chunks[self.chunk_of(start)];
-                    Place::Disk {
+                    EntryLocation::Disk {
                         chunk,
                         offset: start - chunk,
                     }

@@ -67,7 +67,7 @@ pub(super) mod record;
 mod tail;
 mod writer;
 
-use index::{Index, Place};
+use index::{EntryLocation, Index};
 use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES};
 use record::{Checkpoint, FILE_FORMAT, Record};
 use writer::{Callback, Job, Write, Writer};
@@ -346,8 +346,10 @@ impl LogStore {
                 break;
             }
             entries.push(match place {
-                Place::Memory(entry) => entry.clone(),
-                Place::Disk { chunk, offset } => reader.entry(&self.inner.dir, chunk, offset, length)?,
+                EntryLocation::Memory(entry) => entry.clone(),
+                EntryLocation::Disk { chunk, offset } => {
+                    reader.entry(&self.inner.dir, chunk, offset, length)?
+                }
             });
         }
         Ok(entries)

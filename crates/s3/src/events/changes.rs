@@ -1,6 +1,6 @@
 //! Finds the last change of each key of a bucket in the history of the cluster.
 //!
-//! Invariant: the stamp of a `Change` is a moment at which the key really was in the reported state. So the change with
+//! Invariant: the stamp of a `KeyChange` is a moment at which the key really was in the reported state. So the change with
 //! the highest stamp is the latest one, no matter which gateway found it, or how often.
 
 use minfs_client::proto::object_keys::IMPLICIT;
@@ -11,7 +11,7 @@ use crate::store::attributes::stored_at;
 
 /// The last state of a key.
 #[derive(Debug, Clone)]
-pub(crate) struct Change {
+pub(crate) struct KeyChange {
     pub(crate) bucket: String,
     pub(crate) key: String,
     /// The entry of the object, or `None` if the key was removed.
@@ -43,7 +43,7 @@ pub(crate) struct Listing {
     above: usize,
     /// The key whose versions are being read, which may continue on the next page: its last change, the oldest version
     /// that belongs to that change so far, and whether still older versions can belong to it.
-    open: Option<(Change, FoundObject, bool)>,
+    open: Option<(KeyChange, FoundObject, bool)>,
     is_done: bool,
 }
 
@@ -73,7 +73,7 @@ impl Listing {
     }
 
     /// Returns the next page of changes, which may be empty. Returns `None` at the end of the listing.
-    pub(crate) async fn next(&mut self, client: &Client) -> Result<Option<Vec<Change>>> {
+    pub(crate) async fn next(&mut self, client: &Client) -> Result<Option<Vec<KeyChange>>> {
         if self.is_done {
             return Ok(None);
         }
@@ -101,7 +101,7 @@ impl Listing {
                 }
                 _ => {
                     let is_there = found.until == 0;
-                    let change = Change {
+                    let change = KeyChange {
                         bucket: self.bucket.clone(),
                         key: found.key[self.above..].to_owned(),
                         node: found.node.clone().filter(|_| is_there),
@@ -130,7 +130,7 @@ impl Listing {
     }
 
     /// Returns the last change of the key that equals the prefix, or `None` if the history does not contain that key.
-    pub(crate) async fn of_prefix(mut self, client: &Client) -> Result<Option<Change>> {
+    pub(crate) async fn of_prefix(mut self, client: &Client) -> Result<Option<KeyChange>> {
         let key = self.request.prefix[self.above..].to_owned();
         while let Some(changes) = self.next(client).await? {
             let passed = self

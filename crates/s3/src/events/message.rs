@@ -7,7 +7,7 @@ use minfs_client::proto::object_keys::version_id;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
-use crate::events::changes::Change;
+use crate::events::changes::KeyChange;
 use crate::store::attributes::{Attributes, etag_of, stored_at};
 use crate::store::objects::size_of_object;
 
@@ -24,13 +24,13 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
 /// Builds the JSON message for one event. A message contains only one record, because many receivers read only the
 /// first. `removed` is the version id of the new delete marker, or of the version that was deleted.
 pub(crate) fn of(
-    change: &Change,
+    change: &KeyChange,
     event: &str,
     removed: Option<&str>,
     rule: &str,
     region: &str,
 ) -> bytes::Bytes {
-    let Change {
+    let KeyChange {
         bucket,
         key,
         node,

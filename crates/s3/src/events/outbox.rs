@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use crate::events::pace::{Pace, Trouble, with_jitter};
+use crate::events::pace::{DeliveryFailure, Pace, with_jitter};
 
 /// The capacity of the outbox. The sender stops reading changes while this many events wait.
 const MAX_EVENTS: usize = 10_000;
@@ -89,7 +89,7 @@ pub(crate) trait Receiver: Sync {
         &self,
         message: Bytes,
         limit: Duration,
-    ) -> impl Future<Output = Result<(), (Trouble, String)>> + Send;
+    ) -> impl Future<Output = Result<(), (DeliveryFailure, String)>> + Send;
 
     /// Returns the receiver's name for log messages.
     fn name(&self) -> &str;
@@ -131,7 +131,13 @@ impl Queue {
 
     /// Records the outcome of an attempt to send an event. Returns whether the event has just turned out to be refused,
     /// which the caller should log.
-    fn end(&mut self, subject: &Subject, number: u64, outcome: Result<(), Trouble>, now: Instant) -> bool {
+    fn end(
+        &mut self,
+        subject: &Subject,
+        number: u64,
+        outcome: Result<(), DeliveryFailure>,
+        now: Instant,
+    ) -> bool {
         let arrived_before = self.under_way.remove(subject);
         self.arrived += u64::from(outcome.is_ok());
         let Some(mut event) = self.remove(subject) else {
@@ -149,13 +155,13 @@ impl Queue {
                     // After a timeout, count from the start of the request: all other events may have been delivered
                     // while it hung.
                     arrived: arrived_before
-                        .filter(|_| trouble == Trouble::TimedOut)
+                        .filter(|_| trouble == DeliveryFailure::TimedOut)
                         .unwrap_or(self.arrived),
                     is_refused: false,
                 };
                 let failures = event.failures.get_or_insert(first);
                 let others_arrive = self.arrived > failures.arrived;
-                failures.is_refused |= others_arrive || trouble == Trouble::Refused;
+                failures.is_refused |= others_arrive || trouble == DeliveryFailure::Refused;
                 event.due.0 = now + with_jitter(failures.pause);
                 failures.pause = (2 * failures.pause).min(if others_arrive { RETRIES.1 } else { RETRIES.2 });
             }

@@ -34,7 +34,7 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 /// Why an event has not arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum DeliveryFailure {
     /// The receiver is unreachable or overloaded. The value is the delay from its `Retry-After` header, if any.
     Unavailable(Option<Duration>),
     /// The receiver did not answer in time.
@@ -79,7 +79,7 @@ impl Pace {
     }
 
     /// Adjusts the window and the pause after a request has ended. `took` is the duration of the request.
-    pub(crate) fn note(&mut self, outcome: Result<(), Trouble>, took: Duration, now: Instant) {
+    pub(crate) fn note(&mut self, outcome: Result<(), DeliveryFailure>, took: Duration, now: Instant) {
         let pause = match outcome {
             Ok(()) => {
                 (self.pause, self.refusals) = (PAUSES.0, 0);
@@ -95,11 +95,11 @@ impl Pace {
                 }
                 return;
             }
-            Err(Trouble::TimedOut) => {
+            Err(DeliveryFailure::TimedOut) => {
                 self.patience = took.clamp(self.patience, PATIENCE.1);
                 return;
             }
-            Err(Trouble::Refused) => {
+            Err(DeliveryFailure::Refused) => {
                 self.refusals = self.refusals.saturating_add(1);
                 if self.refusals < REFUSALS.0 {
                     return;
@@ -107,8 +107,8 @@ impl Pace {
                 REFUSALS.1
             }
             // The requests that were under way together count as one failure.
-            Err(Trouble::Unavailable(None)) if now < self.resumes => return,
-            Err(Trouble::Unavailable(asked)) => {
+            Err(DeliveryFailure::Unavailable(None)) if now < self.resumes => return,
+            Err(DeliveryFailure::Unavailable(asked)) => {
                 let own = with_jitter(self.pause);
                 self.pause = (2 * self.pause).min(PAUSES.1);
                 asked.map_or(own, |asked| asked.min(MAX_RETRY_AFTER) + with_jitter(PAUSES.0))

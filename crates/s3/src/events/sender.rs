@@ -16,8 +16,8 @@ use minfs_client::{ChangedPath, Client, Error, Kind, Moment, Node, Reason, Resul
 use tokio::time::{sleep, timeout};
 
 use self::cursor::Cursor;
-use self::meanings::Found;
-use crate::events::changes::{Change, Listing, is_same_object};
+use self::meanings::PathMeaning;
+use crate::events::changes::{KeyChange, Listing, is_same_object};
 use crate::events::message;
 use crate::events::outbox::Subject;
 use crate::events::rules::{self, COMPLETED, CREATED, DELETED, MARKED, Rule};
@@ -79,8 +79,8 @@ enum Removed {
 }
 
 /// A change whose event is held back because the file may be only partly written.
-struct Waiting {
-    change: Change,
+struct UnsettledFile {
+    change: KeyChange,
     since: Instant,
     due: Instant,
 }
@@ -97,7 +97,7 @@ pub(crate) struct Sender<'a> {
     /// The time at which the cursor is stored next. Queuing an event moves this time closer.
     store_due: Instant,
     buckets: HashMap<String, Bucket>,
-    waiting: HashMap<Name, Waiting>,
+    waiting: HashMap<Name, UnsettledFile>,
     /// The stamps of changes after `done` whose events are already queued. The watch will report these changes too, and
     /// this map prevents duplicate events.
     ahead: HashMap<Name, u64>,
@@ -107,7 +107,7 @@ fn removals_in(bucket: &str) -> String {
     format!("removals in the bucket {bucket}")
 }
 
-fn name_of(change: &Change) -> Name {
+fn name_of(change: &KeyChange) -> Name {
     (change.bucket.clone(), change.key.clone())
 }
 
@@ -437,8 +437,8 @@ impl<'a> Sender<'a> {
         let (mut changes, mut prefixes) = (BTreeMap::new(), Vec::<(Name, bool)>::new());
         for found in meanings.try_concat().await? {
             match found {
-                Found::Key(change) => drop(changes.insert(name_of(&change), *change)),
-                Found::Prefix(name, had_content) => prefixes.push((name, had_content)),
+                PathMeaning::Key(change) => drop(changes.insert(name_of(&change), *change)),
+                PathMeaning::Prefix(name, had_content) => prefixes.push((name, had_content)),
             }
         }
         for (change, versions) in erased {
@@ -472,8 +472,8 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    async fn send_or_hold(&mut self, mut changes: Vec<Change>) -> Result<()> {
-        let is_wanted = |it: &Change| {
+    async fn send_or_hold(&mut self, mut changes: Vec<KeyChange>) -> Result<()> {
+        let is_wanted = |it: &KeyChange| {
             let rules = self
                 .buckets
                 .get(&it.bucket)
@@ -502,7 +502,7 @@ impl<'a> Sender<'a> {
             let since = Instant::now();
             self.waiting.insert(
                 name_of(&change),
-                Waiting {
+                UnsettledFile {
                     change,
                     since,
                     due: since + QUIET,
@@ -556,7 +556,7 @@ impl<'a> Sender<'a> {
                 Some(node) if node.kind() == Kind::File && !is_same(&node) => outdated.push(name),
                 None => outdated.push(name),
                 // Use the fresh entry: the file may have received its checksum in the meantime, which changes its ETag.
-                Some(node) if is_same(&node) => complete.push(Change {
+                Some(node) if is_same(&node) => complete.push(KeyChange {
                     node: Some(node),
                     ..waiting.change.clone()
                 }),
@@ -571,7 +571,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Puts the events for `changes` into the outbox. Each change must be about a different key.
-    async fn send(&mut self, changes: &[Change]) -> Result<()> {
+    async fn send(&mut self, changes: &[KeyChange]) -> Result<()> {
         let markers = Vec::from_iter(changes.iter().map(|change| self.marker_of(change).boxed()));
         let markers: Vec<_> = stream::iter(markers).buffered(AT_ONCE).try_collect().await?;
         for (change, marker) in changes.iter().zip(markers) {
@@ -602,7 +602,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends the removal of `versions` of a key that has no object now.
-    async fn send_erased(&mut self, change: &Change, versions: Vec<String>) -> Result<()> {
+    async fn send_erased(&mut self, change: &KeyChange, versions: Vec<String>) -> Result<()> {
         self.waiting.remove(&name_of(change));
         if versions.is_empty() || self.marker_of(change).await?.is_some() {
             self.send(std::slice::from_ref(change)).await?;
@@ -614,7 +614,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Puts the first of `events` that matches a rule of the bucket into the outbox.
-    async fn enqueue(&mut self, change: &Change, events: &[&str], removed: Removed) {
+    async fn enqueue(&mut self, change: &KeyChange, events: &[&str], removed: Removed) {
         let rules = self
             .buckets
             .get(&change.bucket)
@@ -648,7 +648,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Returns the delete marker that hides a removed key, if there is one.
-    async fn marker_of(&self, change: &Change) -> Result<Option<ObjectVersion>> {
+    async fn marker_of(&self, change: &KeyChange) -> Result<Option<ObjectVersion>> {
         let versioning = self
             .buckets
             .get(&change.bucket)

@@ -19,7 +19,7 @@ use minfs_daemon::yaml::{self, Secret};
 use serde::Deserialize;
 
 use crate::events::outbox::{Outbox, Receiver};
-use crate::events::pace::Trouble;
+use crate::events::pace::DeliveryFailure;
 use crate::store::clock::now_ms;
 
 /// The default timeout of the HTTP client. Each request sets its own, shorter timeout.
@@ -33,12 +33,12 @@ const MAX_ORPHANS: usize = 32;
 #[serde(deny_unknown_fields)]
 struct File {
     #[serde(deserialize_with = "yaml::or_empty")]
-    targets: BTreeMap<String, Entry>,
+    targets: BTreeMap<String, WebhookConfig>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct WebhookConfig {
     url: String,
     buckets: Vec<String>,
     token_file: Option<PathBuf>,
@@ -88,7 +88,7 @@ impl Webhooks {
     /// Fails if the file is unreadable or invalid. The message names the file and the invalid target.
     pub fn read(path: &Path) -> Result<Self, String> {
         let (File { targets }, document) = yaml::read(path)?;
-        let target = |(name, entry): (String, Entry)| {
+        let target = |(name, entry): (String, WebhookConfig)| {
             Target::new(path, &name, entry).map_err(|why| {
                 let why = document.with_line(&format!("targets.{name}"), &why);
                 format!("{}: the target {name:?}: {why}", path.display())
@@ -195,7 +195,7 @@ impl Webhooks {
 }
 
 impl Target {
-    fn new(path: &Path, name: &str, entry: Entry) -> Result<Self, String> {
+    fn new(path: &Path, name: &str, entry: WebhookConfig) -> Result<Self, String> {
         // Allow `_` anywhere, because MinIO uses `_` as the name of an unnamed target.
         if !is_bucket_name(&name.replace('_', "x")) {
             return Err(
@@ -273,8 +273,8 @@ impl Target {
         self.lost.store(now_ms().unsigned_abs() / 1000, Ordering::Relaxed);
     }
 
-    async fn request(&self, message: bytes::Bytes, limit: Duration) -> Result<(), (Trouble, String)> {
-        let away = |why| (Trouble::Unavailable(None), why);
+    async fn request(&self, message: bytes::Bytes, limit: Duration) -> Result<(), (DeliveryFailure, String)> {
+        let away = |why| (DeliveryFailure::Unavailable(None), why);
         let request = self.http.client().map_err(away)?.post(self.url.clone());
         let mut request = request.timeout(limit).header("content-type", "application/json");
         if let Some(token) = self.token.as_ref().map(Secret::read).transpose().map_err(away)? {
@@ -291,7 +291,7 @@ impl Target {
             .await
             .map_err(|error| match error.is_timeout() {
                 true => (
-                    Trouble::TimedOut,
+                    DeliveryFailure::TimedOut,
                     format!("it has not answered within {} s", limit.as_secs()),
                 ),
                 false => away(outbound::cause(error)),
@@ -303,9 +303,9 @@ impl Target {
         let trouble = match answer.status().as_u16() {
             200..300 => return Ok(()),
             408 | 429 | 502..=504 => {
-                Trouble::Unavailable(answer.headers().get("retry-after").and_then(retry_after))
+                DeliveryFailure::Unavailable(answer.headers().get("retry-after").and_then(retry_after))
             }
-            _ => Trouble::Refused,
+            _ => DeliveryFailure::Refused,
         };
         Err((trouble, format!("it answers {}", answer.status())))
     }
@@ -324,7 +324,7 @@ fn retry_after(header: &http::HeaderValue) -> Option<Duration> {
 }
 
 impl Receiver for Target {
-    async fn post(&self, message: bytes::Bytes, limit: Duration) -> Result<(), (Trouble, String)> {
+    async fn post(&self, message: bytes::Bytes, limit: Duration) -> Result<(), (DeliveryFailure, String)> {
         let outcome = self.request(message, limit).await;
         let count = if outcome.is_ok() { &self.sent } else { &self.failed };
         count.fetch_add(1, Ordering::Relaxed);
@@ -332,7 +332,7 @@ impl Receiver for Target {
             Ok(()) if self.is_away.swap(false, Ordering::Relaxed) => {
                 log::info!("{} takes events again", self.name)
             }
-            Ok(()) | Err((Trouble::Refused, _)) => {}
+            Ok(()) | Err((DeliveryFailure::Refused, _)) => {}
             Err(_) if self.is_away.swap(true, Ordering::Relaxed) => {}
             Err((_, why)) => log::warn!("events for {} wait: {}", self.name, why.escape_debug()),
         }

@@ -4,11 +4,11 @@ use http::{HeaderMap, StatusCode};
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::asker::Asker;
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::{ANY_OWNER, Call};
 use crate::handlers::errors::{custom_error, not_implemented};
 use crate::handlers::fields::{owner, text_of};
-use crate::policy::access::Stored;
+use crate::policy::access::AccessDocument;
 use crate::policy::acl::{self, Acl, ObjectAcl};
 use crate::policy::actions::Action;
 use crate::store::error::StoreError;
@@ -167,7 +167,7 @@ pub(crate) async fn resolved(call: &Call, mut acl: Acl, owner: &str) -> S3Result
 }
 
 /// Fails if the bucket's object ownership setting disables ACLs.
-fn check_has_acls(bucket: &Stored) -> S3Result<()> {
+fn check_has_acls(bucket: &AccessDocument) -> S3Result<()> {
     match bucket.has_acls() {
         true => Ok(()),
         false => Err(s3_error!(
@@ -178,7 +178,7 @@ fn check_has_acls(bucket: &Stored) -> S3Result<()> {
 }
 
 /// Checks that the settings of a bucket permit `acl` on the bucket or on one of its objects.
-fn check_allowed(bucket: &Stored, acl: &Acl) -> S3Result<()> {
+fn check_allowed(bucket: &AccessDocument, acl: &Acl) -> S3Result<()> {
     if acl.names_others() {
         check_has_acls(bucket)?;
     }
@@ -194,7 +194,7 @@ fn check_allowed(bucket: &Stored, acl: &Acl) -> S3Result<()> {
 /// Checks that an object may have `acl`, and returns the value to store in the object's attributes.
 pub(crate) async fn for_object(
     call: &Call,
-    bucket: &Stored,
+    bucket: &AccessDocument,
     object: (&str, &str),
     acl: Acl,
 ) -> S3Result<Option<ObjectAcl>> {
@@ -292,14 +292,15 @@ pub(crate) async fn put_bucket_acl(
     // Skip the write if the ACL stays private. Many clients routinely set `private`, even for users who do not
     // administer the bucket, and that must not fail.
     if !(acl.is_private() && present.acl.is_private()) {
-        let set = |stored: &mut Stored| check_allowed(stored, &acl).map(|()| stored.acl = acl.clone());
+        let set =
+            |stored: &mut AccessDocument| check_allowed(stored, &acl).map(|()| stored.acl = acl.clone());
         access::change(&call.session, bucket, set).await?;
     }
     Ok(S3Response::new(PutBucketAclOutput {}))
 }
 
 pub(crate) async fn get_object_acl(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<GetObjectAclInput>,
 ) -> S3Result<S3Response<GetObjectAclOutput>> {
     let GetObjectAclInput {
@@ -308,7 +309,7 @@ pub(crate) async fn get_object_acl(
         version_id,
         ..
     } = &request.input;
-    let (call, object) = asker
+    let (call, object) = authorizer
         .object(Action::GetObjectAcl, (bucket, key), version_id.as_deref())
         .await?;
     let (owners, settings) = (call.owners(bucket).await?, call.session.bucket(bucket).await?);
@@ -325,12 +326,12 @@ pub(crate) async fn get_object_acl(
 }
 
 pub(crate) async fn put_object_acl(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<PutObjectAclInput>,
 ) -> S3Result<S3Response<PutObjectAclOutput>> {
     let input = request.input;
     let at = (input.bucket.as_str(), input.key.as_str());
-    let (call, object) = asker
+    let (call, object) = authorizer
         .object(Action::PutObjectAcl, at, input.version_id.as_deref())
         .await?;
     let owner = call
@@ -347,7 +348,7 @@ pub(crate) async fn put_object_acl(
     check_has_acls(&settings.access.stored)?;
     let acl = for_object(&call, &settings.access.stored, at, acl).await?;
     if acl != object.attributes.acl {
-        fields::set_field(&call.session, at, &object, ("acl", fields::json_of(acl))).await?;
+        fields::set_field(&call.session, at, &object, "acl", fields::json_of(acl)).await?;
     }
     Ok(S3Response::new(PutObjectAclOutput::default()))
 }

@@ -5,11 +5,11 @@ use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::acl::{acl_in, acl_in_the_way, for_bucket, resolved};
-use crate::handlers::asker::Asker;
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
 use crate::handlers::fields::{owner, time_of_change};
 use crate::handlers::policy::ownership_named;
-use crate::policy::access::Stored;
+use crate::policy::access::AccessDocument;
 use crate::settings::DEFAULT_REGION;
 use crate::store::buckets;
 use crate::store::error::StoreError;
@@ -19,10 +19,10 @@ use crate::store::settings::Versioning;
 const MAX_BUCKETS: i32 = 10_000;
 
 pub(crate) async fn list_buckets(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<ListBucketsInput>,
 ) -> S3Result<S3Response<ListBucketsOutput>> {
-    let (call, input) = (asker.as_user()?, request.input);
+    let (call, input) = (authorizer.as_user()?, request.input);
     let most = match input.max_buckets.unwrap_or(MAX_BUCKETS) {
         most @ 1.. => most.min(MAX_BUCKETS).unsigned_abs() as usize,
         _ => return Err(s3_error!(InvalidArgument, "max-buckets must be more than 0")),
@@ -58,7 +58,7 @@ pub(crate) async fn list_buckets(
 /// Returns whether a request to create an existing bucket should succeed. AWS lets it succeed for the bucket's owner in
 /// the default region. MinFS also requires that the bucket already has the requested settings, because the request
 /// never changes them.
-async fn is_as_wanted(call: &Call, bucket: &str, wanted: &Stored, has_lock: bool) -> S3Result<bool> {
+async fn is_as_wanted(call: &Call, bucket: &str, wanted: &AccessDocument, has_lock: bool) -> S3Result<bool> {
     let present = match buckets::settings_of(&call.session, bucket).await {
         // The name is taken by a file, not by a bucket.
         Err(StoreError::NoSuchBucket(_)) => return Ok(false),
@@ -73,10 +73,10 @@ async fn is_as_wanted(call: &Call, bucket: &str, wanted: &Stored, has_lock: bool
 }
 
 pub(crate) async fn create_bucket(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<CreateBucketInput>,
 ) -> S3Result<S3Response<CreateBucketOutput>> {
-    let (call, input) = (asker.as_user()?, request.input);
+    let (call, input) = (authorizer.as_user()?, request.input);
     let bucket = input.bucket.as_str();
     // Each dot-separated part of the name must be a valid label in a host name.
     if !s3s::path::check_bucket_name(bucket) || bucket.contains(".-") || bucket.contains("-.") {
@@ -90,10 +90,10 @@ pub(crate) async fn create_bucket(
         ownership_named(name.as_str()).ok_or_else(unknown)
     };
     let acl = acl_in(&request.headers)?.unwrap_or_default();
-    let access = Stored {
+    let access = AccessDocument {
         acl: for_bucket(resolved(&call, acl, &call.session.user).await?),
         ownership: input.object_ownership.map(named).transpose()?,
-        ..Stored::default()
+        ..AccessDocument::default()
     };
     if !access.has_acls() && access.acl.names_others() {
         return Err(acl_in_the_way());

@@ -16,7 +16,7 @@ use crate::store::session::Session;
 use crate::store::settings::BucketSettings;
 
 /// The context of an authorized request: the caller's session and the gateway's settings. A handler gets it from
-/// [`Asker`](super::asker::Asker).
+/// [`Authorizer`](super::authorizer::Authorizer).
 #[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) session: Session,

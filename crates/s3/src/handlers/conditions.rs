@@ -9,7 +9,7 @@ use time::OffsetDateTime;
 
 use crate::handlers::fields::{last_modified, text_of};
 use crate::store::clock::now_ms;
-use crate::store::conditions::{ETags, Expected};
+use crate::store::conditions::{ETags, WritePrecondition};
 use crate::store::error::StoreError;
 use crate::store::objects::Object;
 
@@ -72,11 +72,11 @@ pub(crate) fn if_none_match(headers: &HeaderMap) -> Option<ETags> {
 }
 
 /// Returns the precondition that the headers of a write place on the existing object.
-pub(crate) fn expected_by(headers: &HeaderMap) -> Expected {
+pub(crate) fn expected_by(headers: &HeaderMap) -> WritePrecondition {
     match (if_match(headers), if_none_match(headers)) {
-        (None, None) => Expected::Anything,
-        (None, Some(ETags::Any)) => Expected::Nothing,
-        (wanted, unwanted) => Expected::Tagged(wanted, unwanted),
+        (None, None) => WritePrecondition::Anything,
+        (None, Some(ETags::Any)) => WritePrecondition::Nothing,
+        (wanted, unwanted) => WritePrecondition::Tagged(wanted, unwanted),
     }
 }
 

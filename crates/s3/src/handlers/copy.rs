@@ -6,7 +6,7 @@ use http::HeaderMap;
 use s3s::dto::*;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::asker::Asker;
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::checksums::checksum_fields;
 use crate::handlers::conditions::{check_all, expected_by};
 use crate::handlers::encryption::{encryption_headers, key_of_source, key_to_write};
@@ -18,7 +18,7 @@ use crate::store::attributes::Attributes;
 use crate::store::objects::{Find, Object};
 use crate::store::sealed::CustomerKey;
 use crate::store::session::ByPolicy;
-use crate::store::{copy, copy_part};
+use crate::store::{copy, copy_part, uploads, write};
 
 /// The bucket, the key and the version that a copy is made from.
 fn source_of(source: &CopySource) -> S3Result<(&str, &str, Option<&str>)> {
@@ -35,13 +35,14 @@ fn source_of(source: &CopySource) -> S3Result<(&str, &str, Option<&str>)> {
 /// Finds the source of a copy, and checks its conditional headers. Returns the rights that a bucket policy grants for
 /// reading the source, the source object, and its version id if it has one.
 async fn source(
-    asker: &Asker,
+    authorizer: &Authorizer,
     source: &CopySource,
-    (headers, customer_key): (&HeaderMap, Option<CustomerKey>),
+    headers: &HeaderMap,
+    customer_key: Option<CustomerKey>,
     what: Find,
 ) -> S3Result<(ByPolicy, Object, Option<String>)> {
     let (bucket, key, version) = source_of(source)?;
-    let (call, mut object) = match asker
+    let (call, mut object) = match authorizer
         .in_source(bucket)
         .await?
         .object(&[Action::GetObject], key, version, what)
@@ -125,7 +126,7 @@ fn attributes_of_copy(
 }
 
 pub(crate) async fn copy_object(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<CopyObjectInput>,
 ) -> S3Result<S3Response<CopyObjectOutput>> {
     let input = request.input;
@@ -136,30 +137,31 @@ pub(crate) async fn copy_object(
         .metadata
         .clone()
         .filter(|_| directive == Some(MetadataDirective::REPLACE));
-    let (call, sent, lock) = new_object(&asker, (bucket, key), &request.headers, metadata).await?;
+    let (call, sent, lock) = new_object(&authorizer, bucket, key, &request.headers, metadata).await?;
     let (of_copy, of_source) = (
         key_to_write(&call, bucket, &request.headers).await?,
         key_of_source(&call, &request.headers)?,
     );
     let (to_read, source, copy_source_version_id) = source(
-        &asker,
+        &authorizer,
         &input.copy_source,
-        (&request.headers, of_source),
+        &request.headers,
+        of_source,
         Find::Content,
     )
     .await?;
     let expected = expected_by(&request.headers);
     let attributes = attributes_of_copy(&input, sent, &source)?;
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
-    let stored = copy::copy(
-        &call.session.with(to_read),
-        &source,
-        (bucket, key),
-        (attributes, lock),
-        &expected,
-        (algorithm, of_copy.as_ref()),
-    )
-    .await?;
+    let object = write::NewObject {
+        bucket,
+        key,
+        attributes,
+        lock,
+        expected: &expected,
+        customer_key: of_copy.as_ref(),
+    };
+    let stored = copy::copy(&call.session.with(to_read), &source, object, algorithm).await?;
     let sums = checksum_fields(stored.checksum);
     let copied = CopyObjectResult {
         checksum_crc32: sums.checksum_crc32,
@@ -184,12 +186,12 @@ pub(crate) async fn copy_object(
 }
 
 pub(crate) async fn upload_part_copy(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<UploadPartCopyInput>,
 ) -> S3Result<S3Response<UploadPartCopyOutput>> {
     let input = request.input;
 
-    let call = asker
+    let call = authorizer
         .allow(Action::PutObject, &input.bucket, Some(&input.key))
         .await?;
     let (of_copy, of_source) = (
@@ -197,9 +199,10 @@ pub(crate) async fn upload_part_copy(
         key_of_source(&call, &request.headers)?,
     );
     let (to_read, source, copy_source_version_id) = source(
-        &asker,
+        &authorizer,
         &input.copy_source,
-        (&request.headers, of_source),
+        &request.headers,
+        of_source,
         Find::Content,
     )
     .await?;
@@ -223,14 +226,14 @@ pub(crate) async fn upload_part_copy(
             }
         }
     };
-    let etag = copy_part::copy_part(
-        &call.session.with(to_read),
-        (&source, range),
-        (&input.bucket, &input.key),
-        (&input.upload_id, input.part_number),
-        of_copy.as_ref(),
-    )
-    .await?;
+    let part = uploads::NewPart {
+        bucket: &input.bucket,
+        key: &input.key,
+        upload_id: &input.upload_id,
+        number: input.part_number,
+        customer_key: of_copy.as_ref(),
+    };
+    let etag = copy_part::copy_part(&call.session.with(to_read), &source, range, part).await?;
     let output = UploadPartCopyOutput {
         copy_part_result: Some(CopyPartResult {
             e_tag: Some(ETag::Strong(etag)),

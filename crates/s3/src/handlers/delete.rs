@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::asker::{Asker, InBucket};
+use crate::handlers::authorizer::{Authorizer, InBucket};
 use crate::handlers::call::Call;
 use crate::handlers::conditions::{if_match, seconds};
 use crate::handlers::errors::error;
@@ -47,7 +47,7 @@ async fn allow(
 }
 
 pub(crate) async fn delete_object(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<DeleteObjectInput>,
 ) -> S3Result<S3Response<DeleteObjectOutput>> {
     let input = request.input;
@@ -59,7 +59,7 @@ pub(crate) async fn delete_object(
         modified: input.if_match_last_modified_time.map(seconds),
         bypass_governance: is_true(&request.headers, BYPASS),
     };
-    let bucket = asker.in_bucket(&input.bucket).await?;
+    let bucket = authorizer.in_bucket(&input.bucket).await?;
     let call = allow(&bucket, &mut deletion, &mut None).await?;
     bucket.check_owner(&call).await?;
     let deleted = delete::delete_named(&call.session, &input.bucket, &deletion).await?;
@@ -72,7 +72,7 @@ pub(crate) async fn delete_object(
 }
 
 pub(crate) async fn delete_objects(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<DeleteObjectsInput>,
 ) -> S3Result<S3Response<DeleteObjectsOutput>> {
     let DeleteObjectsInput { bucket, delete, .. } = request.input;
@@ -95,7 +95,7 @@ pub(crate) async fn delete_objects(
         modified: object.last_modified_time.clone().map(seconds),
         bypass_governance: is_true(&request.headers, BYPASS),
     });
-    let results = delete_each(&asker, &bucket, deletions.collect()).await?;
+    let results = delete_each(&authorizer, &bucket, deletions.collect()).await?;
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (object, result) in objects.into_iter().zip(results) {
         match result {
@@ -117,11 +117,11 @@ pub(crate) async fn delete_objects(
 
 /// Authorizes and performs each deletion. Returns the results in the order of `deletions`.
 async fn delete_each(
-    asker: &Asker,
+    authorizer: &Authorizer,
     name: &str,
     deletions: Vec<Deletion>,
 ) -> S3Result<Vec<S3Result<Deleted>>> {
-    let bucket = asker.in_bucket(name).await?;
+    let bucket = authorizer.in_bucket(name).await?;
     // Deletions that get the same rights from the policy are performed as one batch.
     let mut groups: BTreeMap<ByPolicy, (Call, Vec<usize>, Vec<Deletion>)> = BTreeMap::new();
     let (mut results, mut administers) = (BTreeMap::new(), None);

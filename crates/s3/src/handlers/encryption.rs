@@ -12,7 +12,7 @@ use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::call::Call;
 use crate::handlers::errors::{custom_error, not_implemented};
 use crate::handlers::fields::text_of;
-use crate::policy::access::{Encryption, Stored};
+use crate::policy::access::{AccessDocument, Encryption};
 use crate::store::sealed::CustomerKey;
 use crate::store::{access, buckets};
 
@@ -254,7 +254,7 @@ pub(crate) async fn put_bucket_encryption(
         None if allows_sse_c.is_none() => return Err(s3_error!(MalformedXML, "the rule sets nothing")),
         None => {}
     }
-    let set = |stored: &mut Stored| {
+    let set = |stored: &mut AccessDocument| {
         stored.encryption = Some(Encryption {
             has_default: rule.apply_server_side_encryption_by_default.is_some(),
             bucket_key: rule.bucket_key_enabled,
@@ -271,7 +271,7 @@ pub(crate) async fn delete_bucket_encryption(
     call: &Call,
     request: S3Request<DeleteBucketEncryptionInput>,
 ) -> S3Result<S3Response<DeleteBucketEncryptionOutput>> {
-    let remove = |stored: &mut Stored| {
+    let remove = |stored: &mut AccessDocument| {
         stored.encryption = None;
         Ok::<_, S3Error>(())
     };

@@ -7,7 +7,7 @@ use http::{HeaderMap, Uri};
 
 use crate::handlers::conditions::if_none_match;
 use crate::handlers::fields::{parameters_of, tags_in, text_of};
-use crate::policy::conditions::{Fact, Key, seconds};
+use crate::policy::conditions::{ConditionKey, Fact, seconds};
 use crate::store::clock::now_ms;
 use crate::store::conditions::ETags;
 
@@ -33,12 +33,14 @@ pub(crate) struct Facts {
 }
 
 /// Returns whether a condition key tests a property of a new object, such as its ACL, tags or retention.
-fn describes_object(key: &Key) -> bool {
+fn describes_object(key: &ConditionKey) -> bool {
     match key {
-        Key::Header(name) => {
+        ConditionKey::Header(name) => {
             name.starts_with("x-amz-") && !["x-amz-content-sha256", "x-amz-copy-source"].contains(name)
         }
-        Key::RemainingRetentionDays | Key::RequestTag(_) | Key::RequestTagNames => true,
+        ConditionKey::RemainingRetentionDays
+        | ConditionKey::RequestTag(_)
+        | ConditionKey::RequestTagNames => true,
         _ => false,
     }
 }
@@ -56,7 +58,12 @@ impl Facts {
 
     /// Returns the value of the condition key `key`. `tags` are the tags of the existing object that the request
     /// addresses.
-    pub(crate) fn of(&self, key: &Key, user: Option<&str>, tags: Option<&BTreeMap<String, String>>) -> Fact {
+    pub(crate) fn of(
+        &self,
+        key: &ConditionKey,
+        user: Option<&str>,
+        tags: Option<&BTreeMap<String, String>>,
+    ) -> Fact {
         let is_part = ["UploadPart", "UploadPartCopy"].contains(&self.operation);
         let creates = !is_part && self.operation != "CreateMultipartUpload";
         let now = || now_ms() / 1000;
@@ -64,10 +71,10 @@ impl Facts {
             key if describes_object(key) && (is_part || self.operation == "CompleteMultipartUpload") => {
                 Fact::Elsewhere
             }
-            Key::Header("if-match" | "if-none-match") if !creates => Fact::Elsewhere,
+            ConditionKey::Header("if-match" | "if-none-match") if !creates => Fact::Elsewhere,
             // A write-once policy demands this header, and only `*` keeps a write from replacing an object. So a write with
             // ETags there counts as a write without the header.
-            Key::Header("if-none-match")
+            ConditionKey::Header("if-none-match")
                 if !["Get", "Head", "List"]
                     .iter()
                     .any(|read| self.operation.starts_with(read)) =>
@@ -75,17 +82,19 @@ impl Facts {
                 Fact::of((if_none_match(&self.headers) == Some(ETags::Any)).then_some("*"))
             }
             // The same source can be written in several ways, so normalize it before the comparison.
-            Key::Header(name @ "x-amz-copy-source") => Fact::of(text_of(&self.headers, name).map(|source| {
-                let source = percent_encoding::percent_decode_str(&source).decode_utf8_lossy();
-                source.strip_prefix('/').unwrap_or(&source).to_owned()
-            })),
-            Key::Header(name) => Fact::of(text_of(&self.headers, name)),
+            ConditionKey::Header(name @ "x-amz-copy-source") => {
+                Fact::of(text_of(&self.headers, name).map(|source| {
+                    let source = percent_encoding::percent_decode_str(&source).decode_utf8_lossy();
+                    source.strip_prefix('/').unwrap_or(&source).to_owned()
+                }))
+            }
+            ConditionKey::Header(name) => Fact::of(text_of(&self.headers, name)),
             // Only listings use these parameters. Other operations ignore them, so there they must not satisfy a
             // condition.
-            Key::Parameter(name) if *name != "versionId" && !self.operation.starts_with("List") => {
+            ConditionKey::Parameter(name) if *name != "versionId" && !self.operation.starts_with("List") => {
                 Fact::Values(Vec::new())
             }
-            Key::Parameter(name) => {
+            ConditionKey::Parameter(name) => {
                 let values = parameters_of(&self.uri).filter(|(found, _)| found == name);
                 let mut values: Vec<_> = values.map(|(_, value)| value.into_owned()).collect();
                 // A list without a prefix is the same as one with an empty prefix.
@@ -94,20 +103,20 @@ impl Facts {
                 }
                 Fact::Values(values)
             }
-            Key::SourceIp => Fact::of(self.peer.address.map(|address| address.to_string())),
-            Key::SecureTransport => Fact::of(Some(self.peer.is_encrypted.to_string())),
-            Key::Time => Fact::of(Some(now().to_string())),
-            Key::User => Fact::of(user),
-            Key::PrincipalType => Fact::of(Some(user.map_or("Anonymous", |_| "User"))),
-            Key::AuthType => Fact::of(self.signature.map(|(kind, _)| kind)),
-            Key::SignatureVersion => Fact::of(self.signature.map(|(_, version)| version)),
-            Key::CreatesObject => Fact::of(Some(creates.to_string())),
-            Key::RemainingRetentionDays => {
+            ConditionKey::SourceIp => Fact::of(self.peer.address.map(|address| address.to_string())),
+            ConditionKey::SecureTransport => Fact::of(Some(self.peer.is_encrypted.to_string())),
+            ConditionKey::Time => Fact::of(Some(now().to_string())),
+            ConditionKey::User => Fact::of(user),
+            ConditionKey::PrincipalType => Fact::of(Some(user.map_or("Anonymous", |_| "User"))),
+            ConditionKey::AuthType => Fact::of(self.signature.map(|(kind, _)| kind)),
+            ConditionKey::SignatureVersion => Fact::of(self.signature.map(|(_, version)| version)),
+            ConditionKey::CreatesObject => Fact::of(Some(creates.to_string())),
+            ConditionKey::RemainingRetentionDays => {
                 let until = text_of(&self.headers, "x-amz-object-lock-retain-until-date");
                 let days = until.and_then(|until| Some((seconds(&until)? - now() as f64) / 86_400.0));
                 Fact::of(days.map(|days| days.ceil().to_string()))
             }
-            Key::RequestTag(name) => {
+            ConditionKey::RequestTag(name) => {
                 let tags = tags_in(&self.headers).into_iter();
                 Fact::Values(
                     tags.filter(|(found, _)| found == name)
@@ -115,10 +124,10 @@ impl Facts {
                         .collect(),
                 )
             }
-            Key::RequestTagNames => {
+            ConditionKey::RequestTagNames => {
                 Fact::Values(tags_in(&self.headers).into_iter().map(|(name, _)| name).collect())
             }
-            Key::ExistingTag(name) => Fact::of(tags.and_then(|tags| tags.get(name))),
+            ConditionKey::ExistingTag(name) => Fact::of(tags.and_then(|tags| tags.get(name))),
         }
     }
 }

@@ -9,7 +9,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::call::Call;
 use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner, parameters_of};
 use crate::store::attributes::{Attributes, etag_of};
-use crate::store::list::{self, Wanted};
+use crate::store::list::{self, ListParameters};
 use crate::store::objects::size_of_object;
 
 fn token_of(position: &Position) -> String {
@@ -35,7 +35,7 @@ fn position_of(token: &str) -> S3Result<Position> {
 }
 
 /// One page of a listing: its objects, its common prefixes, and the position of the next page.
-struct Listed {
+struct ListedPage {
     objects: Vec<Object>,
     prefixes: Vec<CommonPrefix>,
     next: Option<Position>,
@@ -44,10 +44,10 @@ struct Listed {
 async fn listed(
     call: &Call,
     bucket: &str,
-    wanted: &Wanted,
+    wanted: &ListParameters,
     encoding: Encoding,
     with_owner: bool,
-) -> S3Result<Listed> {
+) -> S3Result<ListedPage> {
     let (found, next) = list::list(&call.session, bucket, wanted).await?;
     let owners = match with_owner {
         true => Some(call.owners(bucket).await?),
@@ -78,7 +78,7 @@ async fn listed(
             ..Object::default()
         });
     }
-    Ok(Listed {
+    Ok(ListedPage {
         objects,
         prefixes,
         next,
@@ -91,12 +91,12 @@ pub(crate) async fn list_objects(
 ) -> S3Result<S3Response<ListObjectsOutput>> {
     let input = request.input;
     let encoding = Encoding::new(input.encoding_type.as_ref())?;
-    let mut wanted = Wanted {
+    let mut wanted = ListParameters {
         prefix: input.prefix.clone().unwrap_or_default(),
         delimiter: input.delimiter.clone().unwrap_or_default(),
         limit: limit(input.max_keys)?,
         time_limit: Some(list::TIME_LIMIT),
-        ..Wanted::default()
+        ..ListParameters::default()
     };
     wanted.begin_behind(key_of_marker(input.marker.as_ref()).as_ref());
     let listed = listed(call, &input.bucket, &wanted, encoding, true).await?;
@@ -124,12 +124,12 @@ pub(crate) async fn list_objects_v2(
 ) -> S3Result<S3Response<ListObjectsV2Output>> {
     let input = request.input;
     let encoding = Encoding::new(input.encoding_type.as_ref())?;
-    let mut wanted = Wanted {
+    let mut wanted = ListParameters {
         prefix: input.prefix.clone().unwrap_or_default(),
         delimiter: input.delimiter.clone().unwrap_or_default(),
         limit: limit(input.max_keys)?,
         time_limit: Some(list::TIME_LIMIT),
-        ..Wanted::default()
+        ..ListParameters::default()
     };
     let token = input.continuation_token.as_ref();
     match token.filter(|token| !token.is_empty()) {

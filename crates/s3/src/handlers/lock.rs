@@ -8,7 +8,7 @@ use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 use time::OffsetDateTime;
 
-use crate::handlers::asker::Asker;
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
 use crate::handlers::errors::custom_error;
 use crate::handlers::fields::{is_true, text_of};
@@ -197,12 +197,13 @@ pub(crate) async fn put_object_lock_configuration(
 
 /// Finds a version and authorizes `actions` on it. Fails if the bucket does not have object lock enabled.
 async fn lockable(
-    asker: &Asker,
+    authorizer: &Authorizer,
     actions: &[Action],
-    (bucket, key): (&str, &str),
+    bucket: &str,
+    key: &str,
     version: Option<&str>,
 ) -> S3Result<(Call, Object)> {
-    let (call, object) = asker
+    let (call, object) = authorizer
         .in_bucket(bucket)
         .await?
         .object(actions, key, version, Find::Attributes)
@@ -212,7 +213,7 @@ async fn lockable(
 }
 
 pub(crate) async fn get_object_retention(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<GetObjectRetentionInput>,
 ) -> S3Result<S3Response<GetObjectRetentionOutput>> {
     let GetObjectRetentionInput {
@@ -222,9 +223,10 @@ pub(crate) async fn get_object_retention(
         ..
     } = &request.input;
     let (_, object) = lockable(
-        &asker,
+        &authorizer,
         &[Action::GetObjectRetention],
-        (bucket, key),
+        bucket,
+        key,
         version_id.as_deref(),
     )
     .await?;
@@ -238,7 +240,7 @@ pub(crate) async fn get_object_retention(
 }
 
 pub(crate) async fn put_object_retention(
-    mut asker: Asker,
+    mut authorizer: Authorizer,
     request: S3Request<PutObjectRetentionInput>,
 ) -> S3Result<S3Response<PutObjectRetentionOutput>> {
     let input = request.input;
@@ -250,7 +252,7 @@ pub(crate) async fn put_object_retention(
         (None, None) => (RetentionMode::None.into(), 0),
         (Some(name), Some(until)) => {
             let mode = mode_named(name.as_str()).ok_or_else(|| s3_error!(MalformedXML, "{NO_MODE}"))?;
-            asker
+            authorizer
                 .facts
                 .headers
                 .extend(headers_with(Some((name.as_str(), until.clone())), None));
@@ -260,18 +262,32 @@ pub(crate) async fn put_object_retention(
     };
     let bypasses = is_true(&request.headers, BYPASS);
     let actions = &[Action::PutObjectRetention, Action::BypassGovernanceRetention][..=usize::from(bypasses)];
-    let at = (input.bucket.as_str(), input.key.as_str());
-    let (call, object) = lockable(&asker, actions, at, input.version_id.as_deref()).await?;
+    let (call, object) = lockable(
+        &authorizer,
+        actions,
+        input.bucket.as_str(),
+        input.key.as_str(),
+        input.version_id.as_deref(),
+    )
+    .await?;
     let lock = Lock {
         retention: Some(retention),
         legal_hold: None,
     };
-    lock::change(&call.session, at, &object, lock, bypasses).await?;
+    lock::change(
+        &call.session,
+        input.bucket.as_str(),
+        input.key.as_str(),
+        &object,
+        lock,
+        bypasses,
+    )
+    .await?;
     Ok(S3Response::new(PutObjectRetentionOutput::default()))
 }
 
 pub(crate) async fn get_object_legal_hold(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<GetObjectLegalHoldInput>,
 ) -> S3Result<S3Response<GetObjectLegalHoldOutput>> {
     let GetObjectLegalHoldInput {
@@ -281,9 +297,10 @@ pub(crate) async fn get_object_legal_hold(
         ..
     } = &request.input;
     let (_, object) = lockable(
-        &asker,
+        &authorizer,
         &[Action::GetObjectLegalHold],
-        (bucket, key),
+        bucket,
+        key,
         version_id.as_deref(),
     )
     .await?;
@@ -297,7 +314,7 @@ pub(crate) async fn get_object_legal_hold(
 }
 
 pub(crate) async fn put_object_legal_hold(
-    mut asker: Asker,
+    mut authorizer: Authorizer,
     request: S3Request<PutObjectLegalHoldInput>,
 ) -> S3Result<S3Response<PutObjectLegalHoldOutput>> {
     let input = request.input;
@@ -305,12 +322,12 @@ pub(crate) async fn put_object_legal_hold(
         .legal_hold
         .and_then(|hold| hold_named(hold.status?.as_str()));
     let legal_hold = Some(is_on.ok_or_else(|| s3_error!(MalformedXML, "{NO_STATUS}"))?);
-    asker.facts.headers.extend(headers_with(None, legal_hold));
-    let at = (input.bucket.as_str(), input.key.as_str());
+    authorizer.facts.headers.extend(headers_with(None, legal_hold));
     let (call, object) = lockable(
-        &asker,
+        &authorizer,
         &[Action::PutObjectLegalHold],
-        at,
+        input.bucket.as_str(),
+        input.key.as_str(),
         input.version_id.as_deref(),
     )
     .await?;
@@ -318,6 +335,14 @@ pub(crate) async fn put_object_legal_hold(
         retention: None,
         legal_hold,
     };
-    lock::change(&call.session, at, &object, lock, false).await?;
+    lock::change(
+        &call.session,
+        input.bucket.as_str(),
+        input.key.as_str(),
+        &object,
+        lock,
+        false,
+    )
+    .await?;
     Ok(S3Response::new(PutObjectLegalHoldOutput::default()))
 }

@@ -12,7 +12,7 @@
 //! 6. `facts`: the values of the condition keys in policies
 //! 7. `content`: the content that a client uploads
 //! 8. `encryption`: server-side encryption, of objects and of buckets
-//! 9. `asker`: the only module that applies policies and ACLs to the caller of a request
+//! 9. `authorizer`: the only module that applies policies and ACLs to the caller of a request
 //! 10. `acl`: access control lists
 //! 11. `policy`: bucket policies, the public access block and ownership controls
 //! 12. `lock`: object lock
@@ -31,7 +31,7 @@
 //! 25. `notifications`: the rules that select which events a bucket sends
 
 pub(crate) mod acl;
-pub(crate) mod asker;
+pub(crate) mod authorizer;
 pub(crate) mod buckets;
 pub(crate) mod call;
 pub(crate) mod checksums;

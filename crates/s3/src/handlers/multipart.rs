@@ -6,7 +6,7 @@ use minfs_client::Node;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
 
-use crate::handlers::asker::Asker;
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
 use crate::handlers::checksums::{checksum_fields, checksum_headers, checksums_in, checksums_of_part};
 use crate::handlers::conditions::expected_by;
@@ -19,13 +19,14 @@ use crate::store::sealed::Unlocked;
 use crate::store::uploads::{self, Upload};
 
 pub(crate) async fn create_multipart_upload(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<CreateMultipartUploadInput>,
 ) -> S3Result<S3Response<CreateMultipartUploadOutput>> {
     let input = request.input;
     let (call, attributes, lock) = new_object(
-        &asker,
-        (&input.bucket, &input.key),
+        &authorizer,
+        &input.bucket,
+        &input.key,
         &request.headers,
         input.metadata,
     )
@@ -65,14 +66,14 @@ pub(crate) async fn upload_part(
     let input = request.input;
     let key = key_to_write(call, &input.bucket, &request.headers).await?;
     let content = Arriving::new(call, input.body, input.content_length, &request.headers)?;
-    let stored = uploads::put_part(
-        &call.session,
-        (&input.bucket, &input.key),
-        &input.upload_id,
-        input.part_number,
-        (content, key.as_ref()),
-    )
-    .await;
+    let part = uploads::NewPart {
+        bucket: &input.bucket,
+        key: &input.key,
+        upload_id: &input.upload_id,
+        number: input.part_number,
+        customer_key: key.as_ref(),
+    };
+    let stored = uploads::put_part(&call.session, part, content).await;
     let stored = stored.map_err(|failed| failed.0)?;
     let output = UploadPartOutput {
         e_tag: Some(ETag::Strong(stored.etag)),
@@ -103,13 +104,8 @@ pub(crate) async fn complete_multipart_upload(
         checksums: checksums_in(&request.headers),
         expected: expected_by(&request.headers),
     };
-    let stored = complete::complete(
-        &call.session,
-        (&input.bucket, &input.key),
-        &input.upload_id,
-        wanted,
-    )
-    .await?;
+    let stored =
+        complete::complete(&call.session, &input.bucket, &input.key, &input.upload_id, wanted).await?;
     let sums = checksum_fields(stored.checksum);
     let headers = match stored.is_sealed && key.is_none() {
         true => http::HeaderMap::new(),

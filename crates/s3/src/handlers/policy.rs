@@ -7,18 +7,18 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::acl::acl_in_the_way;
 use crate::handlers::call::Call;
 use crate::handlers::errors::custom_error;
-use crate::policy::access::{Block, Ownership, Stored};
+use crate::policy::access::{AccessDocument, Block, Ownership};
 use crate::policy::document;
 use crate::store::{access, buckets};
 
-async fn stored(call: &Call, bucket: &str) -> S3Result<Stored> {
+async fn stored(call: &Call, bucket: &str) -> S3Result<AccessDocument> {
     Ok(buckets::settings_of(&call.session, bucket).await?.access.stored)
 }
 
 async fn change<T: Default>(
     call: &Call,
     bucket: &str,
-    change: impl Fn(&mut Stored) -> S3Result<()>,
+    change: impl Fn(&mut AccessDocument) -> S3Result<()>,
 ) -> S3Result<S3Response<T>> {
     access::change(&call.session, bucket, change).await?;
     Ok(S3Response::new(T::default()))
@@ -28,7 +28,7 @@ macro_rules! deletions {
     ($($name:ident: $input:ident => $output:ident, $field:ident;)*) => {
         $(
             pub(crate) async fn $name(call: &Call, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
-                let remove = |stored: &mut Stored| {
+                let remove = |stored: &mut AccessDocument| {
                     stored.$field = None;
                     Ok(())
                 };
@@ -72,7 +72,7 @@ pub(crate) async fn put_bucket_policy(
             "the principal {name} is no user of this cluster"
         ));
     }
-    let set = |stored: &mut Stored| {
+    let set = |stored: &mut AccessDocument| {
         if stored.block().block_public_policy && policy.is_public() {
             return Err(s3_error!(
                 AccessDenied,
@@ -123,7 +123,7 @@ pub(crate) async fn put_public_access_block(
     request: S3Request<PutPublicAccessBlockInput>,
 ) -> S3Result<S3Response<PutPublicAccessBlockOutput>> {
     let sent = request.input.public_access_block_configuration;
-    let set = |stored: &mut Stored| {
+    let set = |stored: &mut AccessDocument| {
         stored.block = Some(Block {
             block_public_acls: sent.block_public_acls == Some(true),
             ignore_public_acls: sent.ignore_public_acls == Some(true),
@@ -174,7 +174,7 @@ pub(crate) async fn put_bucket_ownership_controls(
         )
     };
     let ownership = ownership.ok_or_else(malformed)?;
-    let set = |stored: &mut Stored| {
+    let set = |stored: &mut AccessDocument| {
         stored.ownership = Some(ownership);
         match !stored.has_acls() && stored.acl.names_others() {
             true => Err(acl_in_the_way()),

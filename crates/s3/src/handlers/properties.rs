@@ -8,7 +8,7 @@ use s3s::dto::Metadata;
 use s3s::{S3Result, s3_error};
 
 use crate::handlers::acl::{acl_in, for_object, resolved};
-use crate::handlers::asker::Asker;
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
 use crate::handlers::fields::text_of;
 use crate::handlers::lock::lock_in;
@@ -48,8 +48,9 @@ const STORAGE_CLASSES: [&str; 6] = [
 /// Authorizes the write of a new object, and returns the attributes and the lock that the request specifies. `metadata`
 /// is the user metadata, which s3s has already decoded.
 pub(crate) async fn new_object(
-    asker: &Asker,
-    (bucket, key): (&str, &str),
+    authorizer: &Authorizer,
+    bucket: &str,
+    key: &str,
     headers: &HeaderMap,
     metadata: Option<Metadata>,
 ) -> S3Result<(Call, Attributes, Lock)> {
@@ -64,7 +65,7 @@ pub(crate) async fn new_object(
     let actions = actions
         .into_iter()
         .filter_map(|(action, is_needed)| is_needed.then_some((action, Some(key))));
-    let call = asker
+    let call = authorizer
         .in_bucket(bucket)
         .await?
         .allow(&Vec::from_iter(actions))

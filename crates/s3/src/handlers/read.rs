@@ -14,7 +14,7 @@ use s3s::stream::{ByteStream, RemainingLength};
 use s3s::{S3Request, S3Response, S3Result, StdError, s3_error};
 use sync_wrapper::SyncWrapper;
 
-use crate::handlers::asker::Asker;
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
 use crate::handlers::checksums::{checksum_fields, checksum_headers};
 use crate::handlers::conditions::{expected_range, is_modified, range_of};
@@ -135,7 +135,8 @@ fn wanted_headers(call: &Call, object: &Object, key: &str, uri: &Uri) -> S3Resul
 /// `PreconditionFailed`, or `NotModified` with the headers that a cache needs (RFC 9110, section 15.4.5).
 fn check_conditions(
     request: &HeaderMap,
-    (object, versioning): (&Object, Versioning),
+    object: &Object,
+    versioning: Versioning,
     headers: &HeaderMap,
 ) -> S3Result<()> {
     if is_modified(request, "", object)? {
@@ -190,17 +191,18 @@ fn wanted_checksum(
 
 /// Finds an object, authorizes `actions` on it, and checks the SSE-C key of the request.
 async fn unlocked(
-    asker: &Asker,
+    authorizer: &Authorizer,
     actions: &[Action],
-    (bucket, key): (&str, &str),
+    bucket: &str,
+    key: &str,
     version: Option<&str>,
     what: Find,
 ) -> S3Result<(Call, Object, Option<CustomerKey>)> {
-    let customer_key = key_to_read(&asker.facts.headers, asker.facts.peer.is_encrypted)?;
+    let customer_key = key_to_read(&authorizer.facts.headers, authorizer.facts.peer.is_encrypted)?;
     // In an encrypted file, the offsets differ from the offsets of the plaintext. So locate all blocks instead of the
     // requested range.
     let what = customer_key.as_ref().map_or(what, |_| Find::Content);
-    let (call, mut object) = asker
+    let (call, mut object) = authorizer
         .in_bucket(bucket)
         .await?
         .object(actions, key, version, what)
@@ -210,23 +212,24 @@ async fn unlocked(
 }
 
 pub(crate) async fn get_object(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<GetObjectInput>,
 ) -> S3Result<S3Response<GetObjectOutput>> {
     let input = request.input;
     let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
     let what = expected_range(&request.headers).map_or(Find::Content, Find::Range);
     let (call, object, customer_key) = unlocked(
-        &asker,
+        &authorizer,
         &[Action::GetObject],
-        (bucket, key),
+        bucket,
+        key,
         input.version_id.as_deref(),
         what,
     )
     .await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
     let mut headers = wanted_headers(&call, &object, &input.key, &request.uri)?;
-    check_conditions(&request.headers, (&object, versioning), &headers)?;
+    check_conditions(&request.headers, &object, versioning, &headers)?;
     let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
     headers.extend(encryption_headers(&call, bucket, customer_key.as_ref()).await);
     let wants_checksum = input.checksum_mode.is_some();
@@ -247,22 +250,23 @@ pub(crate) async fn get_object(
 }
 
 pub(crate) async fn head_object(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<HeadObjectInput>,
 ) -> S3Result<S3Response<HeadObjectOutput>> {
     let input = request.input;
     let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
     let (call, object, customer_key) = unlocked(
-        &asker,
+        &authorizer,
         &[Action::GetObject],
-        (bucket, key),
+        bucket,
+        key,
         input.version_id.as_deref(),
         Find::Attributes,
     )
     .await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
     let mut headers = wanted_headers(&call, &object, &input.key, &request.uri)?;
-    check_conditions(&request.headers, (&object, versioning), &headers)?;
+    check_conditions(&request.headers, &object, versioning, &headers)?;
     let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
     headers.extend(encryption_headers(&call, bucket, customer_key.as_ref()).await);
     let wants_checksum = input.checksum_mode.is_some();
@@ -277,7 +281,7 @@ pub(crate) async fn head_object(
 }
 
 pub(crate) async fn get_object_attributes(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<GetObjectAttributesInput>,
 ) -> S3Result<S3Response<GetObjectAttributesOutput>> {
     let input = request.input;
@@ -286,9 +290,9 @@ pub(crate) async fn get_object_attributes(
         [Action::GetObject, Action::GetObjectAttributes],
         input.version_id.as_deref(),
     );
-    let (call, object, _) = unlocked(&asker, &actions, (bucket, key), version, Find::Attributes).await?;
+    let (call, object, _) = unlocked(&authorizer, &actions, bucket, key, version, Find::Attributes).await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
-    check_conditions(&request.headers, (&object, versioning), &HeaderMap::new())?;
+    check_conditions(&request.headers, &object, versioning, &HeaderMap::new())?;
     let wants = |name: &str| {
         input
             .object_attributes

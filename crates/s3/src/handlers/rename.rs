@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 use s3s::dto::{PutObjectInput, PutObjectOutput};
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::asker::Asker;
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::conditions::{check_all, if_match};
 use crate::handlers::fields::text_of;
 use crate::policy::actions::Action;
@@ -29,7 +29,7 @@ fn source_in(header: &str, bucket: &str) -> S3Result<String> {
 }
 
 pub(crate) async fn rename_object(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<PutObjectInput>,
 ) -> S3Result<S3Response<PutObjectOutput>> {
     let (headers, PutObjectInput { bucket, key, .. }) = (&request.headers, &request.input);
@@ -43,7 +43,7 @@ pub(crate) async fn rename_object(
             "a rename has no content, and its keys do not end with a slash"
         ));
     }
-    let in_bucket = asker.in_bucket(bucket).await?;
+    let in_bucket = authorizer.in_bucket(bucket).await?;
     let (old, new) = (Some(from.as_str()), Some(key.as_str()));
     let actions = [(Action::DeleteObject, old), (Action::PutObject, new)];
     let writer = in_bucket.allow(&actions).await?;
@@ -75,7 +75,8 @@ pub(crate) async fn rename_object(
         if from == *key
             || rename::rename(
                 &writer.session,
-                (bucket, key),
+                bucket,
+                key,
                 &source,
                 there.as_ref(),
                 renamed.clone(),

@@ -6,7 +6,7 @@ use http::HeaderMap;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::asker::Asker;
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
 use crate::handlers::fields::tags_in;
 use crate::policy::actions::Action;
@@ -67,7 +67,7 @@ fn tag_set(tags: BTreeMap<String, String>) -> TagSet {
 }
 
 pub(crate) async fn get_object_tagging(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<GetObjectTaggingInput>,
 ) -> S3Result<S3Response<GetObjectTaggingOutput>> {
     let GetObjectTaggingInput {
@@ -76,7 +76,7 @@ pub(crate) async fn get_object_tagging(
         version_id,
         ..
     } = &request.input;
-    let (call, object) = asker
+    let (call, object) = authorizer
         .object(Action::GetObjectTagging, (bucket, key), version_id.as_deref())
         .await?;
     Ok(S3Response::new(GetObjectTaggingOutput {
@@ -87,19 +87,20 @@ pub(crate) async fn get_object_tagging(
 
 /// Replaces the tags of a version. Returns the id of that version.
 async fn set_tags(
-    (asker, action): (Asker, Action),
+    authorizer: Authorizer,
+    action: Action,
     at: (&str, &str),
     version: Option<&str>,
     tags: &BTreeMap<String, String>,
 ) -> S3Result<Option<String>> {
-    let (call, object) = asker.object(action, at, version).await?;
+    let (call, object) = authorizer.object(action, at, version).await?;
     let tags = fields::json_of(Some(tags).filter(|tags| !tags.is_empty()));
-    fields::set_field(&call.session, at, &object, ("tags", tags)).await?;
+    fields::set_field(&call.session, at, &object, "tags", tags).await?;
     Ok(object.version_id(call.session.bucket(at.0).await?.versioning))
 }
 
 pub(crate) async fn put_object_tagging(
-    mut asker: Asker,
+    mut authorizer: Authorizer,
     request: S3Request<PutObjectTaggingInput>,
 ) -> S3Result<S3Response<PutObjectTaggingOutput>> {
     let PutObjectTaggingInput {
@@ -110,9 +111,10 @@ pub(crate) async fn put_object_tagging(
         ..
     } = request.input;
     let tags = tags_of(tagging, MAX_TAGS)?;
-    asker.facts.set_tags(&tags);
+    authorizer.facts.set_tags(&tags);
     let version_id = set_tags(
-        (asker, Action::PutObjectTagging),
+        authorizer,
+        Action::PutObjectTagging,
         (&bucket, &key),
         version_id.as_deref(),
         &tags,
@@ -122,7 +124,7 @@ pub(crate) async fn put_object_tagging(
 }
 
 pub(crate) async fn delete_object_tagging(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<DeleteObjectTaggingInput>,
 ) -> S3Result<S3Response<DeleteObjectTaggingOutput>> {
     let DeleteObjectTaggingInput {
@@ -133,7 +135,8 @@ pub(crate) async fn delete_object_tagging(
     } = &request.input;
     let none = BTreeMap::new();
     let version_id = set_tags(
-        (asker, Action::DeleteObjectTagging),
+        authorizer,
+        Action::DeleteObjectTagging,
         (bucket, key),
         version_id.as_deref(),
         &none,

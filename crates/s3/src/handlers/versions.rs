@@ -7,7 +7,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::call::Call;
 use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner, time_of_change};
 use crate::store::attributes::{Attributes, etag_of};
-use crate::store::list::{self, Wanted};
+use crate::store::list::{self, ListParameters};
 use crate::store::objects::size_of_object;
 use crate::store::versions;
 
@@ -17,12 +17,12 @@ pub(crate) async fn list_object_versions(
 ) -> S3Result<S3Response<ListObjectVersionsOutput>> {
     let input = request.input;
     let encoding = Encoding::new(input.encoding_type.as_ref())?;
-    let mut wanted = Wanted {
+    let mut wanted = ListParameters {
         prefix: input.prefix.clone().unwrap_or_default(),
         delimiter: input.delimiter.clone().unwrap_or_default(),
         limit: limit(input.max_keys)?,
         time_limit: Some(list::TIME_LIMIT),
-        ..Wanted::default()
+        ..ListParameters::default()
     };
     wanted.begin_behind(key_of_marker(input.key_marker.as_ref()).as_ref());
     let behind = input.version_id_marker.as_deref().filter(|id| !id.is_empty());

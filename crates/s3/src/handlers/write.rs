@@ -6,7 +6,7 @@ use minfs_client::proto::object_keys::MAX_KEY_BYTES;
 use s3s::dto::*;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::asker::Asker;
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::{Call, FormFile, Redirects};
 use crate::handlers::checksums::checksum_headers;
 use crate::handlers::conditions::expected_by;
@@ -16,25 +16,32 @@ use crate::handlers::errors::Failed;
 use crate::handlers::properties::new_object;
 use crate::handlers::rename::rename_object;
 use crate::store::attributes::Attributes;
-use crate::store::conditions::{Expected, fulfilled};
+use crate::store::conditions::{WritePrecondition, fulfilled};
 use crate::store::error::StoreError;
 use crate::store::lock::Lock;
 use crate::store::objects::{self, Find};
-use crate::store::write::{self, Stored};
+use crate::store::write::{self, StoredObject};
 use crate::store::{append, versions};
 
 /// Appends to an object. If the object does not exist and the offset is 0, creates the object.
 async fn append(
     call: &Call,
-    (at, offset): ((&str, &str), i64),
-    (attributes, lock): (Attributes, Lock),
-    expected: &Expected,
+    new: write::NewObject<'_>,
+    offset: i64,
     content: Arriving,
-) -> S3Result<Stored> {
+) -> S3Result<StoredObject> {
+    let write::NewObject {
+        bucket,
+        key,
+        ref attributes,
+        lock,
+        expected,
+        ..
+    } = new;
     let session = &call.session;
     let offset = u64::try_from(offset).map_err(|_| s3_error!(InvalidArgument, "the offset is negative"))?;
-    let present = objects::find(session, at.0, at.1, Find::Attributes).await?;
-    fulfilled(session, at, present.as_ref(), expected).await?;
+    let present = objects::find(session, bucket, key, Find::Attributes).await?;
+    fulfilled(session, bucket, key, present.as_ref(), expected).await?;
     let is_described = !attributes.metadata.is_empty() || !attributes.tags.is_empty() || !lock.is_none();
     let written = match present {
         Some(object) if offset == object.size() && (is_described || attributes.acl.is_some()) => {
@@ -43,22 +50,19 @@ async fn append(
                 "an append cannot change the metadata, the tags, the ACL or the lock"
             ));
         }
-        Some(object) => append::append(session, at, (object, offset), content).await,
+        Some(object) => append::append(session, bucket, key, object, offset, content).await,
         None if offset == 0 => {
-            write::put(
-                session,
-                at,
-                (attributes, lock),
-                &Expected::Nothing,
-                (content, None),
-            )
-            .await
+            let object = write::NewObject {
+                expected: &WritePrecondition::Nothing,
+                ..new
+            };
+            write::put(session, object, content).await
         }
-        None => return Err(versions::missing(session, at.0, at.1).await.into()),
+        None => return Err(versions::missing(session, bucket, key).await.into()),
     };
     written.map_err(|Failed(failure)| match failure.code() {
         // A concurrent append has created the object first, so the offset 0 is wrong.
-        S3ErrorCode::PreconditionFailed if *expected == Expected::Anything => {
+        S3ErrorCode::PreconditionFailed if *expected == WritePrecondition::Anything => {
             StoreError::InvalidWriteOffset.into()
         }
         _ => failure,
@@ -66,11 +70,11 @@ async fn append(
 }
 
 pub(crate) async fn put_object(
-    asker: Asker,
+    authorizer: Authorizer,
     request: S3Request<PutObjectInput>,
 ) -> S3Result<S3Response<PutObjectOutput>> {
-    if asker.facts.operation == "RenameObject" {
-        return Box::pin(rename_object(asker, request)).await;
+    if authorizer.facts.operation == "RenameObject" {
+        return Box::pin(rename_object(authorizer, request)).await;
     }
     let is_answered_here = request.method == Method::POST && request.extensions.get::<Redirects>().is_none();
     let (mut input, headers) = (request.input, &request.headers);
@@ -88,32 +92,31 @@ pub(crate) async fn put_object(
             ));
         }
     }
-    let at = (input.bucket.as_str(), input.key.as_str());
-    let (call, attributes, lock) = new_object(&asker, at, headers, input.metadata).await?;
-    let key = key_to_write(&call, at.0, headers).await?;
+    let (call, attributes, lock) = new_object(
+        &authorizer,
+        input.bucket.as_str(),
+        input.key.as_str(),
+        headers,
+        input.metadata,
+    )
+    .await?;
+    let key = key_to_write(&call, &input.bucket, headers).await?;
     let content = Arriving::new(&call, input.body, input.content_length, headers)?;
     let expected = expected_by(headers);
+    let object = write::NewObject {
+        bucket: &input.bucket,
+        key: &input.key,
+        attributes,
+        lock,
+        expected: &expected,
+        customer_key: key.as_ref(),
+    };
     let stored = match input.write_offset_bytes {
-        None => write::put(
-            &call.session,
-            at,
-            (attributes, lock),
-            &expected,
-            (content, key.as_ref()),
-        )
-        .await
-        .map_err(|failed| failed.0),
-        Some(_) if key.is_some() => Err(s3_error!(InvalidRequest, "{}", append::NOT_WITH_KEY)),
-        Some(offset) => {
-            Box::pin(append(
-                &call,
-                (at, offset),
-                (attributes, lock),
-                &expected,
-                content,
-            ))
+        None => write::put(&call.session, object, content)
             .await
-        }
+            .map_err(|failed| failed.0),
+        Some(_) if key.is_some() => Err(s3_error!(InvalidRequest, "{}", append::NOT_WITH_KEY)),
+        Some(offset) => Box::pin(append(&call, object, offset, content)).await,
     }?;
     let output = PutObjectOutput {
         e_tag: Some(ETag::Strong(stored.etag)),
@@ -122,8 +125,8 @@ pub(crate) async fn put_object(
         ..PutObjectOutput::default()
     };
     let mut answer = checksum_headers(stored.checksum);
-    answer.extend(encryption_headers(&call, at.0, key.as_ref()).await);
-    if is_answered_here && let Some(url) = call.url_of(headers, at.0, at.1) {
+    answer.extend(encryption_headers(&call, &input.bucket, key.as_ref()).await);
+    if is_answered_here && let Some(url) = call.url_of(headers, &input.bucket, &input.key) {
         answer.extend(url.parse().map(|url| (LOCATION, url)));
     }
     Ok(S3Response::with_headers(output, answer))

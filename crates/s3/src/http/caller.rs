@@ -17,9 +17,9 @@ use crate::store::session::Scope;
 
 /// The sender of one request. All clones share the same state.
 #[derive(Clone)]
-pub(crate) struct Caller(Arc<Known>);
+pub(crate) struct Caller(Arc<CallerState>);
 
-struct Known {
+struct CallerState {
     keys: Arc<dyn Keys>,
     peer: Peer,
     /// The access key that the request names, and its id.
@@ -30,7 +30,7 @@ struct Known {
 
 impl Caller {
     pub(crate) fn new(keys: Arc<dyn Keys>, peer: Peer) -> Self {
-        Self(Arc::new(Known {
+        Self(Arc::new(CallerState {
             keys,
             peer,
             key: OnceLock::new(),

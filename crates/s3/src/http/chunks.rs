@@ -61,7 +61,7 @@ pub(crate) fn decoded(body: Body, caller: &Caller, memory: &Arc<Memory>) -> (Bod
     )
 }
 
-enum Place {
+enum DecoderState {
     BeforeChunk,
     /// Inside an unsigned chunk, with this many bytes left to read.
     InChunk(usize),
@@ -73,7 +73,7 @@ struct Chunks {
     source: StreamingBlob,
     /// The bytes that have been received but not yet passed on.
     rest: Bytes,
-    place: Place,
+    place: DecoderState,
     caller: Caller,
     memory: Arc<Memory>,
 }
@@ -87,7 +87,7 @@ impl Chunks {
         Self {
             source: body.into(),
             rest: Bytes::new(),
-            place: Place::BeforeChunk,
+            place: DecoderState::BeforeChunk,
             caller: caller.clone(),
             memory: memory.clone(),
         }
@@ -105,31 +105,31 @@ impl Chunks {
             }
         }
         match self.place {
-            Place::InTrailer => {
+            DecoderState::InTrailer => {
                 trailer.get_or_init(|| String::from_utf8_lossy(&behind).into_owned());
                 Ok(None)
             }
-            Place::BeforeChunk | Place::InChunk(_) => Err(not_valid("they end too early")),
+            DecoderState::BeforeChunk | DecoderState::InChunk(_) => Err(not_valid("they end too early")),
         }
     }
 
     /// Returns the next chunk as its header line, content and line end, or the next bytes of the trailer. Returns
     /// `None` at the end of the body.
     async fn next(&mut self) -> S3Result<Option<Vec<Bytes>>> {
-        if !matches!(self.place, Place::InChunk(_)) && !self.has_more().await? {
+        if !matches!(self.place, DecoderState::InChunk(_)) && !self.has_more().await? {
             return Ok(None);
         }
         let left = match self.place {
-            Place::InChunk(left) => left,
-            Place::InTrailer => return Ok(Some(vec![std::mem::take(&mut self.rest)])),
-            Place::BeforeChunk => {
+            DecoderState::InChunk(left) => left,
+            DecoderState::InTrailer => return Ok(Some(vec![std::mem::take(&mut self.rest)])),
+            DecoderState::BeforeChunk => {
                 let line = self.line().await?;
                 let (size, signature) = line.split_at(line.find(';').unwrap_or(line.len()));
                 let size =
                     usize::from_str_radix(size, 16).map_err(|_| not_valid("a size is not a number"))?;
                 let line = Bytes::from(format!("{size:x}{signature}\r\n"));
                 if size == 0 {
-                    self.place = Place::InTrailer;
+                    self.place = DecoderState::InTrailer;
                     return Ok(Some(vec![line]));
                 } else if !signature.is_empty() {
                     return Ok(Some(vec![line, self.signed(size).await?, LINE_END]));
@@ -138,7 +138,7 @@ impl Chunks {
             }
         };
         let piece = self.piece(left).await?;
-        self.place = Place::InChunk(left - piece.len());
+        self.place = DecoderState::InChunk(left - piece.len());
         if piece.len() == left {
             self.end_chunk().await?;
         }
@@ -179,7 +179,7 @@ impl Chunks {
     }
 
     async fn end_chunk(&mut self) -> S3Result<()> {
-        self.place = Place::BeforeChunk;
+        self.place = DecoderState::BeforeChunk;
         match self.line().await?.is_empty() {
             true => Ok(()),
             false => Err(not_valid("a chunk is longer than its size")),

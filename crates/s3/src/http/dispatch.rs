@@ -8,7 +8,7 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpResponse, S3, S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers;
-use crate::handlers::asker::Asker;
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::{Call, Trailers};
 use crate::handlers::facts::{Facts, Peer};
 use crate::http::gateway::Gateway;
@@ -61,7 +61,7 @@ struct Handlers(Arc<Gateway>);
 impl Handlers {
     /// Restores the headers and query parameters that were hidden from s3s, and returns the caller to authorize.
     /// `input` is the name of the input type that s3s has chosen, which must match the admitted operation.
-    fn begin<T>(&self, request: &mut S3Request<T>, input: &str) -> S3Result<Asker> {
+    fn begin<T>(&self, request: &mut S3Request<T>, input: &str) -> S3Result<Authorizer> {
         let Some(admitted) = request.extensions.remove::<Admitted>() else {
             return Err(s3_error!(AccessDenied, "the request is not signed"));
         };
@@ -102,7 +102,7 @@ impl Handlers {
             uri: request.uri.clone(),
             headers: request.headers.clone(),
         };
-        Ok(Asker::new(call, facts))
+        Ok(Authorizer::new(call, facts))
     }
 }
 

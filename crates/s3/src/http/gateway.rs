@@ -10,7 +10,7 @@ use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::S3ServiceBuilder;
 
 use crate::events::targets::Webhooks;
-use crate::handlers::asker::{not_public, settings_of};
+use crate::handlers::authorizer::{not_public, settings_of};
 use crate::http::guard::Guard;
 use crate::http::host::{BucketNames, Domains};
 use crate::memory::Memory;

@@ -54,8 +54,10 @@ impl Guard {
     /// cause was a wrong access key or signature.
     pub(crate) async fn forbidden(
         &self,
-        (address, caller): (IpAddr, &Caller),
-        (method, path): (&str, &str),
+        address: IpAddr,
+        caller: &Caller,
+        method: &str,
+        path: &str,
         code: &str,
         began: Instant,
     ) -> bool {

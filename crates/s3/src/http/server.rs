@@ -185,7 +185,7 @@ impl Handler {
         if answer.status() == http::StatusCode::FORBIDDEN {
             let code = answers::code_of(&answer).unwrap_or_default();
             if guard
-                .forbidden((address, &caller), (method.as_str(), &path), &code, began)
+                .forbidden(address, &caller, method.as_str(), &path, &code, began)
                 .await
             {
                 self.has_guessed.store(true, Ordering::Relaxed);

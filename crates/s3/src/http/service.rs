@@ -14,7 +14,7 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::stream::ByteStream;
 use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::asker::not_public;
+use crate::handlers::authorizer::not_public;
 use crate::handlers::call::Trailers;
 use crate::handlers::content::{Announced, whole_body};
 use crate::handlers::encryption::BLOCKED_TYPES;
@@ -121,7 +121,8 @@ impl Service {
     /// that are parsed from it.
     async fn xml_body(
         &self,
-        (user, operation): (&str, &'static Operation),
+        user: &str,
+        operation: &'static Operation,
         body: Body,
         announced: Announced,
     ) -> S3Result<(Body, Reserved)> {
@@ -234,7 +235,7 @@ impl S3Route for Verified {
             if operation.name == "CompleteMultipartUpload" {
                 announced = announced.only_md5();
             }
-            (body, _of_body) = self.service.xml_body((&user, operation), body, announced).await?;
+            (body, _of_body) = self.service.xml_body(&user, operation, body, announced).await?;
         }
         if operation.name == "PutBucketEncryption" {
             headers.insert(BLOCKED_TYPES, xml::take_blocked_types(&mut body));

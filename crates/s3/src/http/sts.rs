@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use http::{HeaderValue, Method, Request, StatusCode, header};
-use minfs_sign_on::{Door, Refusal, SignedIn};
+use minfs_sign_on::{Refusal, SignInServer, SignedIn};
 use quick_xml::escape::escape;
 use s3s::{Body, HttpResponse};
 
@@ -189,13 +189,13 @@ async fn assume(request: Request<Body>, gateway: &Gateway, address: IpAddr) -> R
         )
     })?;
     let session = gateway.store.own_session();
-    let door = Door {
+    let frontend = SignInServer {
         client: session.client(),
         record: &gateway.settings.record,
         address,
     };
     let role = get("RoleArn").and_then(|arn| arn.rsplit('/').next());
-    let assumed = sign_on.assume(door, token, role, lifetime).await;
+    let assumed = sign_on.assume(frontend, token, role, lifetime).await;
     let SignedIn {
         user,
         issuer,

@@ -74,7 +74,7 @@ pub(crate) struct Encryption {
 /// The access settings of a bucket, in the form that is stored as JSON in `Node::access`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Stored {
+pub(crate) struct AccessDocument {
     /// The text of the bucket policy, as the client sent it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) policy: Option<String>,
@@ -104,7 +104,7 @@ pub(crate) fn is_in(key: &str, place: &str) -> bool {
     key == place || (place.is_empty() || place.ends_with('/')) && key.starts_with(place)
 }
 
-impl Stored {
+impl AccessDocument {
     /// Parses the stored settings. Returns `None` if they are not in a form that this release writes.
     pub(crate) fn of(bytes: &[u8]) -> Option<Self> {
         match bytes {
@@ -181,7 +181,7 @@ pub(crate) enum Verdict {
 /// The access settings of a bucket, with the policy parsed and ready for evaluation.
 #[derive(Debug, Default)]
 pub(crate) struct Access {
-    pub(crate) stored: Stored,
+    pub(crate) stored: AccessDocument,
     pub(crate) policy: Policy,
     is_unreadable: bool,
     /// Whether all `Allow` statements are disabled, because the policy is public and the bucket has
@@ -199,7 +199,7 @@ impl Access {
 
     /// Parses the access settings from the bytes in `Node::access`.
     pub(crate) fn of(bytes: &[u8]) -> Self {
-        let read = Stored::of(bytes).and_then(|stored| {
+        let read = AccessDocument::of(bytes).and_then(|stored| {
             let policy = stored.policy.as_deref().map(|text| Policy::new(text, None));
             let policy = policy.transpose().ok()?.unwrap_or_default();
             Some(Self {

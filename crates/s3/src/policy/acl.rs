@@ -133,9 +133,9 @@ impl Acl {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ObjectAcl {
     pub(super) grants: Acl,
-    /// A hash of `bucket/key`, and of [`Stored::inode`](super::access::Stored::inode).
+    /// A hash of `bucket/key`, and of [`AccessDocument::inode`](super::access::AccessDocument::inode).
     pub(super) of: String,
-    /// The bucket's epoch when this ACL was set. [`Stored::closed`](super::access::Stored::closed) explains epochs.
+    /// The bucket's epoch when this ACL was set. [`AccessDocument::closed`](super::access::AccessDocument::closed) explains epochs.
     pub(super) epoch: u64,
     /// The stamp of the cluster's last change when this ACL was set. A later rename of a folder above the object
     /// invalidates the ACL, so the object does not become public again when that folder is moved back. `None` in ACLs

@@ -19,7 +19,7 @@ const MAX_VALUE: usize = 4096;
 
 /// A condition key: the property of the request that a condition tests.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Key {
+pub(crate) enum ConditionKey {
     /// A request header, with its name in lower case.
     Header(&'static str),
     /// A query parameter.
@@ -61,7 +61,7 @@ const HEADERS: [&str; 17] = [
     "x-amz-website-redirect-location",
 ];
 
-impl Key {
+impl ConditionKey {
     fn named(name: &str) -> Option<Self> {
         let (name, tag) = name
             .split_once('/')
@@ -127,7 +127,7 @@ enum Test {
 /// A single condition: one operator applied to one condition key.
 #[derive(Debug)]
 pub(super) struct Condition {
-    pub(super) key: Key,
+    pub(super) key: ConditionKey,
     test: Test,
     is_negated: bool,
     /// Whether the condition holds when the request does not have the key.
@@ -211,7 +211,8 @@ impl Condition {
             Some(_) => return Err(unknown()),
         };
         Ok(Self {
-            key: Key::named(key).ok_or_else(|| format!("MinFS does not evaluate the condition key {key}"))?,
+            key: ConditionKey::named(key)
+                .ok_or_else(|| format!("MinFS does not evaluate the condition key {key}"))?,
             test,
             is_negated,
             if_missing: if_exists || for_all,
@@ -260,8 +261,10 @@ impl Condition {
         let is_narrow = |network: &IpNet| network.prefix_len() >= network.max_prefix_len() / 4;
         match (&self.key, &self.test) {
             _ if self.is_negated => false,
-            (Key::SourceIp, Test::Networks(networks)) => networks.iter().all(is_narrow),
-            (Key::User, Test::Texts(names, _)) => !self.if_missing && names.iter().all(Pattern::is_fixed),
+            (ConditionKey::SourceIp, Test::Networks(networks)) => networks.iter().all(is_narrow),
+            (ConditionKey::User, Test::Texts(names, _)) => {
+                !self.if_missing && names.iter().all(Pattern::is_fixed)
+            }
             _ => false,
         }
     }

@@ -10,7 +10,7 @@ use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
 use super::actions::{Action, Actions, Subject, WITHOUT_EFFECT};
-use super::conditions::{Condition, Fact, Key};
+use super::conditions::{Condition, ConditionKey, Fact};
 use super::pattern::{Pattern, Syntax};
 
 /// The maximum size of a policy in bytes, as in AWS.
@@ -53,7 +53,7 @@ pub(crate) struct Question<'q> {
     pub(crate) action: Action,
     /// The resource, as `bucket` or `bucket/key`.
     pub(crate) resource: &'q str,
-    pub(crate) facts: &'q dyn Fn(&Key) -> Fact,
+    pub(crate) facts: &'q dyn Fn(&ConditionKey) -> Fact,
 }
 
 /// Deserializing into this type checks that no JSON object has a duplicate member name. Duplicates are ambiguous,
@@ -384,6 +384,6 @@ impl Policy {
     pub(super) fn looks_at_objects(&self, action: Action) -> bool {
         let statements = self.statements.iter().filter(|statement| statement.has(action));
         let mut conditions = statements.flat_map(|statement| &statement.conditions);
-        conditions.any(|condition| matches!(condition.key, Key::ExistingTag(_)))
+        conditions.any(|condition| matches!(condition.key, ConditionKey::ExistingTag(_)))
     }
 }

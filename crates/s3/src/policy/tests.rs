@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::access::{Access, Stored, Verdict};
+use super::access::{Access, AccessDocument, Verdict};
 use super::acl::Acl;
 use super::actions::Action;
-use super::conditions::{Fact, Key};
+use super::conditions::{ConditionKey, Fact};
 use super::document::{Policy, Question};
 use super::pattern::{Pattern, Syntax};
 
@@ -29,9 +29,9 @@ fn verdict(statements: &[Value], user: Option<&str>, key: &str, values: &[&str])
     let policy = Some(text_of(statements));
     Policy::new(policy.as_ref().unwrap(), Some("b")).unwrap();
     let access = Access::of(
-        &Stored {
+        &AccessDocument {
             policy,
-            ..Stored::default()
+            ..AccessDocument::default()
         }
         .bytes(),
     );
@@ -39,7 +39,7 @@ fn verdict(statements: &[Value], user: Option<&str>, key: &str, values: &[&str])
         user,
         action: Action::GetObject,
         resource: &format!("b/{key}"),
-        facts: &|_: &Key| Fact::Values(values.iter().map(ToString::to_string).collect()),
+        facts: &|_: &ConditionKey| Fact::Values(values.iter().map(ToString::to_string).collect()),
     };
     access.decide(&question, None)
 }
@@ -249,7 +249,7 @@ fn settings_of_a_later_release_deny_everything() {
         user: Some("anna"),
         action: Action::ListBucket,
         resource: "b",
-        facts: &|_: &Key| Fact::Elsewhere,
+        facts: &|_: &ConditionKey| Fact::Elsewhere,
     };
     for stored in [r#"{"later":1}"#, r#"{"policy":"{}"}"#] {
         assert_eq!(
@@ -261,7 +261,7 @@ fn settings_of_a_later_release_deny_everything() {
 
 #[test]
 fn the_acl_of_an_object_holds_at_its_key_until_that_is_made_private() {
-    let (mut bucket, public) = (Stored::default(), Acl::canned("public-read").unwrap());
+    let (mut bucket, public) = (AccessDocument::default(), Acl::canned("public-read").unwrap());
     let old = bucket.for_object("b", "a/b", public.clone());
     assert!(bucket.of_object("b", "a/c", old.as_ref()).is_private());
     assert!(bucket.of_object("c", "a/b", old.as_ref()).is_private());
@@ -281,7 +281,7 @@ fn the_stored_form_stays() {
         r#""block":{"block_public_acls":true,"ignore_public_acls":false,"block_public_policy":false,"#,
         r#""restrict_public_buckets":false},"ownership":"ObjectWriter","closed":{"a/":2}}"#
     );
-    let stored = Stored::of(json.as_bytes()).unwrap();
+    let stored = AccessDocument::of(json.as_bytes()).unwrap();
     assert_eq!(stored.bytes(), json.as_bytes());
     let acl = stored.for_object("b", "k", Acl::canned("authenticated-read").unwrap());
     assert_eq!(

@@ -4,13 +4,13 @@
 use minfs_client::proto::v1::ConfigureBucket;
 use minfs_client::{Client, Error, Node, Operation, Reason};
 
-use crate::policy::access::Stored;
+use crate::policy::access::AccessDocument;
 use crate::store::directories::require;
 use crate::store::error::StoreError;
 use crate::store::session::{Session, TRIES};
 
 /// Returns the operation that stores `access` as the settings of the bucket at `path`.
-pub(crate) fn configuration(path: &str, access: &Stored) -> Operation {
+pub(crate) fn configuration(path: &str, access: &AccessDocument) -> Operation {
     Operation::ConfigureBucket(ConfigureBucket {
         bucket: Some(path.into()),
         access: Some(access.bytes()),
@@ -19,7 +19,12 @@ pub(crate) fn configuration(path: &str, access: &Stored) -> Operation {
 }
 
 /// Stores new settings, unless the directory of the bucket has changed since it was `seen`. Returns whether it has stored them.
-pub(crate) async fn replace(client: &Client, path: &str, seen: &Node, new: &Stored) -> Result<bool, Error> {
+pub(crate) async fn replace(
+    client: &Client,
+    path: &str,
+    seen: &Node,
+    new: &AccessDocument,
+) -> Result<bool, Error> {
     match client
         .change_all(vec![require(path, seen.version), configuration(path, new)])
         .await
@@ -34,11 +39,11 @@ pub(crate) async fn replace(client: &Client, path: &str, seen: &Node, new: &Stor
 pub(crate) async fn change<E: From<StoreError>>(
     session: &Session,
     bucket: &str,
-    change: impl Fn(&mut Stored) -> Result<(), E>,
+    change: impl Fn(&mut AccessDocument) -> Result<(), E>,
 ) -> Result<(), E> {
     for _ in 0..TRIES {
         let node = session.bucket_node(bucket).await?;
-        let mut stored = Stored::of(&node.access).unwrap_or_default();
+        let mut stored = AccessDocument::of(&node.access).unwrap_or_default();
         change(&mut stored)?;
         let replaced = replace(session.client(), &session.bucket_path(bucket), &node, &stored).await;
         session.store.forget_bucket(bucket);

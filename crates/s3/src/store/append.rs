@@ -11,17 +11,19 @@ use crate::store::clock::now_ms;
 use crate::store::error::StoreError;
 use crate::store::objects::{self, Find, Object};
 use crate::store::session::Session;
-use crate::store::write::{Content, Stored};
+use crate::store::write::{StoredObject, UploadBody};
 
 pub(crate) const NOT_WITH_KEY: &str = "nothing can be appended to an object with a customer's key (SSE-C)";
 
 /// Appends `content` to `object`. Fails unless the object's current size equals `offset`.
-pub(crate) async fn append<C: Content>(
+pub(crate) async fn append<C: UploadBody>(
     session: &Session,
-    (bucket, key): (&str, &str),
-    (object, offset): (Object, u64),
+    bucket: &str,
+    key: &str,
+    object: Object,
+    offset: u64,
     content: C,
-) -> Result<Stored, C::Error> {
+) -> Result<StoredObject, C::Error> {
     let versioning = session.bucket(bucket).await?.versioning;
     if object.node.kind() == Kind::Directory {
         return Err(StoreError::InvalidRequest(format!("nothing can be appended to a folder: {key}")).into());
@@ -65,7 +67,7 @@ pub(crate) async fn append<C: Content>(
         })
         .await
     {
-        Ok(stored) => Ok(Stored::new((etag, size), None, versioning, stored)),
+        Ok(stored) => Ok(StoredObject::new(etag, size, None, versioning, stored)),
         Err(TransferError::Changed(_)) => Err(match objects::find(session, bucket, key, Find::Attributes)
             .await?
         {

@@ -6,11 +6,11 @@ use minfs_client::proto::v1::{BucketLock, ConfigureBucket, SetRules};
 use minfs_client::{AttributeChange, Error, Kind, Operation, Reason};
 use serde::Serialize;
 
-use crate::policy::access::Stored;
+use crate::policy::access::AccessDocument;
 use crate::store::access;
 use crate::store::directories::{create_directory, delete, set_attributes};
 use crate::store::error::{Result, StoreError};
-use crate::store::list::{self, Wanted};
+use crate::store::list::{self, ListParameters};
 use crate::store::rules::RawRules;
 use crate::store::session::Session;
 use crate::store::settings::{BucketSettings, Versioning, bucket_attributes};
@@ -92,7 +92,7 @@ pub(crate) async fn set_lifecycle(session: &Session, bucket: &str, rules: Option
 pub(crate) async fn create_bucket(
     session: &Session,
     bucket: &str,
-    access: &Stored,
+    access: &AccessDocument,
     has_lock: bool,
 ) -> Result<()> {
     let path = session.bucket_path(bucket);
@@ -104,7 +104,7 @@ pub(crate) async fn create_bucket(
     // The ownership setting alone gives nobody access, so the right to write is enough to choose it. It is stored in a
     // second step, for which the gateway adds the right to administer.
     let is_only_ownership = access.acl.is_private() && !has_lock;
-    let configuration = (*access != Stored::default()).then(|| access::configuration(&path, access));
+    let configuration = (*access != AccessDocument::default()).then(|| access::configuration(&path, access));
     let (at_once, then) = match is_only_ownership {
         true => (None, configuration),
         false => (configuration, None),
@@ -130,9 +130,9 @@ pub(crate) async fn create_bucket(
 pub(crate) async fn delete_bucket(session: &Session, bucket: &str) -> Result<()> {
     let node = session.bucket_node(bucket).await?;
     let not_empty = || StoreError::BucketNotEmpty(bucket.to_owned());
-    let wanted = Wanted {
+    let wanted = ListParameters {
         limit: 1,
-        ..Wanted::default()
+        ..ListParameters::default()
     };
     let is_empty = match Versioning::of(&node) {
         Versioning::Never => list::list(session, bucket, &wanted).await?.0.is_empty(),

@@ -13,7 +13,7 @@ use minfs_security::{from_hex, hex};
 use crate::store::attributes::{Copied, OfContent, stored_at};
 use crate::store::checksums::{StoredChecksum, checksum_of};
 use crate::store::clock::now_ms;
-use crate::store::conditions::Expected;
+use crate::store::conditions::WritePrecondition;
 use crate::store::directories;
 use crate::store::error::{Result, StoreError};
 use crate::store::lock::Lock;
@@ -22,7 +22,7 @@ use crate::store::sealed::{self, CustomerKey};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 use crate::store::uploads::{self, Part, Upload};
-use crate::store::write::{Stored, commit_as_expected, compose_with, condition_for_file};
+use crate::store::write::{StoredObject, commit_as_expected, compose_with, condition_for_file};
 
 /// The maximum number of parts that MetaServers of release 0.3.0 can join in one operation.
 const JOINED_AT_ONCE: usize = 1000;
@@ -39,7 +39,7 @@ pub(crate) struct Completion {
     /// The checksum type that the client expects: `FULL_OBJECT` or `COMPOSITE`.
     pub(crate) checksum_type: Option<String>,
     pub(crate) checksums: Vec<StoredChecksum>,
-    pub(crate) expected: Expected,
+    pub(crate) expected: WritePrecondition,
     pub(crate) customer_key: Option<CustomerKey>,
 }
 
@@ -231,10 +231,11 @@ async fn joined(session: &Session, directory: u64, parts: &[Part]) -> Result<Vec
 /// Completes the multipart upload `id`: validates the parts, and creates the object from them.
 pub(crate) async fn complete(
     session: &Session,
-    (bucket, key): (&str, &str),
+    bucket: &str,
+    key: &str,
     id: &str,
     wanted: Completion,
-) -> Result<Stored> {
+) -> Result<StoredObject> {
     let versioning = session.bucket(bucket).await?.versioning;
     let (path, node, upload) = match uploads::upload(session, bucket, key, id).await {
         Ok(found) => found,
@@ -243,7 +244,7 @@ pub(crate) async fn complete(
             // lost.
             Some(object) if object.attributes.upload() == Some(id) => {
                 let stored = stored_at(&object.node);
-                return Ok(Stored {
+                return Ok(StoredObject {
                     version: object
                         .version_id(versioning)
                         .filter(|_| versioning == Versioning::Enabled),
@@ -319,19 +320,19 @@ pub(crate) async fn complete(
                 condition,
                 ..whole.clone()
             };
-            match join(session, (bucket, key), (id, path), &whole, lock).await {
+            match join(session, bucket, key, id, path, &whole, lock).await {
                 Err(StoreError::Cluster(failure))
                     if parts.len() > JOINED_AT_ONCE && failure.reason() == Some(Reason::InvalidArgument) =>
                 {
                     whole.parts = joined(session, directory, parts).await?;
-                    join(session, (bucket, key), (id, path), &whole, lock).await
+                    join(session, bucket, key, id, path, &whole, lock).await
                 }
                 stored => stored,
             }
         }
         .boxed()
     };
-    let stored = commit_as_expected(session, (bucket, key), (&wanted.expected, condition), &commit).await?;
+    let stored = commit_as_expected(session, (bucket, key), &wanted.expected, condition, &commit).await?;
     Ok(completed(answer, versioning, stored))
 }
 
@@ -408,19 +409,21 @@ fn content_of(id: &str, upload: &Upload, parts: &[Part], wanted: &Completion) ->
     })
 }
 
-fn completed(content: OfContent, versioning: Versioning, stored: u64) -> Stored {
+fn completed(content: OfContent, versioning: Versioning, stored: u64) -> StoredObject {
     let etag = content.etag.unwrap_or_default();
-    Stored {
+    StoredObject {
         is_sealed: content.sealed.is_some(),
-        ..Stored::new((etag, content.size), content.checksum, versioning, stored)
+        ..StoredObject::new(etag, content.size, content.checksum, versioning, stored)
     }
 }
 
 /// Atomically creates the object and removes the upload, whose directory is `upload`. Returns the stamp of the object.
 async fn join(
     session: &Session,
-    (bucket, key): (&str, &str),
-    (id, upload): (&str, &str),
+    bucket: &str,
+    key: &str,
+    id: &str,
+    upload: &str,
     whole: &Compose,
     lock: Lock,
 ) -> Result<u64> {
@@ -430,7 +433,7 @@ async fn join(
             target: Some(path.as_str().into()),
             ..whole.clone()
         });
-        let then = lock.operation(session, (bucket, key));
+        let then = lock.operation(session, bucket, key);
         compose_with(session, vec![compose, removal.clone()], then).await
     };
     let stored = match directories::write_at(session, bucket, session.path(bucket, key), compose).await {

@@ -26,7 +26,7 @@ impl ETags {
 
 /// The precondition that a write places on the existing object at its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Expected {
+pub(crate) enum WritePrecondition {
     Anything,
     Nothing,
     /// The ETags from `If-Match` and from `If-None-Match`. If the first is set, an object with a matching ETag must
@@ -43,14 +43,14 @@ pub(crate) enum Expected {
 pub(crate) async fn condition_of(
     session: &Session,
     (bucket, key): (&str, &str),
-    expected: &Expected,
+    expected: &WritePrecondition,
 ) -> Result<Option<Condition>> {
     match expected {
-        Expected::Anything => Ok(None),
-        Expected::Nothing => Ok(Some(Condition::MISSING)),
-        Expected::Tagged(..) => {
+        WritePrecondition::Anything => Ok(None),
+        WritePrecondition::Nothing => Ok(Some(Condition::MISSING)),
+        WritePrecondition::Tagged(..) => {
             let present = objects::find(session, bucket, key, Find::Attributes).await?;
-            fulfilled(session, (bucket, key), present.as_ref(), expected).await?;
+            fulfilled(session, bucket, key, present.as_ref(), expected).await?;
             let version = present.map(|object| object.node.version);
             Ok(Some(
                 version.map_or(Condition::MISSING, |version| Condition { version }),
@@ -62,20 +62,24 @@ pub(crate) async fn condition_of(
 /// Checks the precondition `expected` against the `present` object. Fails with the same errors as [`condition_of`].
 pub(crate) async fn fulfilled(
     session: &Session,
-    (bucket, key): (&str, &str),
+    bucket: &str,
+    key: &str,
     present: Option<&Object>,
-    expected: &Expected,
+    expected: &WritePrecondition,
 ) -> Result<()> {
     let has =
         |etags: &Option<ETags>, object: &Object| etags.as_ref().map(|etags| etags.includes(&object.etag()));
     match (expected, present) {
-        (Expected::Anything, _) | (Expected::Nothing | Expected::Tagged(None, _), None) => Ok(()),
-        (Expected::Tagged(wanted, unwanted), Some(object))
+        (WritePrecondition::Anything, _)
+        | (WritePrecondition::Nothing | WritePrecondition::Tagged(None, _), None) => Ok(()),
+        (WritePrecondition::Tagged(wanted, unwanted), Some(object))
             if has(wanted, object) != Some(false) && has(unwanted, object) != Some(true) =>
         {
             Ok(())
         }
-        (Expected::Tagged(Some(_), _), None) => Err(versions::missing(session, bucket, key).await),
-        (Expected::Nothing | Expected::Tagged(..), Some(_)) => Err(StoreError::ConditionFailed),
+        (WritePrecondition::Tagged(Some(_), _), None) => Err(versions::missing(session, bucket, key).await),
+        (WritePrecondition::Nothing | WritePrecondition::Tagged(..), Some(_)) => {
+            Err(StoreError::ConditionFailed)
+        }
     }
 }

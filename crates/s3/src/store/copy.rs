@@ -15,27 +15,27 @@ use minfs_client::{Error, Moment, Operation, Reason};
 use crate::store::attributes::{Attributes, EMPTY_MD5, OfContent, stored_at};
 use crate::store::checksums::{StoredChecksum, Summing};
 use crate::store::clock::now_ms;
-use crate::store::conditions::Expected;
 use crate::store::directories::{require, write_at};
 use crate::store::error::{Result, StoreError};
 use crate::store::lock::Lock;
 use crate::store::objects::Object;
-use crate::store::sealed::{Chunks, CustomerKey};
+use crate::store::sealed::Chunks;
 use crate::store::session::Session;
 use crate::store::write::{
-    Content, MAX_PUT, Stored, commit_as_expected, compose_with, condition_for_file, put, put_empty_folder,
+    MAX_PUT, NewObject, StoredObject, UploadBody, commit_as_expected, compose_with, condition_for_file, put,
+    put_empty_folder,
 };
 
 /// Streams a range of one object as the content for writing another object.
-pub(crate) struct Read {
+pub(crate) struct SourceRange {
     chunks: Chunks,
     size: u64,
     summing: Option<Summing>,
 }
 
-impl Read {
+impl SourceRange {
     pub(crate) fn new(source: &Object, range: Range<u64>, algorithm: Option<&str>) -> Self {
-        Read {
+        SourceRange {
             size: range.end - range.start,
             chunks: source.read_to_copy(range),
             summing: algorithm.and_then(Summing::new),
@@ -43,7 +43,7 @@ impl Read {
     }
 }
 
-impl Stream for Read {
+impl Stream for SourceRange {
     type Item = Result<Bytes>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -55,7 +55,7 @@ impl Stream for Read {
     }
 }
 
-impl Content for Read {
+impl UploadBody for SourceRange {
     type Error = StoreError;
 
     fn size(&self) -> Option<u64> {
@@ -76,11 +76,16 @@ impl Content for Read {
 pub(crate) async fn copy(
     session: &Session,
     source: &Object,
-    (bucket, key): (&str, &str),
-    (attributes, lock): (Attributes, Lock),
-    expected: &Expected,
-    (algorithm, customer_key): (Option<&str>, Option<&CustomerKey>),
-) -> Result<Stored> {
+    object: NewObject<'_>,
+    algorithm: Option<&str>,
+) -> Result<StoredObject> {
+    let NewObject {
+        bucket,
+        key,
+        lock,
+        expected,
+        ..
+    } = object;
     let versioning = session.bucket(bucket).await?.versioning;
     if source.size() > MAX_PUT {
         return Err(StoreError::InvalidRequest(format!(
@@ -94,21 +99,14 @@ pub(crate) async fn copy(
             upload: None,
             ..content
         }),
-        ..attributes
+        ..object.attributes
     };
-    if customer_key.is_some() || source.attributes.sealed().is_some() {
+    if object.customer_key.is_some() || source.attributes.sealed().is_some() {
         let _turn = session.turn_to_copy().await;
         let of_source = source.checksum().map(|checksum| checksum.algorithm);
-        let content = Read::new(source, 0..source.size(), algorithm.or(of_source.as_deref()));
+        let content = SourceRange::new(source, 0..source.size(), algorithm.or(of_source.as_deref()));
         attributes.content = None;
-        return Box::pin(put(
-            session,
-            (bucket, key),
-            (attributes, lock),
-            expected,
-            (content, customer_key),
-        ))
-        .await;
+        return Box::pin(put(session, NewObject { attributes, ..object }, content)).await;
     }
     check_not_lost(source, 0).await?;
     // Store the source's ETag explicitly. Without an MD5, the ETag is derived from the inode, and would differ for the
@@ -125,23 +123,16 @@ pub(crate) async fn copy(
         content.checksum = Some(checksum.clone());
     }
     let stored = if key.ends_with('/') && source.size() == 0 {
-        put_empty_folder(session, (bucket, key), (&attributes, lock), expected).await?
+        put_empty_folder(session, bucket, key, &attributes, lock, expected).await?
     } else {
         let condition = condition_for_file(session, (bucket, key), expected).await?;
-        let commit = |condition| {
-            copy_file(
-                session,
-                source,
-                (bucket, key),
-                (attributes.clone(), lock),
-                condition,
-            )
-            .boxed()
-        };
-        commit_as_expected(session, (bucket, key), (expected, condition), &commit).await?
+        let commit =
+            |condition| copy_file(session, source, bucket, key, attributes.clone(), lock, condition).boxed();
+        commit_as_expected(session, (bucket, key), expected, condition, &commit).await?
     };
-    Ok(Stored::new(
-        (source.etag(), source.size()),
+    Ok(StoredObject::new(
+        source.etag(),
+        source.size(),
         checksum.or_else(|| source.checksum()),
         versioning,
         stored,
@@ -195,7 +186,8 @@ async fn other_checksum(
 /// come from exactly the version that was looked up, even if the source is overwritten concurrently.
 pub(crate) async fn compose_of(
     session: &Session,
-    (source, blocks): (&Object, FilePart),
+    source: &Object,
+    blocks: FilePart,
     path: &str,
     content: Compose,
     then: Option<Operation>,
@@ -242,8 +234,10 @@ pub(crate) async fn compose_of(
 async fn copy_file(
     session: &Session,
     source: &Object,
-    (bucket, key): (&str, &str),
-    (mut attributes, lock): (Attributes, Lock),
+    bucket: &str,
+    key: &str,
+    mut attributes: Attributes,
+    lock: Lock,
     condition: Option<Condition>,
 ) -> Result<u64> {
     let mtime_ms = Some(now_ms());
@@ -266,15 +260,8 @@ async fn copy_file(
         ..Compose::default()
     };
     let compose = |path: String| async move {
-        let then = lock.operation(session, (bucket, key));
-        compose_of(
-            session,
-            (source, FilePart::default()),
-            &path,
-            content.clone(),
-            then,
-        )
-        .await
+        let then = lock.operation(session, bucket, key);
+        compose_of(session, source, FilePart::default(), &path, content.clone(), then).await
     };
     Ok(write_at(session, bucket, session.path(bucket, key), compose)
         .await?

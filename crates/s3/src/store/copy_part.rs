@@ -12,22 +12,21 @@ use crate::store::clock::now_ms;
 use crate::store::copy;
 use crate::store::error::{Result, StoreError};
 use crate::store::objects::Object;
-use crate::store::sealed::CustomerKey;
 use crate::store::session::Session;
-use crate::store::uploads::{self, part_number};
+use crate::store::uploads::{self, NewPart, part_number};
 use crate::store::write::MAX_PUT;
 
 /// Copies some bytes of `source` to a part of the upload `id`. Returns the ETag of the part.
 pub(crate) async fn copy_part(
     session: &Session,
-    (source, range): (&Object, Range<u64>),
-    (bucket, key): (&str, &str),
-    (id, number): (&str, i32),
-    customer_key: Option<&CustomerKey>,
+    source: &Object,
+    range: Range<u64>,
+    part: NewPart<'_>,
 ) -> Result<String> {
-    let (directory, _, upload) = uploads::upload(session, bucket, key, id).await?;
-    let target = format!("{directory}/{}", part_number(number)?);
-    let is_plain = upload.sealed.is_none() && customer_key.is_none() && source.attributes.sealed().is_none();
+    let (directory, _, upload) = uploads::upload(session, part.bucket, part.key, part.upload_id).await?;
+    let target = format!("{directory}/{}", part_number(part.number)?);
+    let is_plain =
+        upload.sealed.is_none() && part.customer_key.is_none() && source.attributes.sealed().is_none();
     if is_plain && let Some(etag) = copy_blocks(session, source, &range, &target).await? {
         return Ok(etag);
     }
@@ -38,10 +37,8 @@ pub(crate) async fn copy_part(
         )));
     }
     let _turn = session.turn_to_copy().await;
-    let content = (copy::Read::new(source, range, None), customer_key);
-    Ok(uploads::put_part(session, (bucket, key), id, number, content)
-        .await?
-        .etag)
+    let content = copy::SourceRange::new(source, range, None);
+    Ok(uploads::put_part(session, part, content).await?.etag)
 }
 
 /// Creates a part that shares whole blocks of `source`, and returns its ETag. Returns `None` if the blocks cannot be
@@ -93,7 +90,7 @@ async fn copy_blocks(
         }),
         ..Compose::default()
     };
-    copy::compose_of(session, (source, piece), target, compose, None).await?;
+    copy::compose_of(session, source, piece, target, compose, None).await?;
     Ok(Some(etag))
 }
 

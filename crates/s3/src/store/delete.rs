@@ -86,7 +86,7 @@ pub(crate) async fn delete_each(
                 .map(|deletion| delete_object(session, bucket, &deletion.key, None));
             let answers = session.client().change_each(operations.collect()).await?;
             for (Deletion { key, .. }, answer) in some.iter().zip(answers) {
-                results.push(deleted(session, (bucket, key), versioning, None, answer).await);
+                results.push(deleted(session, bucket, key, versioning, None, answer).await);
             }
         }
     } else {
@@ -142,7 +142,7 @@ async fn delete_one(session: &Session, bucket: &str, deletion: &Deletion) -> Res
             }
             version = Some(object.node.version);
         }
-        match delete_present(session, (bucket, key), version).await {
+        match delete_present(session, bucket, key, version).await {
             Err(StoreError::ConditionFailed) => (),
             Ok(Deleted { marker, version }) => {
                 let version = version.or(deletion.version.clone());
@@ -162,7 +162,8 @@ async fn delete_one(session: &Session, bucket: &str, deletion: &Deletion) -> Res
 /// Fails with `ConditionFailed` if `version` is given and differs from the object's `Node::version`.
 pub(crate) async fn delete_present(
     session: &Session,
-    (bucket, key): (&str, &str),
+    bucket: &str,
+    key: &str,
     version: Option<u64>,
 ) -> Result<Deleted> {
     let versioning = session.bucket(bucket).await?.versioning;
@@ -170,7 +171,7 @@ pub(crate) async fn delete_present(
         .client()
         .change(delete_object(session, bucket, key, version))
         .await;
-    deleted(session, (bucket, key), versioning, version, answer).await
+    deleted(session, bucket, key, versioning, version, answer).await
 }
 
 fn delete_object(session: &Session, bucket: &str, key: &str, version: Option<u64>) -> Operation {
@@ -184,7 +185,8 @@ fn delete_object(session: &Session, bucket: &str, key: &str, version: Option<u64
 /// Converts the MetaServers' answer to a [`delete_object`] operation into the result of the deletion.
 async fn deleted(
     session: &Session,
-    (bucket, key): (&str, &str),
+    bucket: &str,
+    key: &str,
     versioning: Versioning,
     version: Option<u64>,
     answer: minfs_client::Result<Outcome>,
@@ -244,9 +246,9 @@ async fn delete_version(session: &Session, bucket: &str, deletion: &Deletion, id
     if let Some(found) = &found {
         let operation = Operation::DeleteVersion(DeleteVersion {
             bypass_governance: deletion.bypass_governance,
-            ..version_deletion(session, bucket, (&key, found.stored))
+            ..version_deletion(session, bucket, &key, found.stored)
         });
-        if !erase_with_trace(session, bucket, (&key, &found.id), &operation).await? {
+        if !erase_with_trace(session, bucket, &key, &found.id, &operation).await? {
             match session.client().change(operation).await {
                 Ok(_) | Err(Error::NotFound(_)) => (),
                 Err(failure) => return Err(failure.into()),
@@ -278,7 +280,8 @@ pub(crate) const ERASED_ID: &str = ".erased.id";
 async fn erase_with_trace(
     session: &Session,
     bucket: &str,
-    (key, id): (&str, &str),
+    key: &str,
+    id: &str,
     erase: &Operation,
 ) -> Result<bool> {
     if !session.store.bucket(bucket).await?.sends_events {
@@ -308,7 +311,7 @@ async fn erase_with_trace(
 }
 
 /// Returns the operation that deletes the version of `key` with the stamp `stored`.
-pub(crate) fn version_deletion(session: &Session, bucket: &str, (key, stored): (&str, u64)) -> DeleteVersion {
+pub(crate) fn version_deletion(session: &Session, bucket: &str, key: &str, stored: u64) -> DeleteVersion {
     DeleteVersion {
         bucket: Some(session.bucket_target(bucket)),
         key: key.to_owned(),

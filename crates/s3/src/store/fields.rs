@@ -42,7 +42,8 @@ pub(crate) async fn set_field(
     session: &Session,
     (bucket, key): (&str, &str),
     version: &Object,
-    (field, value): (&str, Option<Box<RawValue>>),
+    field: &str,
+    value: Option<Box<RawValue>>,
 ) -> Result<()> {
     let stored = stored_at(&version.node);
     for _ in 0..TRIES {

@@ -9,7 +9,7 @@ use minfs_client::proto::object_keys::{FOLDER, IMPLICIT};
 use minfs_client::{Error, Kind, Reason};
 
 use crate::store::attributes::{Attributes, stored_at};
-use crate::store::conditions::{Expected, fulfilled};
+use crate::store::conditions::{WritePrecondition, fulfilled};
 use crate::store::directories::{self, create_directory, move_inside, require, set_attributes};
 use crate::store::error::{Result, StoreError};
 use crate::store::objects::{self, Find};
@@ -27,9 +27,10 @@ fn directory_of(session: &Session, bucket: &str, key: &str) -> String {
 /// must store the object as a file instead.
 pub(crate) async fn put_folder(
     session: &Session,
-    (bucket, key): (&str, &str),
+    bucket: &str,
+    key: &str,
     attributes: &Attributes,
-    expected: &Expected,
+    expected: &WritePrecondition,
 ) -> Result<Option<u64>> {
     if session.bucket(bucket).await?.versioning != Versioning::Never {
         return Ok(None);
@@ -45,13 +46,13 @@ pub(crate) async fn put_folder(
             found => Some(found?).filter(|node| node.kind() == Kind::Directory),
         };
         let present = objects::find(session, bucket, key, Find::Attributes).await?;
-        fulfilled(session, (bucket, key), present.as_ref(), expected).await?;
+        fulfilled(session, bucket, key, present.as_ref(), expected).await?;
         if present.is_some_and(|present| present.node.kind() != Kind::Directory) {
             return Ok(None);
         }
         let steps = match directory {
             None => vec![create_directory(&path, attributes.change())],
-            Some(_) if *expected == Expected::Anything => {
+            Some(_) if *expected == WritePrecondition::Anything => {
                 vec![set_attributes(&path, change.clone())]
             }
             Some(node) => vec![
@@ -82,13 +83,13 @@ pub(crate) async fn put_folder(
 pub(crate) async fn make_file(
     session: &Session,
     (bucket, key): (&str, &str),
-    expected: &Expected,
+    expected: &WritePrecondition,
 ) -> Result<()> {
     if !key.ends_with('/') {
         return Ok(());
     }
     let present = objects::find(session, bucket, key, Find::Attributes).await?;
-    fulfilled(session, (bucket, key), present.as_ref(), expected).await?;
+    fulfilled(session, bucket, key, present.as_ref(), expected).await?;
     if present.is_some_and(|present| present.node.kind() == Kind::Directory) {
         session
             .client()

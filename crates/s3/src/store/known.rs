@@ -36,7 +36,7 @@ pub(super) struct KnownBucket {
 }
 
 /// The time and the number of invalidations at which a lookup of a bucket began.
-pub(super) struct Asked {
+pub(super) struct LookupTime {
     at: Instant,
     changes: u64,
 }
@@ -60,8 +60,8 @@ impl KnownBuckets {
         known.filter(|known| known.since.elapsed() < KNOWN_FOR)
     }
 
-    pub(super) fn ask(&self) -> Asked {
-        Asked {
+    pub(super) fn ask(&self) -> LookupTime {
+        LookupTime {
             at: Instant::now(),
             changes: self.changes,
         }
@@ -69,7 +69,13 @@ impl KnownBuckets {
 
     /// Caches the settings of a bucket, unless an invalidation has happened since the lookup began. The settings could
     /// then be stale.
-    pub(super) fn add(&mut self, bucket: &str, asked: &Asked, settings: Arc<BucketSettings>, bytes: usize) {
+    pub(super) fn add(
+        &mut self,
+        bucket: &str,
+        asked: &LookupTime,
+        settings: Arc<BucketSettings>,
+        bytes: usize,
+    ) {
         if asked.changes != self.changes || self.fresh(bucket).is_some() {
             return;
         }

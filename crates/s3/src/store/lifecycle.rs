@@ -18,7 +18,7 @@ use minfs_client::{Error, Kind, Moment, Node, Operation, Reason};
 use crate::store::attributes::Attributes;
 use crate::store::clock::{ExpiryClock, now_ms};
 use crate::store::error::{Result, StoreError};
-use crate::store::list::{self, Wanted};
+use crate::store::list::{self, ListParameters};
 use crate::store::objects::{last_modified_ms, size_of_object};
 use crate::store::rules::{DAY_MS, Expiration, Filter, NoncurrentExpiration, Rule};
 use crate::store::session::Session;
@@ -221,12 +221,12 @@ async fn expire_uploads(session: &Session, bucket: &str, rules: &[Rule], now: i6
     Ok(())
 }
 
-fn all_of(filter: &Filter) -> Wanted {
-    Wanted {
+fn all_of(filter: &Filter) -> ListParameters {
+    ListParameters {
         prefix: filter.prefix.clone(),
         limit: 1000,
         with_all_attributes: !filter.tags.is_empty(),
-        ..Wanted::default()
+        ..ListParameters::default()
     }
 }
 
@@ -259,7 +259,7 @@ async fn expire_objects(
         let old: Vec<(String, u64)> = old.collect();
         stream::iter(old.clone())
             .for_each_concurrent(DELETED_AT_ONCE, |(key, version)| async move {
-                match delete::delete_present(session, (bucket, &key), Some(version)).await {
+                match delete::delete_present(session, bucket, &key, Some(version)).await {
                     Ok(_) | Err(StoreError::ConditionFailed) => (),
                     Err(failure) => {
                         log::warn!("{key:?} in the bucket {bucket:?} could not be deleted: {failure}")
@@ -296,7 +296,7 @@ async fn expire_versions(
             if has_expired(version, found.get(index + 1)) {
                 deletions.push(Operation::DeleteVersion(DeleteVersion {
                     expired: true,
-                    ..delete::version_deletion(session, bucket, (&version.key, version.stored))
+                    ..delete::version_deletion(session, bucket, &version.key, version.stored)
                 }));
                 keys.push(version.key.clone());
             }

@@ -19,7 +19,7 @@
 //!
 //! Without the flag `whole_prefix`, page 2 would start at `a/b`, and report the common prefix `a/` again. The
 //! continuation token of `ListObjectsV2` contains the flag. Other listings send only a key as their marker, so
-//! `Wanted::begin_behind` infers the flag from the delimiter.
+//! `ListParameters::begin_behind` infers the flag from the delimiter.
 //!
 //! Invariant: the position is the only state of a listing, and it moves forward with each page. So any gateway can
 //! serve the next page. The trade-off is that a listing is not a snapshot: a key that is put during the listing appears
@@ -42,7 +42,7 @@ pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(5);
 
 /// The parameters of a listing.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct ListParameters {
     pub(crate) prefix: String,
     pub(crate) delimiter: String,
     pub(crate) after: Position,
@@ -56,7 +56,7 @@ pub(crate) struct Wanted {
     pub(crate) time_limit: Option<Duration>,
 }
 
-impl Wanted {
+impl ListParameters {
     fn shorten(&self, node: &mut Option<Node>) {
         if let Some(node) = node.as_mut().filter(|_| !self.with_all_attributes) {
             Attributes::shorten(node);
@@ -91,7 +91,7 @@ impl Wanted {
 pub(crate) async fn list(
     session: &Session,
     bucket: &str,
-    wanted: &Wanted,
+    wanted: &ListParameters,
 ) -> Result<(Vec<FoundObject>, Option<Position>)> {
     let page = |request| async {
         let mut page = session.client().list_objects(request).await?;
@@ -107,7 +107,7 @@ pub(crate) async fn list(
 pub(crate) async fn list_versions(
     session: &Session,
     bucket: &str,
-    wanted: &Wanted,
+    wanted: &ListParameters,
 ) -> Result<(Vec<ObjectVersion>, Option<Position>)> {
     let page = |request| async {
         let mut page = session.client().list_versions(request).await?;
@@ -129,7 +129,7 @@ pub(crate) async fn list_versions(
 async fn pages<T, F: Future<Output = minfs_client::Result<(Vec<T>, Option<Position>)>>>(
     target: Target,
     bucket: &str,
-    wanted: &Wanted,
+    wanted: &ListParameters,
     page: impl Fn(ListObjectsRequest) -> F,
 ) -> Result<(Vec<T>, Option<Position>)> {
     let (mut found, mut after, begun) = (Vec::new(), wanted.after.clone(), Instant::now());
@@ -170,10 +170,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_listing_that_finds_nothing_ends_at_its_time_limit_and_gets_further_each_time() {
-        let mut wanted = Wanted {
+        let mut wanted = ListParameters {
             limit: 1000,
             time_limit: Some(Duration::from_millis(20)),
-            ..Wanted::default()
+            ..ListParameters::default()
         };
         let endless = |request: ListObjectsRequest| async move {
             let mut next = request.after.unwrap();
@@ -192,10 +192,10 @@ mod tests {
 
     #[test]
     fn a_marker_that_is_a_common_prefix_is_behind_all_of_it() {
-        let mut wanted = Wanted {
+        let mut wanted = ListParameters {
             prefix: "a/".to_owned(),
             delimiter: "/".to_owned(),
-            ..Wanted::default()
+            ..ListParameters::default()
         };
         for (marker, whole) in [("a/b/", true), ("a/b/c", false), ("a/b/c/", false), ("a/", false)] {
             wanted.begin_behind(Some(&marker.to_owned()));

@@ -26,7 +26,7 @@ impl Lock {
 
     /// Returns the operation that applies this lock atomically with the write of an object, or `None` if no lock was
     /// requested.
-    pub(crate) fn operation(self, session: &Session, (bucket, key): (&str, &str)) -> Option<Operation> {
+    pub(crate) fn operation(self, session: &Session, bucket: &str, key: &str) -> Option<Operation> {
         (!self.is_none()).then(|| Operation::ChangeVersion(self.change(session, bucket, key)))
     }
 
@@ -63,7 +63,8 @@ pub(crate) async fn check_enabled(session: &Session, bucket: &str) -> Result<()>
 /// Changes the retention or the legal hold of `version`.
 pub(crate) async fn change(
     session: &Session,
-    (bucket, key): (&str, &str),
+    bucket: &str,
+    key: &str,
     version: &Object,
     lock: Lock,
     bypass_governance: bool,

@@ -15,7 +15,8 @@ use crate::store::session::Session;
 /// [`Attributes::renamed`].
 pub(crate) async fn rename(
     session: &Session,
-    (bucket, key): (&str, &str),
+    bucket: &str,
+    key: &str,
     source: &Object,
     there: Option<&Object>,
     renamed: Option<String>,

@@ -27,7 +27,7 @@ use crate::store::lock::Lock;
 use crate::store::sealed::{self, CustomerKey, Sealed, Unlocked};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
-use crate::store::write::{self, Content, Stored};
+use crate::store::write::{self, StoredObject, UploadBody};
 
 /// The extended attribute of an upload's directory that stores the `Upload` as JSON.
 pub(crate) const UPLOAD: &str = "s3.upload";
@@ -251,14 +251,30 @@ pub(crate) async fn create_upload(session: &Session, bucket: &str, upload: &Uplo
     Ok(id)
 }
 
+/// Describes the part of a multipart upload that a request writes, apart from its content.
+pub(crate) struct NewPart<'a> {
+    pub bucket: &'a str,
+    pub key: &'a str,
+    pub upload_id: &'a str,
+    /// The part number as the client sent it. [`part_number`] checks its range.
+    pub number: i32,
+    /// The SSE-C key. It must be the key with which the upload was created.
+    pub customer_key: Option<&'a CustomerKey>,
+}
+
 /// Writes a part of the upload `id`.
-pub(crate) async fn put_part<C: Content>(
+pub(crate) async fn put_part<C: UploadBody>(
     session: &Session,
-    (bucket, key): (&str, &str),
-    id: &str,
-    number: i32,
-    (content, customer_key): (C, Option<&CustomerKey>),
-) -> Result<Stored, C::Error> {
+    part: NewPart<'_>,
+    content: C,
+) -> Result<StoredObject, C::Error> {
+    let NewPart {
+        bucket,
+        key,
+        upload_id: id,
+        number,
+        customer_key,
+    } = part;
     let name = part_number(number)?;
     // Check that the upload belongs to this key, because the bucket policy has authorized the request for this key
     // only.

@@ -34,7 +34,7 @@ use minfs_client::{Error, Kind, Moment};
 
 use crate::store::attributes::{Attributes, stored_at};
 use crate::store::error::{Result, StoreError};
-use crate::store::list::{self, Wanted};
+use crate::store::list::{self, ListParameters};
 use crate::store::objects::{self, Find, Object};
 use crate::store::session::{Session, TRIES};
 use crate::store::settings::Versioning;
@@ -75,7 +75,7 @@ pub(crate) async fn existing(
         Some(NULL) if session.bucket(bucket).await?.versioning == Versioning::Never => {
             objects::find(session, bucket, key, what).await?
         }
-        Some(id) => find_version(session, (bucket, key), id, what).await?,
+        Some(id) => find_version(session, bucket, key, id, what).await?,
     };
     match (found, id) {
         (Some(object), _) => Ok(object),
@@ -90,7 +90,8 @@ pub(crate) async fn existing(
 
 async fn find_version(
     session: &Session,
-    (bucket, key): (&str, &str),
+    bucket: &str,
+    key: &str,
     id: &str,
     what: Find,
 ) -> Result<Option<Object>> {
@@ -159,7 +160,7 @@ pub(crate) async fn missing(session: &Session, bucket: &str, key: &str) -> Store
 pub(crate) async fn page_of_versions(
     session: &Session,
     bucket: &str,
-    wanted: Wanted,
+    wanted: ListParameters,
     behind: Option<&str>,
 ) -> Result<(Vec<ObjectVersion>, Option<Position>)> {
     if session.by_policy.is_empty() || session.bucket(bucket).await?.versioning != Versioning::Never {
@@ -190,7 +191,7 @@ pub(crate) async fn page_of_versions(
 async fn page(
     session: &Session,
     bucket: &str,
-    mut wanted: Wanted,
+    mut wanted: ListParameters,
     behind: Option<&str>,
 ) -> Result<(Vec<ObjectVersion>, Option<Position>)> {
     if let Some(id) = behind.filter(|_| !wanted.after.whole_prefix) {

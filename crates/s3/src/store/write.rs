@@ -8,7 +8,7 @@ use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use md5::{Digest, Md5};
-use minfs_client::files::{Begun, TransferError, Written};
+use minfs_client::files::{StartedWrite, TransferError, Written};
 use minfs_client::proto::object_keys::version_id;
 use minfs_client::proto::v1::{Compose, Condition};
 use minfs_client::{Error, Operation, Outcome, Reason};
@@ -17,7 +17,7 @@ use minfs_security::hex;
 
 use crate::store::attributes::{Attributes, EMPTY_MD5, OfContent};
 use crate::store::checksums::StoredChecksum;
-use crate::store::conditions::{Expected, condition_of};
+use crate::store::conditions::{WritePrecondition, condition_of};
 use crate::store::directories::{self, write_at};
 use crate::store::error::{Result, StoreError};
 use crate::store::folders;
@@ -30,7 +30,7 @@ use crate::store::settings::Versioning;
 pub(crate) const MAX_PUT: u64 = 5 << 30;
 
 /// A stream of content to store as an object or a part.
-pub(crate) trait Content: Stream<Item = Result<Bytes, Self::Error>> + Unpin + Send {
+pub(crate) trait UploadBody: Stream<Item = Result<Bytes, Self::Error>> + Unpin + Send {
     /// The error when the content cannot be received or stored.
     type Error: From<StoreError> + From<TransferError> + Send;
 
@@ -59,9 +59,10 @@ pub(crate) struct Received {
 }
 
 impl Received {
-    pub(crate) fn stored(self, versioning: Versioning, at: u64) -> Stored {
-        Stored::new(
-            (self.written.md5().to_owned(), self.size),
+    pub(crate) fn stored(self, versioning: Versioning, at: u64) -> StoredObject {
+        StoredObject::new(
+            self.written.md5().to_owned(),
+            self.size,
             self.checksum,
             versioning,
             at,
@@ -71,7 +72,7 @@ impl Received {
 
 /// Returns the size that the content will have when it is stored, including any encryption overhead. Returns `None` if
 /// its length is unknown.
-pub(crate) fn stored_size(content: &impl Content, sealing: Sealing<'_>) -> Result<Option<u64>> {
+pub(crate) fn stored_size(content: &impl UploadBody, sealing: Sealing<'_>) -> Result<Option<u64>> {
     match sealing {
         Some(_) => Ok(Some(sealed::stored_size(
             content.size().ok_or(StoreError::MissingLength)?,
@@ -81,7 +82,7 @@ pub(crate) fn stored_size(content: &impl Content, sealing: Sealing<'_>) -> Resul
 }
 
 /// An object or a part that was written.
-pub(crate) struct Stored {
+pub(crate) struct StoredObject {
     pub(crate) etag: String,
     /// The size of the object or part in bytes.
     pub(crate) size: u64,
@@ -94,14 +95,15 @@ pub(crate) struct Stored {
     pub(crate) is_sealed: bool,
 }
 
-impl Stored {
+impl StoredObject {
     pub(crate) fn new(
-        (etag, size): (String, u64),
+        etag: String,
+        size: u64,
         checksum: Option<StoredChecksum>,
         versioning: Versioning,
         at: u64,
     ) -> Self {
-        Stored {
+        StoredObject {
             etag,
             size,
             checksum,
@@ -112,14 +114,33 @@ impl Stored {
     }
 }
 
+/// Describes the object that a put or a copy creates, apart from its content.
+pub(crate) struct NewObject<'a> {
+    pub bucket: &'a str,
+    pub key: &'a str,
+    /// The object's headers, user metadata and tags.
+    pub attributes: Attributes,
+    pub lock: Lock,
+    /// The request's precondition (`If-Match`, `If-None-Match`) on the object that is replaced.
+    pub expected: &'a WritePrecondition,
+    /// The SSE-C key that encrypts the new object.
+    pub customer_key: Option<&'a CustomerKey>,
+}
+
 /// Puts an object with the headers, the metadata and the tags of `attributes`.
-pub(crate) async fn put<C: Content>(
+pub(crate) async fn put<C: UploadBody>(
     session: &Session,
-    (bucket, key): (&str, &str),
-    (mut attributes, lock): (Attributes, Lock),
-    expected: &Expected,
-    (mut content, customer_key): (C, Option<&CustomerKey>),
-) -> Result<Stored, C::Error> {
+    object: NewObject<'_>,
+    mut content: C,
+) -> Result<StoredObject, C::Error> {
+    let NewObject {
+        bucket,
+        key,
+        mut attributes,
+        lock,
+        expected,
+        customer_key,
+    } = object;
     let versioning = session.bucket(bucket).await?.versioning;
     let unlocked = customer_key.map(Unlocked::new);
     let sealing = unlocked.as_ref().map(|unlocked| (unlocked, 1));
@@ -128,9 +149,10 @@ pub(crate) async fn put<C: Content>(
         // Read the empty body to its end, because trailing checksums and signatures may follow.
         while content.try_next().await?.is_some() {}
         let checksum = content.verify(EMPTY_MD5)?;
-        let stored = put_empty_folder(session, (bucket, key), (&attributes, lock), expected).await?;
-        return Ok(Stored::new(
-            (EMPTY_MD5.to_owned(), 0),
+        let stored = put_empty_folder(session, bucket, key, &attributes, lock, expected).await?;
+        return Ok(StoredObject::new(
+            EMPTY_MD5.to_owned(),
+            0,
             checksum,
             versioning,
             stored,
@@ -149,30 +171,33 @@ pub(crate) async fn put<C: Content>(
     };
     let mut received = receive(session, begun, content, sealing).await?;
     attributes.set_content(received.about.take());
-    let then = lock.operation(session, (bucket, key));
+    let then = lock.operation(session, bucket, key);
     let commit = |condition| {
         finish(
             session,
             bucket,
             path.clone(),
             &received.written,
-            (&attributes, &then),
+            &attributes,
+            &then,
             condition,
         )
         .boxed()
     };
-    let stored = commit_as_expected(session, (bucket, key), (expected, condition), &commit).await?;
+    let stored = commit_as_expected(session, (bucket, key), expected, condition, &commit).await?;
     Ok(received.stored(versioning, stored))
 }
 
 /// Puts an empty object whose key ends with a slash. Returns the stamp of the change.
 pub(crate) async fn put_empty_folder(
     session: &Session,
-    (bucket, key): (&str, &str),
-    (attributes, lock): (&Attributes, Lock),
-    expected: &Expected,
+    bucket: &str,
+    key: &str,
+    attributes: &Attributes,
+    lock: Lock,
+    expected: &WritePrecondition,
 ) -> Result<u64> {
-    if let Some(stored) = folders::put_folder(session, (bucket, key), attributes, expected).await? {
+    if let Some(stored) = folders::put_folder(session, bucket, key, attributes, expected).await? {
         return Ok(stored);
     }
     let empty = &Compose {
@@ -187,7 +212,7 @@ pub(crate) async fn put_empty_folder(
                 condition,
                 ..empty.clone()
             });
-            compose_with(session, vec![compose], lock.operation(session, (bucket, key))).await
+            compose_with(session, vec![compose], lock.operation(session, bucket, key)).await
         };
         async move {
             Ok(write_at(session, bucket, session.path(bucket, key), compose)
@@ -197,7 +222,7 @@ pub(crate) async fn put_empty_folder(
         .boxed()
     };
     let condition = condition_for_file(session, (bucket, key), expected).await?;
-    commit_as_expected(session, (bucket, key), (expected, condition), &commit).await
+    commit_as_expected(session, (bucket, key), expected, condition, &commit).await
 }
 
 /// Executes `steps` followed by `then` as one atomic change. One of the steps must compose a file. Returns the stamp of
@@ -220,7 +245,7 @@ pub(crate) async fn compose_with(
 pub(crate) async fn condition_for_file(
     session: &Session,
     object: (&str, &str),
-    expected: &Expected,
+    expected: &WritePrecondition,
 ) -> Result<Option<Condition>> {
     folders::make_file(session, object, expected).await?;
     condition_of(session, object, expected).await
@@ -234,12 +259,13 @@ pub(crate) async fn condition_for_file(
 pub(crate) async fn commit_as_expected<'a>(
     session: &Session,
     object: (&str, &str),
-    (expected, mut condition): (&Expected, Option<Condition>),
+    expected: &WritePrecondition,
+    mut condition: Option<Condition>,
     commit: &(dyn Fn(Option<Condition>) -> BoxFuture<'a, Result<u64>> + Sync),
 ) -> Result<u64> {
     for _ in 0..TRIES {
         match commit(condition).await {
-            Err(StoreError::ConditionFailed) if matches!(expected, Expected::Tagged(None, _)) => {
+            Err(StoreError::ConditionFailed) if matches!(expected, WritePrecondition::Tagged(None, _)) => {
                 condition = condition_for_file(session, object, expected).await?;
             }
             stored => return stored,
@@ -253,9 +279,9 @@ pub(crate) async fn commit_as_expected<'a>(
 
 /// Writes the content of a request to the cluster, and verifies its checksums. `begun` must be an open write of
 /// [`stored_size`] bytes.
-pub(crate) async fn receive<C: Content>(
+pub(crate) async fn receive<C: UploadBody>(
     session: &Session,
-    begun: Begun,
+    begun: StartedWrite,
     mut content: C,
     sealing: Sealing<'_>,
 ) -> Result<Received, C::Error> {
@@ -321,7 +347,8 @@ async fn finish(
     bucket: &str,
     path: String,
     written: &Written,
-    (attributes, then): (&Attributes, &Option<Operation>),
+    attributes: &Attributes,
+    then: &Option<Operation>,
     condition: Option<Condition>,
 ) -> Result<u64> {
     let finish = |path: String| async move {

@@ -49,7 +49,7 @@ mod tests;
 use changes::{Recalls, RecentChanges};
 pub use error::{REFILL_HINT, StorageError};
 use generation::Generation;
-use state_dir::{Opened, StateDir, VerifyWhen};
+use state_dir::{OpenedState, StateDir, VerifyWhen};
 use tables::view::{ScanResult, StateView};
 
 /// One committed log entry, as the storage needs it.
@@ -149,7 +149,7 @@ impl Storage {
             true => snapshots.verify_current(),
             false => Ok(()),
         };
-        let Opened {
+        let OpenedState {
             dir,
             generation,
             unverified,

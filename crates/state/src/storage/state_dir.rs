@@ -126,7 +126,7 @@ impl Drop for Writer {
 }
 
 /// The result of opening the state's directory.
-pub(super) struct Opened {
+pub(super) struct OpenedState {
     pub(super) dir: StateDir,
     pub(super) generation: Generation,
     /// The generation is not verified yet; the owner has to do it while the state is in use.
@@ -177,7 +177,7 @@ impl StateDir {
         map_size: u64,
         verify: VerifyWhen,
         verify_snapshot: VerifySnapshot<'_>,
-    ) -> Result<Opened, StorageError> {
+    ) -> Result<OpenedState, StorageError> {
         Self::open_at(dir, map_size, verify, verify_snapshot, &boot_id())
     }
 
@@ -204,7 +204,7 @@ impl StateDir {
         verify: VerifyWhen,
         verify_snapshot: VerifySnapshot<'_>,
         boot_id: &str,
-    ) -> Result<Opened, StorageError> {
+    ) -> Result<OpenedState, StorageError> {
         durable::create_dir_all(dir)?;
         let refused = dir.join(REFUSED);
         if let Some(why) = read_if_exists(&refused)? {
@@ -257,7 +257,7 @@ impl StateDir {
             _ => {}
         }
         state_dir.remove_others();
-        Ok(Opened {
+        Ok(OpenedState {
             dir: state_dir,
             generation,
             unverified,

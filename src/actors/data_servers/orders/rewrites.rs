@@ -67,14 +67,14 @@ const FILE: usize = 4;
 const MAX_REMEMBERED: usize = 100_000;
 
 /// The directory of a file, and its name there.
-type Place = (InodeId, String);
+type FileKey = (InodeId, String);
 
 /// The leader's in-memory progress of ordering rewrites.
 #[derive(Debug, Default)]
 pub struct Rewrites {
     /// For each DataServer, the file at which the search stopped, and the time at which a rewrite of that file was
     /// ordered, if it was.
-    searches: BTreeMap<ServerId, (Place, Option<Instant>)>,
+    searches: BTreeMap<ServerId, (FileKey, Option<Instant>)>,
     attempts: HashMap<InodeId, Attempts>,
 }
 
@@ -159,7 +159,7 @@ impl Rewrites {
         &mut self,
         state: &StateView<'_>,
         stock: &Stock,
-        place: &Place,
+        place: &FileKey,
         now: Instant,
         work: &mut usize,
     ) -> Result<Option<String>, StorageError> {

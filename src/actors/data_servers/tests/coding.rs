@@ -162,7 +162,7 @@ impl World {
                 spread(eligible.iter().map(|(_, place)| *place)),
                 self.dice.random_range(0..7),
             );
-            plan = plan_shards((&eligible, domains), scheme, (&plan, BLOCKS * SIZE), start).unwrap();
+            plan = plan_shards(&eligible, domains, scheme, &plan, BLOCKS * SIZE, start).unwrap();
         }
         let Some(Outcome::Allocated { inode, blocks }) =
             self.apply(allocate("/f", BLOCKS * SIZE, Some(plan)))
@@ -433,7 +433,7 @@ impl World {
         let read = &mut |blocks, bounds| state.read(|view| read_runs(view, blocks, bounds));
         let checked = self
             .ledger
-            .check((&map, records), (settings, &Relocations::new()), self.now, read);
+            .check(&map, records, settings, &Relocations::new(), self.now, read);
         let mut plan = checked.unwrap().plan;
         for block in self.blocks() {
             let (scheme, places) = self.recorded(block);

@@ -136,7 +136,7 @@ async fn a_new_leader_gives_a_staged_write_all_replicas_before_it_has_heard_each
         let plan = harness
             .planner
             .borrow_mut()
-            .plan_as((is_staged, &Default::default()), 1, 2, now);
+            .plan_as(is_staged, &Default::default(), 1, 2, now);
         plan.unwrap().servers.len()
     };
     assert_eq!(replicas(true, elected), 3);

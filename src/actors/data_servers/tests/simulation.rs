@@ -11,7 +11,7 @@ use minfs_state::domain::blocks::replicas::replicas_of;
 use minfs_state::domain::command::Outcome;
 use minfs_state::domain::upkeep::balance::Relocations;
 use minfs_state::domain::upkeep::fsck::{Fsck, FsckPlan, FsckSettings, Ledger, Policy};
-use minfs_state::domain::upkeep::gc::{Collector, GcPlan, GcSettings, Now};
+use minfs_state::domain::upkeep::gc::{Collector, GcInput, GcPlan, GcSettings, Now};
 use minfs_state::domain::upkeep::regions::{ChangedRecords, REGION_BLOCKS};
 use minfs_state::domain::upkeep::replica_map::testing::holds;
 use minfs_state::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
@@ -370,7 +370,7 @@ impl World {
         };
         let checked = self
             .ledger
-            .check((&map, records), (FSCK, &none), self.now, read)
+            .check(&map, records, FSCK, &none, self.now, read)
             .unwrap();
         let mut plan = checked.plan;
         plan.moves.sort_by_key(|it| it.block);
@@ -421,9 +421,12 @@ impl World {
                 let slice = state.read(|view| read_named(view, stretch, SLICE));
                 slice.inspect(|slice| *count += 1 + slice.named.len())
             };
-            collector
-                .check((&map, records, next_block), (GC, &BTreeSet::new()), now, read)
-                .unwrap()
+            let input = GcInput {
+                replica_map: &map,
+                records,
+                next_block,
+            };
+            collector.check(input, GC, &BTreeSet::new(), now, read).unwrap()
         };
         let records = self.changed_records(self.collector.seen_records());
         let mut plan = pass(&mut self.collector, records, &mut self.records);

@@ -73,7 +73,7 @@ pub(super) async fn locate_or_allocate(
             return allocated(
                 backend,
                 call,
-                first.answer(digest_by(&call.asker.subject, &allocation.into()))?,
+                first.answer(digest_by(&call.requester.subject, &allocation.into()))?,
                 size,
             )
             .await;
@@ -139,7 +139,7 @@ async fn existing_blocks(
         let look = reader.look(view)?;
         let locator = Locator::with_reports(view, &replica_map).with_tickets(&office, &[Operation::Read]);
         let locator = locator.for_old_port(old_port.as_deref());
-        blocks_of_size((view, look.demand()), locator, &wanted, size, empty.sibling())
+        blocks_of_size(view, look.demand(), locator, &wanted, size, empty.sibling())
     });
     let Some((blocks, has_blocks)) = found.await? else {
         return Ok(None);
@@ -180,7 +180,8 @@ async fn located_by_leader(
 /// Encodes the blocks of the file at `path`, provided that `size` is 0 or equals the file's size. The returned flag is
 /// true if the file has at least one block.
 fn blocks_of_size(
-    (view, demand): (&StateView<'_>, Demand<'_>),
+    view: &StateView<'_>,
+    demand: Demand<'_>,
     mut locator: Locator<'_, '_>,
     path: &CleanPath,
     size: u64,

@@ -11,7 +11,7 @@ use minfs_proto::dfs::{
 };
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
-use minfs_state::domain::access::rights::Sight;
+use minfs_state::domain::access::rights::Visibility;
 use minfs_state::domain::command::{AttributeChange, ClientOp, NewKind, Outcome, Refusal};
 use minfs_state::domain::state::{Entry, EntryKind, Stamp};
 use minfs_state::domain::tree::walk::{LastLink, find, with_totals};
@@ -22,7 +22,7 @@ use super::old_clients::old_port;
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::locator::Locator;
-use crate::gateway::rights::Look;
+use crate::gateway::rights::ReadAccess;
 use crate::gateway::scanner::{ScanError, entry_at};
 use crate::gateway::status::{Failure, success};
 
@@ -118,14 +118,18 @@ fn new_kind(kind: i32, path: &CleanPath) -> Result<NewKind, Refusal> {
 
 fn stat_with_replicas(
     view: &StateView<'_>,
-    look: &Look,
+    look: &ReadAccess,
     path: &CleanPath,
     mut locator: Locator<'_, '_>,
     mut info: Encoded,
 ) -> Result<Encoded, ScanError> {
     let entry = entry_at(view, look.demand(), path)?;
-    let sight = look.access.sight_of(view, &entry)?;
-    info.merge(&stat_info(path.to_string(), &entry, sight.unwrap_or(Sight::Way)))?;
+    let visibility = look.access.visibility_of(view, &entry)?;
+    info.merge(&stat_info(
+        path.to_string(),
+        &entry,
+        visibility.unwrap_or(Visibility::Way),
+    ))?;
     locator.each_block(&entry, &mut info, |info, _, block| {
         for ds_node in block.locations {
             let (id, path) = (block.block_id.to_string(), format!("{}.dat", block.block_id));
@@ -137,7 +141,7 @@ fn stat_with_replicas(
 }
 
 /// An entry's attributes, without its replicas.
-fn stat_info(path: String, entry: &Entry, sight: Sight) -> StatInfo {
+fn stat_info(path: String, entry: &Entry, visibility: Visibility) -> StatInfo {
     let (kind, md5) = match &entry.kind {
         EntryKind::Directory => (FileType::Directory, String::new()),
         EntryKind::File { checksums, .. } => (FileType::File, checksums.md5.clone()),
@@ -145,9 +149,9 @@ fn stat_info(path: String, entry: &Entry, sight: Sight) -> StatInfo {
     };
     StatInfo {
         path,
-        size: match sight {
-            Sight::Whole => i64::try_from(entry.size).unwrap_or(i64::MAX),
-            Sight::Way => 0,
+        size: match visibility {
+            Visibility::Whole => i64::try_from(entry.size).unwrap_or(i64::MAX),
+            Visibility::Way => 0,
         },
         mtime: entry.mtime_ms,
         r#type: kind.into(),
@@ -158,7 +162,7 @@ fn stat_info(path: String, entry: &Entry, sight: Sight) -> StatInfo {
 
 fn children(
     view: &StateView<'_>,
-    look: &Look,
+    look: &ReadAccess,
     path: &CleanPath,
     mut nodes: Encoded,
 ) -> Result<Encoded, ScanError> {
@@ -175,10 +179,10 @@ fn children(
         view.spend(2 + path.as_str().len() as u64 / 128)?;
         let (name, child) = child?;
         let is_directory = matches!(&child, Listed::Other(entry) if entry.is_directory());
-        let Some(sight) = visible.sight(name, is_directory) else {
+        let Some(visibility) = visible.visibility(name, is_directory) else {
             continue;
         };
-        let info = |entry: Entry| stat_info(path.child_text(name), &entry, sight);
+        let info = |entry: Entry| stat_info(path.child_text(name), &entry, visibility);
         let node = match child {
             Listed::File(FileSummary { size, mtime_ms, md5 }) => Some(StatInfo {
                 path: path.child_text(name),

@@ -238,7 +238,7 @@ async fn propose(backend: &Backend, call: &Call, op: Op) -> Result<Outcome, Fail
     });
     let (id, digest) = (
         call.request_id()?.filter(|_| allocates),
-        digest_by(&call.asker.subject, &op),
+        digest_by(&call.requester.subject, &op),
     );
     let refused = match (backend.propose(call, op).await, id) {
         (Err(Failure::Propose(ProposeError::Refused(refusal))), Some(id)) => (refusal, id),

@@ -77,7 +77,7 @@ pub(super) async fn locate_each(
             }
             Err(Failure::Refused(refusal)) => {
                 let mut trace = call.trace();
-                trace.deed.path = about;
+                trace.event.path = about;
                 backend.record_denial(&trace, &Failure::Refused(refusal.clone()));
                 let result = Some(v1::locate_result::Result::Refusal(refused(refusal)));
                 answer.push(RESULTS, &v1::LocateResult { result })?;
@@ -114,13 +114,8 @@ async fn locate_now(
     let (contents, extents) = (request.contents, request.extents);
     let scan = backend.scanner.scan(call, move |view| {
         let look = reader.look(view)?;
-        let (name, entry, arrival) = by_name_or_inode(
-            view,
-            look.demand(),
-            (&target, request.inode),
-            at,
-            LastLink::Follow,
-        )?;
+        let (name, entry, arrival) =
+            by_name_or_inode(view, look.demand(), &target, request.inode, at, LastLink::Follow)?;
         if entry.is_directory() {
             return Err(refusals::is_a_directory(&target).into());
         }

@@ -8,7 +8,7 @@ use minfs_proto::v1;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::history::read_versions::{Version, View};
 use minfs_state::domain::objects::keys::Key;
-use minfs_state::domain::objects::listing::{Found, Position, Question, What, list};
+use minfs_state::domain::objects::listing::{ListItem, ListItemKind, Position, Question, list};
 use minfs_state::domain::state::{Entry, Right, Stamp};
 use minfs_state::domain::tree::buckets::arrival;
 use minfs_state::encoding::{key_from_proto, moment_from_proto, moment_to_proto, target_from_proto};
@@ -82,9 +82,9 @@ pub(super) async fn list_versions(
                 ..question
             },
         )?;
-        let versions = page.found.into_iter().map(|Found { key, what }| match what {
-            What::Listed(version) => version_to_proto(view, key, &version),
-            What::Prefix | What::Stood(_) => Ok(v1::ObjectVersion {
+        let versions = page.found.into_iter().map(|ListItem { key, what }| match what {
+            ListItemKind::Listed(version) => version_to_proto(view, key, &version),
+            ListItemKind::Prefix | ListItemKind::Stood(_) => Ok(v1::ObjectVersion {
                 key,
                 ..v1::ObjectVersion::default()
             }),
@@ -220,11 +220,11 @@ fn version_to_proto(
 /// directory's [`arrival`].
 fn to_proto(
     view: &StateView<'_>,
-    found: Found,
+    found: ListItem,
     at: Stamp,
     last: &mut (InodeId, Stamp),
 ) -> Result<v1::FoundObject, ScanError> {
-    let What::Stood(version) = found.what else {
+    let ListItemKind::Stood(version) = found.what else {
         return Ok(v1::FoundObject {
             key: found.key,
             ..v1::FoundObject::default()

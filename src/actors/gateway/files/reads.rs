@@ -9,13 +9,13 @@ use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 use minfs_proto::v1;
-use minfs_state::domain::access::rights::{Demand, Sight};
+use minfs_state::domain::access::rights::{Demand, Visibility};
 use minfs_state::domain::command::{Handle, Refusal, Target};
 use minfs_state::domain::content::holes::holes;
 use minfs_state::domain::history::inode_names::link_count;
 use minfs_state::domain::history::past::{Page, children_at};
 use minfs_state::domain::history::read_versions::place_at;
-use minfs_state::domain::names::inodes::{Found, resolve};
+use minfs_state::domain::names::inodes::{ResolvedHandle, resolve};
 use minfs_state::domain::state::{Entry, EntryKind, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::buckets::{Arrival, arrival};
@@ -56,10 +56,10 @@ pub(super) async fn stat(
     let stat = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
         let (name, entry, arrival) =
-            by_name_or_inode(view, look.demand(), (&target, request.inode), at, last_link)?;
+            by_name_or_inode(view, look.demand(), &target, request.inode, at, last_link)?;
         check_existed(since_ms, view, entry.inode, at)?;
-        let sight = look.access.sight_of(view, &entry)?;
-        if entry.is_directory() && sight == Some(Sight::Whole) {
+        let visibility = look.access.visibility_of(view, &entry)?;
+        if entry.is_directory() && visibility == Some(Visibility::Whole) {
             view.note_read(entry.inode, None)?;
         }
         let encryption_required = entry.is_directory() && view.counters()?.encryption_required;
@@ -70,7 +70,7 @@ pub(super) async fn stat(
             // A rename clears the file's recorded writer, so check whether any session holds the file.
             None => view.is_held(entry.inode)?,
         };
-        let node = node_in_sight(view, sight.unwrap_or(Sight::Way), name, entry, at)?;
+        let node = visible_node(view, visibility.unwrap_or(Visibility::Way), name, entry, at)?;
         Ok(v1::Node {
             arrived: arrival.arrived.0,
             renamed: arrival.renamed.0,
@@ -139,8 +139,8 @@ pub(super) async fn list(
             } else if bytes >= PAGE_BYTES {
                 next = Some(name);
                 break;
-            } else if let Some(sight) = visible.sight(&name, entry.is_directory()) {
-                let node = node_in_sight(view, sight, name, entry, at)?;
+            } else if let Some(visibility) = visible.visibility(&name, entry.is_directory()) {
+                let node = visible_node(view, visibility, name, entry, at)?;
                 bytes += node.encoded_len();
                 nodes.push(node);
             }
@@ -168,7 +168,7 @@ fn existing(
     target: &Target,
     at: Stamp,
     last_link: LastLink,
-) -> Result<Found, ScanError> {
+) -> Result<ResolvedHandle, ScanError> {
     let Dentry {
         directory,
         name,
@@ -178,7 +178,7 @@ fn existing(
         entry = entry_before_rename(view, demand, target.directory, at)?;
     }
     let entry = entry.ok_or_else(|| Refusal::not_found(format!("not found: {target}")))?;
-    Ok(Found {
+    Ok(ResolvedHandle {
         directory,
         name,
         entry,
@@ -190,12 +190,13 @@ fn existing(
 pub(super) fn by_name_or_inode(
     view: &StateView<'_>,
     demand: Demand<'_>,
-    (target, inode): (&Target, u64),
+    target: &Target,
+    inode: u64,
     at: Stamp,
     last_link: LastLink,
 ) -> Result<(String, Entry, Arrival), ScanError> {
     if inode == 0 {
-        let Found {
+        let ResolvedHandle {
             directory,
             name,
             entry,
@@ -232,17 +233,17 @@ pub(super) fn directory_at(
 
 /// Converts an entry like `node`, but hides what the caller may not see. If a directory is visible only because it
 /// leads to a path that the caller may read, only its name, inode, kind, mode and owner are shown.
-fn node_in_sight(
+fn visible_node(
     view: &StateView<'_>,
-    sight: Sight,
+    visibility: Visibility,
     name: String,
     entry: Entry,
     at: Stamp,
 ) -> Result<v1::Node, StorageError> {
     let node = node(view, name, entry, at)?;
-    Ok(match sight {
-        Sight::Whole => node,
-        Sight::Way => v1::Node {
+    Ok(match visibility {
+        Visibility::Whole => node,
+        Visibility::Way => v1::Node {
             name: node.name,
             inode: node.inode,
             kind: node.kind,

@@ -77,7 +77,7 @@ pub(super) async fn renew(
             |channel, request| async move { FileSystemClient::new(channel).renew_session(request).await };
         return backend.leadership.forward_on(call, leader, request, renew).await;
     }
-    let (session, subject) = (SessionId(request.session), &call.asker.subject);
+    let (session, subject) = (SessionId(request.session), &call.requester.subject);
     let read = || {
         let state = &backend.scanner.state;
         state.read(|view| {
@@ -156,7 +156,7 @@ async fn await_turn(
         now_ms: unix_ms(),
     };
     while Instant::now() < until
-        && state.read(|view| sessions::awaits_turn(view, &call.asker.subject, by(), turn))?
+        && state.read(|view| sessions::awaits_turn(view, &call.requester.subject, by(), turn))?
     {
         tokio::time::sleep(TURN_PAUSE).await;
     }

@@ -69,7 +69,7 @@ pub(super) async fn watch(
         tenant: call.tenant,
         memory: backend.memory(call),
         watched: Arc::new(watched),
-        position: Position { after, names: 0 },
+        position: WatchPosition { after, names: 0 },
         changes: backend.scanner.state.changes(),
         reports_progress: request.progress,
     };
@@ -104,7 +104,7 @@ struct Watched {
 /// How far a watch has got. It has covered all changes up to the stamp `after`, and the first `names` changed names of
 /// the next log entry.
 #[derive(Clone, Copy)]
-struct Position {
+struct WatchPosition {
     after: Stamp,
     names: usize,
 }
@@ -115,7 +115,7 @@ struct Follower {
     tenant: Tenant,
     memory: Share,
     watched: Arc<Watched>,
-    position: Position,
+    position: WatchPosition,
     changes: watch::Receiver<RecentChanges>,
     reports_progress: bool,
 }
@@ -175,8 +175,8 @@ impl Watched {
         &self,
         view: &StateView<'_>,
         changed: &[Arc<ChangedNames>],
-        mut position: Position,
-    ) -> Result<(Vec<v1::ChangedPath>, Position), ScanError> {
+        mut position: WatchPosition,
+    ) -> Result<(Vec<v1::ChangedPath>, WatchPosition), ScanError> {
         let (mut paths, mut bytes) = (Vec::new(), 0);
         let (mut seen, mut directories) = (HashSet::new(), HashMap::new());
         let work = view.budget().work;
@@ -207,7 +207,7 @@ impl Watched {
                 let entry = view.entry(*parent, name)?;
                 let had_content = deleted_trees.contains(&(parent, name))
                     || entry.as_ref().map_or(Ok(false), |entry| {
-                        follows_directory(view, (*parent, name), entry, position.after)
+                        follows_directory(view, *parent, name, entry, position.after)
                     })?;
                 let node = entry.map(|entry| node(view, name.clone(), entry, Stamp::PRESENT));
                 let path = v1::ChangedPath {
@@ -218,7 +218,7 @@ impl Watched {
                 bytes += path.encoded_len();
                 paths.push(path);
             }
-            position = Position {
+            position = WatchPosition {
                 after: entry.stamp,
                 names: 0,
             };
@@ -256,7 +256,8 @@ fn path_below(
 /// Returns whether a name that currently refers to a file referred to a directory at some time after the stamp `after`.
 fn follows_directory(
     view: &StateView<'_>,
-    (parent, name): (InodeId, &str),
+    parent: InodeId,
+    name: &str,
     entry: &Entry,
     after: Stamp,
 ) -> Result<bool, StorageError> {

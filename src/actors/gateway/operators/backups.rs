@@ -1,6 +1,6 @@
 //! Handles `LocateBlocks`, with which a backup or restore finds blocks by number, and `ListBackups`.
 
-use minfs_backup::{Listed, Place};
+use minfs_backup::{BackupLocation, Listed};
 use minfs_proto::admin::{
     Backup, ListBackupsResponse, LocateBlocksRequest, LocateBlocksResponse, MAX_LOCATED,
 };
@@ -34,7 +34,7 @@ pub(super) async fn locate_blocks(
         return Err(Refusal::invalid_argument(why).into());
     }
     backend.neighbours.raft_node.await_read(call).await?;
-    let (office, writer) = (backend.settings.tickets.clone(), call.asker.subject.clone());
+    let (office, writer) = (backend.settings.tickets.clone(), call.requester.subject.clone());
     let locate = move |view: &StateView<'_>| {
         let locator = match request.to_write {
             true => Locator::new(view).with_tickets_to_write(&office, 0, &writer),
@@ -90,7 +90,7 @@ pub(super) async fn list_backups(backend: &Backend, call: &Call) -> ListBackupsR
     };
     let (text, deadline) = (place.clone(), call.deadline.halfway().into());
     let list = background::block_on("backups", move || async move {
-        timeout_at(deadline, async { Place::open(&text)?.0.list().await }).await
+        timeout_at(deadline, async { BackupLocation::open(&text)?.0.list().await }).await
     });
     let (backups, problem) = match timeout_at(deadline, list).await {
         Ok(Ok(Ok(Ok(listed)))) => (listed.into_iter().map(backup).collect(), String::new()),

@@ -194,7 +194,7 @@ impl AdminService for OperatorService {
         let answer = past_replicas::set_past_replicas(&self.0, &call, message).await;
         // This RPC needs a right only on its path, so its rule is not `Command`. Set that rule here so that `respond`
         // writes the call to the audit log.
-        call.asker.rule = Rule::Command;
+        call.requester.rule = Rule::Command;
         self.0.respond(&call, answer)
     }
 

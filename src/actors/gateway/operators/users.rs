@@ -42,7 +42,7 @@ pub(super) async fn add_key(
     let AddKeyRequest { user, id, secret } = request;
     // Single sign-on creates keys with ids of this form, and key ids are unique in the cluster. A user who took such an
     // id in advance could keep another person from signing in.
-    if is_membership_key(&id) && call.asker.subject != Subject::Anyone {
+    if is_membership_key(&id) && call.requester.subject != Subject::Anyone {
         return Err(Refusal::invalid_argument("this id is reserved for single sign-on").into());
     }
     if !(is_membership_key(&id) && (128..=MAX_MEMBERSHIP_BYTES).contains(&secret.len())) {

@@ -382,8 +382,8 @@ async fn get_node_status_returns_the_state_of_raft_and_disk() {
 async fn verify_state_returns_the_results_of_the_auditor() {
     use minfs_proto::state_hash::StateHash;
 
-    use crate::auditor::messages::{Found, Verification, VerifyStatus};
-    let found = Found {
+    use crate::auditor::messages::{HashComparison, Verification, VerifyStatus};
+    let found = HashComparison {
         recorded: StateHash(2),
         computed: StateHash(3),
         records: 4,

@@ -16,7 +16,7 @@ const GONE_AFTER: Duration = Duration::from_secs(2);
 
 /// What the leader remembers from one check to the next.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(super) struct MembershipProgress {
     /// The log index that each learner must reach before it may vote: the commit index at the previous check.
     pub targets: BTreeMap<NodeId, u64>,
     /// When each removed node answered last.
@@ -25,7 +25,7 @@ pub(super) struct Progress {
 
 /// A change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum MembershipStep {
     /// Adds a node as a learner. Raft then sends it the state and the log.
     AddLearner(NodeId, Node),
     /// Makes a learner a voter. It replaces any voter with the same name, and any voter that an operator chose to
@@ -49,18 +49,24 @@ pub(super) enum Change {
     HandOver { leaving: BTreeSet<NodeId> },
 }
 
-impl fmt::Display for Change {
+impl fmt::Display for MembershipStep {
     /// Describes the change for the server's log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Change::AddLearner(id, node) => write!(f, "adding {node} (incarnation {id}) as a learner"),
-            Change::Promote { id, name, .. } => {
+            MembershipStep::AddLearner(id, node) => {
+                write!(f, "adding {node} (incarnation {id}) as a learner")
+            }
+            MembershipStep::Promote { id, name, .. } => {
                 write!(f, "{name} (incarnation {id}) has caught up and votes from now on")
             }
-            Change::Demote { name, .. } => write!(f, "{name} leaves the cluster and votes no longer"),
-            Change::FinishJoint(_) => write!(f, "finishing a membership change that an earlier leader began"),
-            Change::RemoveLearners(ids) => write!(f, "removing the records of nodes that are gone: {ids:?}"),
-            Change::SetNodes(nodes) => {
+            MembershipStep::Demote { name, .. } => write!(f, "{name} leaves the cluster and votes no longer"),
+            MembershipStep::FinishJoint(_) => {
+                write!(f, "finishing a membership change that an earlier leader began")
+            }
+            MembershipStep::RemoveLearners(ids) => {
+                write!(f, "removing the records of nodes that are gone: {ids:?}")
+            }
+            MembershipStep::SetNodes(nodes) => {
                 let nodes = nodes.values().map(|node| {
                     let Node {
                         name,
@@ -76,11 +82,13 @@ impl fmt::Display for Change {
                 });
                 write!(f, "{}", nodes.collect::<Vec<_>>().join("; "))
             }
-            Change::RaiseFormat(format) => write!(
+            MembershipStep::RaiseFormat(format) => write!(
                 f,
                 "all MetaServers can read format {format}, so the state uses it from now on. An older release cannot read it"
             ),
-            Change::HandOver { .. } => write!(f, "this node leaves the cluster, so another one must lead"),
+            MembershipStep::HandOver { .. } => {
+                write!(f, "this node leaves the cluster, so another one must lead")
+            }
         }
     }
 }
@@ -89,11 +97,11 @@ impl fmt::Display for Change {
 pub(super) fn next_change(
     metrics: &RaftMetrics<TypeConfig>,
     found: &[FoundPeer],
-    progress: &mut Progress,
-) -> Option<Change> {
+    progress: &mut MembershipProgress,
+) -> Option<MembershipStep> {
     let membership = metrics.membership_config.membership();
     if let [_, .., target] = membership.get_joint_config().as_slice() {
-        return Some(Change::FinishJoint(target.clone()));
+        return Some(MembershipStep::FinishJoint(target.clone()));
     }
     found
         .iter()
@@ -108,14 +116,14 @@ pub(super) fn raise_format(
     metrics: &RaftMetrics<TypeConfig>,
     found: &[FoundPeer],
     now: u32,
-) -> Option<Change> {
+) -> Option<MembershipStep> {
     let membership = metrics.membership_config.membership();
     let readable = membership.nodes().map(|(id, _)| {
         let peer = found.iter().find(|peer| peer.incarnation == *id);
         peer.map_or(0, |peer| peer.format)
     });
     let format = readable.min()?.min(FORMAT);
-    (format > now).then_some(Change::RaiseFormat(format))
+    (format > now).then_some(MembershipStep::RaiseFormat(format))
 }
 
 /// Returns the change that a responding member needs, if any: to be added as a learner, to have its addresses updated,
@@ -123,8 +131,8 @@ pub(super) fn raise_format(
 fn change_for(
     metrics: &RaftMetrics<TypeConfig>,
     peer: &FoundPeer,
-    progress: &mut Progress,
-) -> Option<Change> {
+    progress: &mut MembershipProgress,
+) -> Option<MembershipStep> {
     let membership = metrics.membership_config.membership();
     let id = peer.incarnation;
     let Some(node) = membership.get_node(&id) else {
@@ -132,14 +140,14 @@ fn change_for(
         // added by an operator.
         let mut former = membership.nodes().filter(|(_, node)| node.name == peer.peer.id);
         let refilled = former.any(|(_, node)| node.leaving == Leaving::No);
-        return refilled.then(|| Change::AddLearner(id, peer.node()));
+        return refilled.then(|| MembershipStep::AddLearner(id, peer.node()));
     };
     let found = Node {
         leaving: node.leaving.clone(),
         ..peer.node()
     };
     if *node != found {
-        return Some(Change::SetNodes(BTreeMap::from([(id, found)])));
+        return Some(MembershipStep::SetNodes(BTreeMap::from([(id, found)])));
     }
     let mut voters: BTreeSet<_> = membership.voter_ids().collect();
     if voters.contains(&id) || node.leaving != Leaving::No {
@@ -160,7 +168,7 @@ fn change_for(
     };
     voters.retain(|id| !replaced(id));
     voters.insert(id);
-    Some(Change::Promote {
+    Some(MembershipStep::Promote {
         id,
         name: node.name.clone(),
         voters,
@@ -185,20 +193,20 @@ fn leaving(metrics: &RaftMetrics<TypeConfig>) -> BTreeMap<NodeId, &Node> {
 
 /// Demotes a leaving voter, provided that a majority of the remaining voters answers. If this leader is leaving, it
 /// transfers leadership instead.
-fn change_voters(metrics: &RaftMetrics<TypeConfig>, found: &[FoundPeer]) -> Option<Change> {
+fn change_voters(metrics: &RaftMetrics<TypeConfig>, found: &[FoundPeer]) -> Option<MembershipStep> {
     let voters: BTreeSet<_> = metrics.membership_config.voter_ids().collect();
     let leaving = leaving(metrics);
     let mut leaving_voters = leaving.iter().filter(|(id, _)| voters.contains(id));
     if leaving.contains_key(&metrics.id) && voters.contains(&metrics.id) {
         let another = voters.iter().any(|id| !leaving.contains_key(id));
-        return another.then(|| Change::HandOver {
+        return another.then(|| MembershipStep::HandOver {
             leaving: leaving.keys().copied().collect(),
         });
     }
     leaving_voters.find_map(|(id, node)| {
         let mut voters = voters.clone();
         voters.remove(id);
-        has_majority(&voters, found).then(|| Change::Demote {
+        has_majority(&voters, found).then(|| MembershipStep::Demote {
             name: node.name.clone(),
             voters,
         })
@@ -216,8 +224,8 @@ pub(super) fn has_majority(voters: &BTreeSet<NodeId>, found: &[FoundPeer]) -> bo
 fn remove_learners(
     metrics: &RaftMetrics<TypeConfig>,
     found: &[FoundPeer],
-    progress: &mut Progress,
-) -> Option<Change> {
+    progress: &mut MembershipProgress,
+) -> Option<MembershipStep> {
     let now = Instant::now();
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<_> = membership.voter_ids().collect();
@@ -236,5 +244,5 @@ fn remove_learners(
         }
     }
     gone.retain(|id| !voters.contains(id));
-    (!gone.is_empty()).then_some(Change::RemoveLearners(gone))
+    (!gone.is_empty()).then_some(MembershipStep::RemoveLearners(gone))
 }

@@ -61,7 +61,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(900);
 
 /// What a node without data does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum FormingStep {
     /// Form a cluster with this id from all configured nodes.
     Form(ClusterId),
     /// Keep waiting. The text explains what the node is waiting for, and what an operator can do.
@@ -86,15 +86,15 @@ impl Membership {
                 self.identity.called_as_member_of(cluster);
             }
             match next_step(&self.identity, bootstrap, &self.configured, &found) {
-                Step::Form(_) if began.elapsed() < wait => {}
-                Step::Form(cluster) => {
+                FormingStep::Form(_) if began.elapsed() < wait => {}
+                FormingStep::Form(cluster) => {
                     unclaimed = false;
                     self.form(cluster, &found).await;
                 }
-                Step::Wait(why) if began.elapsed() >= LOG_AFTER.max(wait + 2 * CHECK_INTERVAL) => {
+                FormingStep::Wait(why) if began.elapsed() >= LOG_AFTER.max(wait + 2 * CHECK_INTERVAL) => {
                     self.log_throttled(log::Level::Warn, format!("this node has no data: {why}"));
                 }
-                Step::Wait(_) => {}
+                FormingStep::Wait(_) => {}
             }
             tokio::time::sleep(CHECK_INTERVAL / 2).await;
         }
@@ -180,7 +180,12 @@ impl Membership {
 }
 
 /// Decides whether a node without data forms a cluster or waits. `found` contains the peers that answered.
-pub(super) fn next_step(me: &Identity, bootstrap: bool, configured: &[Peer], found: &[FoundPeer]) -> Step {
+pub(super) fn next_step(
+    me: &Identity,
+    bootstrap: bool,
+    configured: &[Peer],
+    found: &[FoundPeer],
+) -> FormingStep {
     let answer = |peer: &Peer| found.iter().find(|found| found.peer.id == peer.id);
     if let Some(peer) = found.iter().find(|peer| !peer.blank) {
         let cluster = peer
@@ -188,7 +193,7 @@ pub(super) fn next_step(me: &Identity, bootstrap: bool, configured: &[Peer], fou
             .map(|cluster| cluster.to_string())
             .unwrap_or_default();
         let own = configured.iter().find(|peer| peer.id == me.name());
-        return Step::Wait(format!(
+        return FormingStep::Wait(format!(
             "{} has data of cluster {cluster}. If this node was a member, the leader of that cluster refills it. If it is \
              new, add it: `minfs --server {} node add {}`",
             peer.peer.id,
@@ -197,7 +202,7 @@ pub(super) fn next_step(me: &Identity, bootstrap: bool, configured: &[Peer], fou
         ));
     }
     if let Some(cluster) = me.member_of() {
-        return Step::Wait(format!(
+        return FormingStep::Wait(format!(
             "it is a member of cluster {cluster}, whose leader refills it. If that cluster is gone for good, start this node again"
         ));
     }
@@ -207,7 +212,7 @@ pub(super) fn next_step(me: &Identity, bootstrap: bool, configured: &[Peer], fou
         .map(|peer| format!("{} ({})", peer.id, peer.raft_addr))
         .collect();
     if !missing.is_empty() {
-        return Step::Wait(format!(
+        return FormingStep::Wait(format!(
             "waiting for {}. A new cluster is formed only when all nodes in raft.peers answer and none has data. Start the \
              missing nodes. Remove a node from raft.peers, on all nodes, only if you do not need its data",
             missing.join(", ")
@@ -218,7 +223,7 @@ pub(super) fn next_step(me: &Identity, bootstrap: bool, configured: &[Peer], fou
     let mut clusters: BTreeSet<_> = claimed.collect();
     let cluster = clusters.pop_first().unwrap_or_else(ClusterId::random);
     if let Some(other) = clusters.first() {
-        return Step::Wait(format!(
+        return FormingStep::Wait(format!(
             "some nodes belong to cluster {cluster} and some to cluster {other}, and none has data: delete the data \
              directories of all nodes, and start them again"
         ));
@@ -229,9 +234,9 @@ pub(super) fn next_step(me: &Identity, bootstrap: bool, configured: &[Peer], fou
         false => answer(peer).is_some_and(|found| found.bootstrap),
     };
     match configured.iter().find(has_bootstrap) {
-        Some(peer) if peer.id == me.name() => Step::Form(cluster),
-        Some(peer) => Step::Wait(format!("waiting for {} to form the cluster", peer.id)),
-        None => Step::Wait(
+        Some(peer) if peer.id == me.name() => FormingStep::Form(cluster),
+        Some(peer) => FormingStep::Wait(format!("waiting for {} to form the cluster", peer.id)),
+        None => FormingStep::Wait(
             "all nodes in raft.peers answer, and none has data. Add this node to a cluster with `minfs node add`, or start \
              one of them with --bootstrap to form a new cluster"
                 .to_owned(),

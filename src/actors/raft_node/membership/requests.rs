@@ -15,7 +15,7 @@ use minfs_state::domain::formats::WITH_ENCRYPTION;
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::oneshot;
 
-use super::changes::{Change, has_majority};
+use super::changes::{MembershipStep, has_majority};
 use super::{FoundPeer, Membership};
 use crate::raft_node::consensus::WriteError;
 use crate::raft_node::messages::ProposeError;
@@ -107,13 +107,13 @@ impl Membership {
                     let leaving = Leaving::ReplacedBy(name.clone());
                     (id, Node { leaving, ..node })
                 });
-                Some(Change::SetNodes(former.collect()))
+                Some(MembershipStep::SetNodes(former.collect()))
             }
         };
         self.commit(change).await
     }
 
-    async fn commit(&self, change: Option<Change>) -> Result<(), ProposeError> {
+    async fn commit(&self, change: Option<MembershipStep>) -> Result<(), ProposeError> {
         let Some(change) = change else { return Ok(()) };
         log::info!("an operator decides: {change}");
         self.make(change).await.map_err(|error| match error {
@@ -146,7 +146,7 @@ impl Membership {
         metrics: &RaftMetrics<TypeConfig>,
         cluster: ClusterId,
         address: &str,
-    ) -> Result<Option<Change>, ProposeError> {
+    ) -> Result<Option<MembershipStep>, ProposeError> {
         let new = self.introduced(address).await?;
         if let Some(node) = metrics.membership_config.membership().get_node(&new.incarnation)
             && node.leaving == Leaving::No
@@ -154,12 +154,12 @@ impl Membership {
             return Ok(None);
         }
         let format = *self.ports.format.borrow();
-        check_addition(metrics, (cluster, format), &new).map_err(ProposeError::Refused)?;
+        check_addition(metrics, cluster, format, &new).map_err(ProposeError::Refused)?;
         self.check_encryption(&new)
             .map_err(|why| ProposeError::Refused(Refusal::about_servers(why)))?;
         self.peers.announced(&new.peer.id, &new.peer.raft_addr);
         match self.claim(&new, cluster).await {
-            true => Ok(Some(Change::AddLearner(new.incarnation, new.node()))),
+            true => Ok(Some(MembershipStep::AddLearner(new.incarnation, new.node()))),
             false => Err(ProposeError::Unavailable(format!(
                 "{} did not answer in time",
                 new.peer.id
@@ -188,7 +188,8 @@ fn member_named(metrics: &RaftMetrics<TypeConfig>, name: &str) -> Result<BTreeMa
 /// Refuses a node that cannot become a member.
 pub(super) fn check_addition(
     metrics: &RaftMetrics<TypeConfig>,
-    (cluster, format): (ClusterId, u32),
+    cluster: ClusterId,
+    format: u32,
     new: &FoundPeer,
 ) -> Result<(), Refusal> {
     let refuse = |why: String| Err(Refusal::about_servers(why));
@@ -292,7 +293,7 @@ pub(super) fn removal(
     metrics: &RaftMetrics<TypeConfig>,
     found: &[FoundPeer],
     name: &str,
-) -> Result<Option<Change>, Refusal> {
+) -> Result<Option<MembershipStep>, Refusal> {
     let membership = metrics.membership_config.membership();
     let mut records = member_named(metrics, name)?;
     if records.values().all(|node| node.leaving == Leaving::Now) {
@@ -341,5 +342,5 @@ pub(super) fn removal(
         )
     });
     records.extend(kept.collect::<Vec<_>>());
-    Ok(Some(Change::SetNodes(records)))
+    Ok(Some(MembershipStep::SetNodes(records)))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use minfs_raft::types::{LeaderId, LogId, Membership as RaftMembership, StoredMembership};
 use tempfile::TempDir;
 
-use super::forming::{Step, lost_voters, next_step};
+use super::forming::{FormingStep, lost_voters, next_step};
 use super::requests::{check_addition, check_stop, removal};
 use super::*;
 
@@ -74,7 +74,7 @@ fn a_complete_membership_is_not_changed() {
         next_change(
             &metrics,
             &[found("b", 2), found("a", 1)],
-            &mut Progress::default()
+            &mut MembershipProgress::default()
         ),
         None
     );
@@ -82,11 +82,11 @@ fn a_complete_membership_is_not_changed() {
 
 #[test]
 fn a_wiped_node_becomes_a_learner_and_then_replaces_its_old_incarnation() {
-    let mut progress = Progress::default();
+    let mut progress = MembershipProgress::default();
     let found = [found("b", 20), found("a", 1), found("c", 3)];
     let before = [(1, "a", true), (2, "b", true), (3, "c", true)];
     let change = next_change(&metrics(&before, 9, &[]), &found, &mut progress);
-    assert_eq!(change, Some(Change::AddLearner(20, node_of(&peer("b")))));
+    assert_eq!(change, Some(MembershipStep::AddLearner(20, node_of(&peer("b")))));
 
     let filling = [(1, "a", true), (2, "b", true), (3, "c", true), (20, "b", false)];
     assert_eq!(
@@ -103,7 +103,7 @@ fn a_wiped_node_becomes_a_learner_and_then_replaces_its_old_incarnation() {
     let voters = BTreeSet::from([1, 3, 20]);
     assert_eq!(
         change,
-        Some(Change::Promote {
+        Some(MembershipStep::Promote {
             id: 20,
             name: "b".into(),
             voters
@@ -114,12 +114,15 @@ fn a_wiped_node_becomes_a_learner_and_then_replaces_its_old_incarnation() {
 #[test]
 fn learners_of_old_incarnations_are_removed() {
     let members = [(1, "a", true), (2, "b", true), (20, "b", false), (21, "b", false)];
-    let mut progress = Progress {
+    let mut progress = MembershipProgress {
         targets: BTreeMap::from([(21, 0)]),
-        ..Progress::default()
+        ..MembershipProgress::default()
     };
     let change = next_change(&metrics(&members, 9, &[(21, 0)]), &[found("b", 2)], &mut progress);
-    assert_eq!(change, Some(Change::RemoveLearners(BTreeSet::from([20, 21]))));
+    assert_eq!(
+        change,
+        Some(MembershipStep::RemoveLearners(BTreeSet::from([20, 21])))
+    );
 }
 
 #[test]
@@ -127,7 +130,10 @@ fn the_format_is_raised_when_every_member_can_read_a_newer_one() {
     let metrics = metrics(&[(1, "a", true), (2, "b", true), (3, "c", false)], 9, &[]);
     let raised = |found: &[FoundPeer], now| raise_format(&metrics, found, now);
     let mut all = [found("a", 1), found("b", 2), found("c", 3)];
-    assert_eq!(raised(&all, OLDEST_FORMAT), Some(Change::RaiseFormat(FORMAT)));
+    assert_eq!(
+        raised(&all, OLDEST_FORMAT),
+        Some(MembershipStep::RaiseFormat(FORMAT))
+    );
     assert_eq!(raised(&all, FORMAT), None);
     assert_eq!(
         raised(&all[..2], OLDEST_FORMAT),
@@ -147,7 +153,7 @@ fn a_member_that_does_not_answer_stays_a_member() {
         next_change(
             &metrics(&members, 9, &[]),
             &[found("a", 1)],
-            &mut Progress::default()
+            &mut MembershipProgress::default()
         ),
         None
     );
@@ -165,8 +171,8 @@ fn an_unfinished_membership_change_is_finished_first() {
         .collect();
     let joint = RaftMembership::new(vec![old, new.clone()], nodes).unwrap();
     metrics.membership_config = Arc::new(StoredMembership::new(Some(log_id(2)), joint));
-    let change = next_change(&metrics, &[found("c", 3)], &mut Progress::default());
-    assert_eq!(change, Some(Change::FinishJoint(new)));
+    let change = next_change(&metrics, &[found("c", 3)], &mut MembershipProgress::default());
+    assert_eq!(change, Some(MembershipStep::FinishJoint(new)));
 }
 
 #[test]
@@ -176,11 +182,11 @@ fn the_new_address_of_a_member_is_recorded() {
     let change = next_change(
         &metrics(&[(1, "a", true), (2, "b", true)], 9, &[]),
         &[moved.clone()],
-        &mut Progress::default(),
+        &mut MembershipProgress::default(),
     );
     assert_eq!(
         change,
-        Some(Change::SetNodes(BTreeMap::from([(2, moved.node())])))
+        Some(MembershipStep::SetNodes(BTreeMap::from([(2, moved.node())])))
     );
 }
 
@@ -201,8 +207,8 @@ fn a_removed_voter_becomes_a_learner_and_its_record_stays_while_it_answers() {
     let voters = metrics(&[(1, "a", true), (2, "b", true), (3, "c", true)], 9, &[]);
     let leaves = decided(&voters, 3, Leaving::Now);
     let all = [found("a", 1), found("b", 2), found("c", 3)];
-    let mut progress = Progress::default();
-    let demote = Change::Demote {
+    let mut progress = MembershipProgress::default();
+    let demote = MembershipStep::Demote {
         name: "c".into(),
         voters: BTreeSet::from([1, 2]),
     };
@@ -222,7 +228,7 @@ fn a_removed_voter_becomes_a_learner_and_its_record_stays_while_it_answers() {
     progress.answered.insert(3, long_ago);
     assert_eq!(
         next_change(&learner, &all[..2], &mut progress),
-        Some(Change::RemoveLearners(BTreeSet::from([3])))
+        Some(MembershipStep::RemoveLearners(BTreeSet::from([3])))
     );
 }
 
@@ -230,12 +236,12 @@ fn a_removed_voter_becomes_a_learner_and_its_record_stays_while_it_answers() {
 fn a_leader_that_leaves_hands_over_to_a_node_that_stays() {
     let voters = metrics(&[(1, "a", true), (2, "b", true), (3, "c", true)], 9, &[]);
     let leaves = decided(&decided(&voters, 1, Leaving::Now), 3, Leaving::Now);
-    let hand_over = Change::HandOver {
+    let hand_over = MembershipStep::HandOver {
         leaving: BTreeSet::from([1, 3]),
     };
     let all = [found("a", 1), found("b", 2), found("c", 3)];
     assert_eq!(
-        next_change(&leaves, &all, &mut Progress::default()),
+        next_change(&leaves, &all, &mut MembershipProgress::default()),
         Some(hand_over)
     );
 }
@@ -248,12 +254,12 @@ fn a_new_node_takes_the_place_of_another_one_in_one_change() {
         3,
         Leaving::ReplacedBy("d".into()),
     );
-    let mut progress = Progress {
+    let mut progress = MembershipProgress {
         targets: BTreeMap::from([(4, 9)]),
-        ..Progress::default()
+        ..MembershipProgress::default()
     };
     let found = [found("a", 1), found("b", 2), found("d", 4)];
-    let promote = Change::Promote {
+    let promote = MembershipStep::Promote {
         id: 4,
         name: "d".into(),
         voters: BTreeSet::from([1, 2, 4]),
@@ -265,7 +271,10 @@ fn a_new_node_takes_the_place_of_another_one_in_one_change() {
 fn a_node_that_is_no_member_is_not_added_by_itself() {
     let two = metrics(&[(1, "a", true), (2, "b", true)], 9, &[]);
     let found = [found("c", 3), found("a", 1), found("b", 2)];
-    assert_eq!(next_change(&two, &found, &mut Progress::default()), None);
+    assert_eq!(
+        next_change(&two, &found, &mut MembershipProgress::default()),
+        None
+    );
 }
 
 #[test]
@@ -309,11 +318,11 @@ fn a_node_that_cannot_become_a_member_is_refused() {
         blank: true,
         ..found("c", 3)
     };
-    assert_eq!(check_addition(&two, (cluster, FORMAT), &new), Ok(()));
+    assert_eq!(check_addition(&two, cluster, FORMAT, &new), Ok(()));
     let refused = |change: &dyn Fn(&mut FoundPeer), why: &str| {
         let mut new = new.clone();
         change(&mut new);
-        let refusal = check_addition(&two, (cluster, FORMAT), &new).unwrap_err();
+        let refusal = check_addition(&two, cluster, FORMAT, &new).unwrap_err();
         assert!(refusal.message.contains(why), "{}", refusal.message);
     };
     refused(&|new| new.blank = false, "delete its data directory");
@@ -347,22 +356,25 @@ fn a_cluster_is_formed_only_when_all_nodes_answer_and_all_are_blank() {
     let configured = ["a", "b", "c"].map(peer);
     let step = |bootstrap, found: &[FoundPeer]| next_step(&me, bootstrap, &configured, found);
     let waits = |step, why: &str| match step {
-        Step::Wait(said) => assert!(said.contains(why), "{said}"),
-        Step::Form(cluster) => panic!("forms {cluster} instead of: {why}"),
+        FormingStep::Wait(said) => assert!(said.contains(why), "{said}"),
+        FormingStep::Form(cluster) => panic!("forms {cluster} instead of: {why}"),
     };
 
     waits(step(true, &[]), "waiting for a (a:1), c (c:1)");
     waits(step(true, &blank(&["c"])), "waiting for a (a:1).");
-    assert!(matches!(step(true, &blank(&["a", "c"])), Step::Form(_)));
+    assert!(matches!(step(true, &blank(&["a", "c"])), FormingStep::Form(_)));
     waits(step(false, &blank(&["a", "c"])), "with --bootstrap");
     assert!(
-        matches!(next_step(&me, true, &configured[1..2], &[]), Step::Form(_)),
+        matches!(next_step(&me, true, &configured[1..2], &[]), FormingStep::Form(_)),
         "a cluster of one node"
     );
 
     let mut others = blank(&["a", "c"]);
     others[1].bootstrap = true;
-    assert!(matches!(step(true, &others), Step::Form(_)), "b comes before c");
+    assert!(
+        matches!(step(true, &others), FormingStep::Form(_)),
+        "b comes before c"
+    );
     waits(step(false, &others), "waiting for c to form");
     others[0].bootstrap = true;
     waits(step(true, &others), "waiting for a to form");
@@ -382,13 +394,19 @@ fn an_interrupted_attempt_to_form_a_cluster_continues_with_the_same_id() {
     let cluster = ClusterId::random();
     let mut others = blank(&["a", "c"]);
     others[0].cluster = Some(cluster);
-    assert_eq!(next_step(&me, true, &configured, &others), Step::Form(cluster));
+    assert_eq!(
+        next_step(&me, true, &configured, &others),
+        FormingStep::Form(cluster)
+    );
     me.claim(cluster).unwrap();
-    assert_eq!(next_step(&me, true, &configured, &others), Step::Form(cluster));
+    assert_eq!(
+        next_step(&me, true, &configured, &others),
+        FormingStep::Form(cluster)
+    );
     others[1].cluster = Some(ClusterId::random());
     assert!(matches!(
         next_step(&me, true, &configured, &others),
-        Step::Wait(_)
+        FormingStep::Wait(_)
     ));
 }
 

@@ -14,12 +14,12 @@ use tempfile::TempDir;
 use super::super::bundle::Bundle;
 use super::{begin, block};
 use crate::cipher::Cipher;
-use crate::{Keep, Manifest, Place};
+use crate::{BackupLocation, Keep, Manifest};
 
 const HOUR: i64 = 3_600_000;
 
 /// Returns whether a restore of the backup would yield exactly `blocks`. The check is read-only.
-async fn is_sound(place: &Place, (manifest, blocks): &(Manifest, Vec<u64>)) -> bool {
+async fn is_sound(place: &BackupLocation, (manifest, blocks): &(Manifest, Vec<u64>)) -> bool {
     let restored = async {
         let found = place.manifest(&manifest.name).await.ok()?;
         place.verify(&found).await.ok()?;
@@ -37,7 +37,7 @@ async fn is_sound(place: &Place, (manifest, blocks): &(Manifest, Vec<u64>)) -> b
     restored.await.as_ref() == Some(blocks)
 }
 
-async fn newest_sound(place: &Place, made: &[(Manifest, Vec<u64>)]) -> Option<usize> {
+async fn newest_sound(place: &BackupLocation, made: &[(Manifest, Vec<u64>)]) -> Option<usize> {
     for (at, backup) in made.iter().enumerate().rev() {
         if is_sound(place, backup).await {
             return Some(at);
@@ -47,7 +47,7 @@ async fn newest_sound(place: &Place, made: &[(Manifest, Vec<u64>)]) -> Option<us
 }
 
 /// Damages a random object, or adds an object that belongs to no backup.
-async fn damage(place: &Place, dir: &TempDir, random: &mut StdRng) {
+async fn damage(place: &BackupLocation, dir: &TempDir, random: &mut StdRng) {
     let mut objects = place.objects("content").await.unwrap();
     objects.extend(place.objects("").await.unwrap());
     let Some(object) = objects.into_keys().choose(random) else {
@@ -71,7 +71,7 @@ async fn damage(place: &Place, dir: &TempDir, random: &mut StdRng) {
 /// Returns the number of backups that were pruned.
 async fn run(seed: u64, client: &Client) -> usize {
     let dir = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap();
-    let (place, _) = Place::open(dir.path().to_str().unwrap()).unwrap();
+    let (place, _) = BackupLocation::open(dir.path().to_str().unwrap()).unwrap();
     let (mut random, mut made, mut pruned) = (StdRng::seed_from_u64(seed), Vec::new(), 0);
     let mut blocks = vec![1];
     for step in 2..60 {

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::commands::usage::limit;
-use crate::shared::door::{GatewayFiles, named};
+use crate::shared::frontend::{GatewayFiles, named};
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]

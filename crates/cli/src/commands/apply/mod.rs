@@ -49,7 +49,7 @@ pub(crate) struct Apply {
 }
 
 /// One change to a user, a bucket or a directory.
-struct Step {
+struct ApplyStep {
     subject: String,
     what: String,
     /// Whether the step removes something that the file does not list. Such a step runs only with `--prune`.
@@ -79,9 +79,9 @@ enum Action {
 /// The result of comparing the setup file with the cluster. `steps` are to be executed; `kept` are the additional steps
 /// that `--prune` would execute.
 #[derive(Default)]
-struct Plan {
-    steps: Vec<Step>,
-    kept: Vec<Step>,
+struct ApplyPlan {
+    steps: Vec<ApplyStep>,
+    kept: Vec<ApplyStep>,
     refused: Pending,
     /// Whether the new policy of an existing bucket was refused, so that the old policy would stay in force.
     leaves_open: bool,
@@ -90,7 +90,7 @@ struct Plan {
 impl Apply {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let setup = Setup::read(&self.file, &self.root, self.prune).map_err(Failure::Usage)?;
-        let Plan {
+        let ApplyPlan {
             steps, kept, refused, ..
         } = setup.plan(client, None).await?;
         match refused.into_iter().next() {
@@ -109,7 +109,7 @@ impl Apply {
                 out.line(printable(&format!("{}: {}", step.subject, step.what)));
             }
         }
-        let list = |steps: &[Step]| {
+        let list = |steps: &[ApplyStep]| {
             Vec::from_iter(
                 steps
                     .iter()
@@ -177,7 +177,7 @@ impl Setup {
         only: Option<&Pending>,
         gives_way: bool,
     ) -> Result<Pending, Failure> {
-        let Plan {
+        let ApplyPlan {
             mut steps,
             mut refused,
             leaves_open,
@@ -234,13 +234,13 @@ fn is_away(error: &Error) -> bool {
     matches!(error, Error::Unavailable(_) | Error::OutcomeUnknown(_))
 }
 
-fn is_same_directory(one: &Step, other: &Step) -> bool {
+fn is_same_directory(one: &ApplyStep, other: &ApplyStep) -> bool {
     matches!(one.action, Action::Directory { .. }) && one.subject == other.subject
 }
 
 /// Combines the steps of one directory into the operations of one atomic change. That change fails if another client
 /// has modified the directory since the plan was made.
-async fn operations_of(client: &Client, steps: &[Step]) -> Result<Vec<Operation>, Error> {
+async fn operations_of(client: &Client, steps: &[ApplyStep]) -> Result<Vec<Operation>, Error> {
     let mut all = Vec::new();
     for (index, step) in steps.iter().enumerate() {
         let Action::Directory {
@@ -276,7 +276,7 @@ async fn operations_of(client: &Client, steps: &[Step]) -> Result<Vec<Operation>
 }
 
 /// Executes `steps`, which is either a single step for a user or all steps for one directory.
-async fn carry_out(client: &Client, steps: &[Step]) -> Result<(), Error> {
+async fn carry_out(client: &Client, steps: &[ApplyStep]) -> Result<(), Error> {
     let client = &client.linearizable();
     match &steps[0].action {
         Action::User(name, change) => client.change_user(name, change.clone()).await,

@@ -11,7 +11,7 @@ use minfs_s3::Webhooks;
 use minfs_s3::setup::Present;
 
 use super::file::{Directory, Setup};
-use super::{Action, Plan, Step, is_away, operations_of, users};
+use super::{Action, ApplyPlan, ApplyStep, is_away, operations_of, users};
 use crate::shared::failure::Failure;
 use crate::shared::output::{human, name_of, parent_of};
 
@@ -23,7 +23,11 @@ impl Setup {
         Failure::Usage(format!("{}: {subject}: {why}", self.file.display()))
     }
 
-    pub(super) async fn plan(&self, client: &Client, webhooks: Option<&Webhooks>) -> Result<Plan, Failure> {
+    pub(super) async fn plan(
+        &self,
+        client: &Client,
+        webhooks: Option<&Webhooks>,
+    ) -> Result<ApplyPlan, Failure> {
         let (client, prune) = (&client.linearizable(), self.prune);
         let (mut present, began) = (client.users().await?, Instant::now());
         // A cluster that has just been formed has no users yet, so wait for the first one.
@@ -41,9 +45,9 @@ impl Setup {
         if !present.iter().any(administers) {
             return Err(Error::Denied("to apply a file, a user must administer /".to_owned()).into());
         }
-        let mut plan = Plan::default();
+        let mut plan = ApplyPlan::default();
         users::plan(client, self, &present, &mut plan).await?;
-        let goes = |step: &Step, name: &str| {
+        let goes = |step: &ApplyStep, name: &str| {
             prune && matches!(&step.action, Action::User(user, Change::Delete(_)) if user == name)
         };
         let staying = present
@@ -176,10 +180,10 @@ fn of_directory(
     present: Present<'_>,
     exists: bool,
     prune: bool,
-) -> (Vec<Step>, Result<(), (String, bool)>) {
+) -> (Vec<ApplyStep>, Result<(), (String, bool)>) {
     let Present { path, node, .. } = present;
     let (target, mut steps) = (Some(path.into()), Vec::new());
-    let step = |what: String, prunes, operations| Step {
+    let step = |what: String, prunes, operations| ApplyStep {
         subject: subject.to_owned(),
         what,
         prunes,
@@ -231,7 +235,7 @@ fn of_directory(
         return (steps, Err((why.clone(), exists)));
     }
     let policy = present.policy(bucket.policy.as_ref()).map(|policy| {
-        steps.extend(policy.map(|it| Step {
+        steps.extend(policy.map(|it| ApplyStep {
             closes: exists,
             ..step(it.what, it.prunes, it.operations)
         }));
@@ -244,7 +248,7 @@ fn of_directory(
 
 /// Checks that the servers would accept the steps of a directory, without changing anything. The steps are sent as one
 /// atomic change that ends with a failing condition, so the servers roll all of them back.
-async fn try_out(client: &Client, steps: &[Step]) -> Result<(), Error> {
+async fn try_out(client: &Client, steps: &[ApplyStep]) -> Result<(), Error> {
     let Some(Action::Directory { path, .. }) = steps.first().map(|step| &step.action) else {
         return Ok(());
     };
@@ -269,8 +273,8 @@ async fn try_out(client: &Client, steps: &[Step]) -> Result<(), Error> {
 /// Sorts the steps into a safe order. Old keys and users are removed first, so that they never gain a new right.
 /// Policies change before grants. A user gets new grants before losing old ones, so that access is not interrupted when
 /// a grant moves to another path.
-fn sort(steps: &mut [Step]) {
-    let is_grant = |step: &&Step| matches!(step.action, Action::User(_, Change::Grant(_)));
+fn sort(steps: &mut [ApplyStep]) {
+    let is_grant = |step: &&ApplyStep| matches!(step.action, Action::User(_, Change::Grant(_)));
     let granted = Vec::from_iter(steps.iter().filter(is_grant).map(|step| step.subject.clone()));
     steps.sort_by_key(|step| match &step.action {
         Action::User(_, Change::Add(_) | Change::Delete(_) | Change::DeleteKey(_)) => 0,

@@ -11,11 +11,11 @@ use minfs_client::proto::limits::{MAX_GRANTS, MAX_KEYS};
 use minfs_client::{Client, Error, NewKey, Options, Reason, Source, Token, grants};
 
 use super::file::{self, Setup};
-use super::{Action, Plan, Step};
-use crate::shared::door::ADMINISTRATOR;
+use super::{Action, ApplyPlan, ApplyStep};
 use crate::shared::failure::Failure;
+use crate::shared::frontend::ADMINISTRATOR;
 
-fn step(user: &str, change: Change, prunes: bool) -> Step {
+fn step(user: &str, change: Change, prunes: bool) -> ApplyStep {
     let what = match &change {
         Change::Add(_) => "add".to_owned(),
         Change::Delete(_) => "delete".to_owned(),
@@ -24,7 +24,7 @@ fn step(user: &str, change: Change, prunes: bool) -> Step {
         Change::DeleteKey(id) => format!("delete the key {id}"),
         Change::AddKey(key) => format!("add the key {}", key.id),
     };
-    Step {
+    ApplyStep {
         subject: format!("user {user}"),
         what,
         prunes,
@@ -98,7 +98,7 @@ pub(super) async fn plan(
     client: &Client,
     setup: &Setup,
     present: &[User],
-    plan: &mut Plan,
+    plan: &mut ApplyPlan,
 ) -> Result<(), Failure> {
     let is_named = |user: &User| setup.users.iter().any(|it| it.name == user.name);
     let is_other = |user: &&User| {
@@ -180,7 +180,7 @@ async fn of_user(
     wanted: &file::User,
     found: Option<&User>,
     is_lost: &mut bool,
-) -> Result<Vec<Step>, Error> {
+) -> Result<Vec<ApplyStep>, Error> {
     let (name, nobody) = (wanted.name.as_str(), User::default());
     let new = NewUser {
         uid: wanted.uid,
@@ -190,7 +190,7 @@ async fn of_user(
     let user = found.unwrap_or(&nobody);
     steps.extend(wanted.grants.grants(user).map(|change| {
         let is_higher = |old: &Grant| matches!(&change, Change::Grant(new) if old.path == new.path && old.right() > new.right());
-        Step {
+        ApplyStep {
             closes: user.grants.iter().any(is_higher),
             ..step(name, change, false)
         }
@@ -198,7 +198,7 @@ async fn of_user(
     for key in &wanted.keys {
         let exists = user.keys.iter().any(|it| it.id == key.id);
         if !exists || !has_secret(client, name, key, is_lost).await? {
-            steps.push(Step {
+            steps.push(ApplyStep {
                 subject: format!("user {name}"),
                 what: format!(
                     "{} the key {}",
@@ -235,7 +235,7 @@ fn check(
     client: &Client,
     wanted: &file::User,
     found: Option<&User>,
-    steps: &mut Vec<Step>,
+    steps: &mut Vec<ApplyStep>,
     prune: bool,
 ) -> Result<(), String> {
     let Some(user) = found else { return Ok(()) };

@@ -7,10 +7,10 @@ const SET_ID: u32 = 0o6000;
 
 /// A parsed mode argument of `chmod`, such as `640` or `u+x,go-w`.
 #[derive(Debug, PartialEq)]
-pub(super) struct Mode(Vec<Change>);
+pub(super) struct Mode(Vec<ModeChange>);
 
 #[derive(Debug, PartialEq)]
-struct Change {
+struct ModeChange {
     /// `=`, `+` or `-`.
     action: char,
     /// The bits of the classes that were named, such as `go`; 0 if none was.
@@ -34,7 +34,7 @@ impl Mode {
     pub(super) fn parse(text: &str) -> Option<Self> {
         if text.starts_with(|c: char| c.is_ascii_digit()) {
             let bits = u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= ALL)?;
-            let change = |action, bits| Change {
+            let change = |action, bits| ModeChange {
                 action,
                 affected: ALL,
                 value: Value::Bits(bits),
@@ -59,7 +59,7 @@ impl Mode {
             while let Some(action) = rest.chars().next() {
                 let end = rest[1..].find(['=', '+', '-']).map_or(rest.len(), |end| end + 1);
                 let value = Value::parse(&rest[1..end])?;
-                changes.push(Change {
+                changes.push(ModeChange {
                     action,
                     affected,
                     value,

@@ -14,7 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use minfs_backup::catalog::NewCatalog;
-use minfs_backup::{Error as BackupError, Extraction, Job, Keep, Manifest, Outdated, Place};
+use minfs_backup::{BackupLocation, Error as BackupError, Extraction, Job, Keep, Manifest, Outdated};
 use minfs_client::files::Files;
 use minfs_client::names::shorten;
 use minfs_client::view::Statuses;
@@ -148,7 +148,7 @@ impl Backups<'_> {
         }
     }
 
-    async fn create(&self, out: &mut Output, place: &Place, files: Files) -> Result<Exit, Failure> {
+    async fn create(&self, out: &mut Output, place: &BackupLocation, files: Files) -> Result<Exit, Failure> {
         let progress = Progress::new(out);
         let (manifest, damage) = place.create_with_content(&files, &self.job(&progress)).await?;
         let rate = progress.finish(manifest.added_bytes());
@@ -284,7 +284,7 @@ impl Backups<'_> {
 
     /// Opens the backup location that the user typed, by default the cluster's `backup.to`. Also returns the name of
     /// the backup, if the user gave one.
-    async fn open(&self, typed: Option<String>) -> Result<(Place, Option<String>), Failure> {
+    async fn open(&self, typed: Option<String>) -> Result<(BackupLocation, Option<String>), Failure> {
         let name = typed
             .as_deref()
             .filter(|typed| minfs_backup::time_of(typed).is_some());
@@ -293,13 +293,13 @@ impl Backups<'_> {
             (_, Some(name)) => format!("{}/{name}", configured(self.client).await?),
             (None, None) => configured(self.client).await?,
         };
-        let (place, name) = Place::open(&text)?;
+        let (place, name) = BackupLocation::open(&text)?;
         Ok((place.with_key_file(self.key_file.as_deref())?, name))
     }
 
     /// Opens the location for a new backup, and checks that its disk is mounted. When root runs the command, the files
     /// are given to the account that usually makes backups there, so that this account keeps its access.
-    async fn place_to_write(&self, out: &Output, typed: Option<String>) -> Result<Place, Failure> {
+    async fn place_to_write(&self, out: &Output, typed: Option<String>) -> Result<BackupLocation, Failure> {
         let mut place = self.only_place(typed).await?;
         let Ok(path) = std::fs::canonicalize(place.to_string()) else {
             return Ok(place);
@@ -328,7 +328,7 @@ impl Backups<'_> {
         Ok(place)
     }
 
-    async fn only_place(&self, typed: Option<String>) -> Result<Place, Failure> {
+    async fn only_place(&self, typed: Option<String>) -> Result<BackupLocation, Failure> {
         match self.open(typed).await? {
             (place, None) => Ok(place),
             (place, Some(name)) => Err(Failure::Usage(format!(
@@ -350,7 +350,7 @@ fn in_cluster(typed: &OsStr) -> String {
 
 /// Chooses the backup from which to take files or blocks; it must include content. Tells the user if a newer backup
 /// exists.
-async fn choose(out: &mut Output, place: &Place, name: Option<String>) -> Result<Manifest, Failure> {
+async fn choose(out: &mut Output, place: &BackupLocation, name: Option<String>) -> Result<Manifest, Failure> {
     let chosen = place.choose(name, true).await?;
     if !chosen.newer.is_empty() {
         out.remark(printable(&format!(

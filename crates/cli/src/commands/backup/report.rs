@@ -1,6 +1,6 @@
 //! Prints the results of `minfs backup`, as text or as JSON.
 
-use minfs_backup::{Damage, Listed, Manifest, NO_CONTENT, Place};
+use minfs_backup::{BackupLocation, Damage, Listed, Manifest, NO_CONTENT};
 use serde_json::{Value, json};
 
 use crate::shared::failure::Exit;
@@ -99,7 +99,7 @@ pub(super) fn description(manifest: &Manifest, done: &str) -> Vec<String> {
     vec![format!("{name}: {done}"), state, content]
 }
 
-pub(super) fn list(out: &mut Output, place: &Place, backups: Vec<Listed>) {
+pub(super) fn list(out: &mut Output, place: &BackupLocation, backups: Vec<Listed>) {
     if out.json() {
         let backups = backups.iter().map(|backup| match &backup.manifest {
             Ok(manifest) => document(manifest),

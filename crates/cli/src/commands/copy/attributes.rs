@@ -11,8 +11,8 @@ use minfs_client::proto::v1::{Require, SetAttributes};
 use minfs_client::{AttributeChange, Error, Operation};
 
 use super::local_tree::{self, blocking};
-use super::location::Place;
-use super::{Copying, Found, Location, Report};
+use super::location::TreePath;
+use super::{Copying, EntryInfo, Location, Report};
 use crate::shared::batch::MAX_CHANGES;
 use crate::shared::failure::Failure;
 use crate::shared::local::Kind;
@@ -40,7 +40,7 @@ impl Copying<'_> {
         &self,
         directory: &Location,
         has: Option<u32>,
-        source: &Found,
+        source: &EntryInfo,
     ) -> Result<(), Failure> {
         let allowed = if self.archive { source.mode } else { 0o7777 };
         if self.archive {
@@ -169,7 +169,7 @@ fn only_mode(mode: Option<u32>) -> AttributeChange {
     }
 }
 
-pub(super) fn set_attributes(place: &Place, attributes: AttributeChange) -> Operation {
+pub(super) fn set_attributes(place: &TreePath, attributes: AttributeChange) -> Operation {
     Operation::SetAttributes(SetAttributes {
         target: Some(place.target.clone()),
         attributes: Some(attributes),

@@ -13,7 +13,7 @@ use minfs_client::files::{Files, TransferError, md5_of_local};
 
 use super::attributes::FileChange;
 use super::location::kind_of;
-use super::{Copying, Done, Found, Location, Task, There};
+use super::{Copying, DestinationState, Done, EntryInfo, Location, Task};
 use crate::shared::failure::Failure;
 use crate::shared::local::Kind;
 use crate::shared::walk;
@@ -31,15 +31,15 @@ pub(super) struct Comparison<'a> {
 pub(super) struct Pair {
     pub(super) from: Location,
     pub(super) to: Location,
-    pub(super) new: Found,
-    pub(super) old: Found,
+    pub(super) new: EntryInfo,
+    pub(super) old: EntryInfo,
     /// The entry's path from the root of the copy, which the filter matches its patterns against.
     pub(super) way: String,
 }
 
 /// The work that makes the destination, or a part of it, equal to the source.
 #[derive(Default)]
-pub(super) struct Plan {
+pub(super) struct SyncPlan {
     pub(super) copies: Vec<Task>,
     pub(super) deletes: Vec<(Location, Kind)>,
     /// The existing destination directories whose entries or attributes will change, parents first.
@@ -52,13 +52,13 @@ pub(super) struct Plan {
 
 impl Comparison<'_> {
     /// Compares everything below two directories, `jobs` directories at once.
-    pub(super) async fn trees(&self, root: Pair, jobs: usize) -> Result<Plan, Failure> {
-        let mut plan = Plan::default();
+    pub(super) async fn trees(&self, root: Pair, jobs: usize) -> Result<SyncPlan, Failure> {
+        let mut plan = SyncPlan::default();
         let visit = |pair: Pair| async move {
             let shown = pair.from.shown();
             match self.directories(pair).await {
                 Err(failure) if !failure.is_cluster_unavailable() => {
-                    let mut plan = Plan::default();
+                    let mut plan = SyncPlan::default();
                     plan.problems.failed.push((shown, failure));
                     Ok((plan, Vec::new()))
                 }
@@ -80,7 +80,7 @@ impl Comparison<'_> {
     }
 
     /// Compares the entries of two directories. Also returns the pairs of directories among them.
-    async fn directories(&self, mut pair: Pair) -> Result<(Plan, Vec<Pair>), Failure> {
+    async fn directories(&self, mut pair: Pair) -> Result<(SyncPlan, Vec<Pair>), Failure> {
         let copying = self.copying;
         pair.to = pair.to.entered(&pair.old);
         if pair.to.is_local() && pair.old.mode & 0o500 != 0o500 && !self.dry_run {
@@ -92,7 +92,7 @@ impl Comparison<'_> {
             pair.to.list(copying.target.client())
         )?;
         let mut here: BTreeMap<_, _> = here.into_iter().collect();
-        let (mut plan, mut below) = (Plan::default(), Vec::new());
+        let (mut plan, mut below) = (SyncPlan::default(), Vec::new());
         for (name, new) in there {
             let way = copying.filter.below(&pair.way, &name);
             if copying.filter.excludes(&way, kind_of(&new)) {
@@ -107,7 +107,7 @@ impl Comparison<'_> {
                 }
                 (Ok(new), Ok(None)) => plan
                     .copies
-                    .push(Task::new(from, to, new, There::Seen(None)).by(way)),
+                    .push(Task::new(from, to, new, DestinationState::Seen(None)).by(way)),
                 (Ok(new), Ok(Some(old))) if (new.kind, old.kind) == (Kind::Directory, Kind::Directory) => {
                     below.push(Pair {
                         from,
@@ -152,7 +152,7 @@ impl Comparison<'_> {
     async fn unprotected(
         &self,
         to: Location,
-        old: Result<Found, Failure>,
+        old: Result<EntryInfo, Failure>,
         way: &str,
     ) -> Result<(Vec<(Location, Kind)>, bool), Failure> {
         let filter = &self.copying.filter;
@@ -179,7 +179,7 @@ impl Comparison<'_> {
     }
 
     /// Compares two entries that are not both directories.
-    async fn entries(&self, pair: Pair, plan: &mut Plan) {
+    async fn entries(&self, pair: Pair, plan: &mut SyncPlan) {
         let same = match self.has_same_content(&pair).await {
             Ok(same) => same,
             Err(error) => return plan.problems.failed.push((pair.from.shown(), error.into())),
@@ -213,7 +213,7 @@ impl Comparison<'_> {
                             plan.deletes.extend(deletes);
                             return plan
                                 .copies
-                                .push(Task::new(from, to, new, There::Seen(None)).by(way));
+                                .push(Task::new(from, to, new, DestinationState::Seen(None)).by(way));
                         }
                         Ok((_, false)) => "it has what is excluded",
                         Err(failure) => return plan.problems.failed.push((to.shown(), failure)),
@@ -224,9 +224,12 @@ impl Comparison<'_> {
                 let failure = Error::AlreadyExists(message).into();
                 plan.problems.failed.push((from.shown(), failure));
             }
-            _ => plan
-                .copies
-                .push(Task::new(from, to, new, There::Seen(Some(Box::new(old))))),
+            _ => plan.copies.push(Task::new(
+                from,
+                to,
+                new,
+                DestinationState::Seen(Some(Box::new(old))),
+            )),
         }
     }
 
@@ -248,7 +251,7 @@ impl Comparison<'_> {
         if !self.checksum {
             return Ok(new.mtime_ms == old.mtime_ms);
         }
-        let digest = async |files: &Files, location: &Location, found: &Found| match location {
+        let digest = async |files: &Files, location: &Location, found: &EntryInfo| match location {
             Location::Local(local) => md5_of_local(local).await,
             // A file has no stored MD5 if a mount wrote it or if it was partly changed, so read it to compute one.
             // Between two cluster paths, copying the file again is cheaper than reading it.

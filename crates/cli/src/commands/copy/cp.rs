@@ -9,7 +9,7 @@ use minfs_client::{Client, Error, Moment};
 
 use super::location::remote_path;
 use super::real_path::below;
-use super::{AtOnce, Copying, Existing, Location, PathArgument, Patterns, Report, Task, There};
+use super::{AtOnce, Copying, DestinationState, Existing, Location, PathArgument, Patterns, Report, Task};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::local::Kind;
 use crate::shared::moment::At;
@@ -188,12 +188,14 @@ impl Copying<'_> {
             return Err(Error::from(refusals::needs_recursion(source.shown())).into());
         }
         let (target, there) = match (there, found.kind) {
-            (Some(Kind::Directory), _) if from.content => (to.location.clone(), There::Unknown),
-            (Some(Kind::Directory), _) => (to.location.child(&source.name()), There::Unknown),
+            (Some(Kind::Directory), _) if from.content => (to.location.clone(), DestinationState::Unknown),
+            (Some(Kind::Directory), _) => (to.location.child(&source.name()), DestinationState::Unknown),
             (Some(_), Kind::Directory) => return Err(to.location.not_a_directory()),
             _ if to.directory && !directory => return Err(to.location.not_a_directory()),
-            (_, Kind::Directory | Kind::Symlink) => (to.location.itself().held().await?, There::Unknown),
-            (_, Kind::File | Kind::Special) => (to.location.clone(), There::Named),
+            (_, Kind::Directory | Kind::Symlink) => {
+                (to.location.itself().held().await?, DestinationState::Unknown)
+            }
+            (_, Kind::File | Kind::Special) => (to.location.clone(), DestinationState::Named),
         };
         if let (Location::Remote(from), Location::Remote(to)) = (&mut source, &target) {
             // Resolve the links here, because the servers would copy a link itself instead of following it.

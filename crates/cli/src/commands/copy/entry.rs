@@ -8,8 +8,8 @@ use minfs_client::proto::v1::{Condition, Create};
 use minfs_client::{Error, Kind as RemoteKind, Operation, Outcome};
 
 use super::local_tree::{self, blocking};
-use super::location::{Place, destination, kind_of, listed};
-use super::{Copying, Done, Existing, Found, Location, Task, There};
+use super::location::{TreePath, destination, kind_of, listed};
+use super::{Copying, DestinationState, Done, EntryInfo, Existing, Location, Task};
 use crate::shared::batch::replace_by_link;
 use crate::shared::content::{download, open_stream};
 use crate::shared::failure::Failure;
@@ -73,16 +73,21 @@ impl Copying<'_> {
     }
 
     /// Returns the entry that exists at the task's destination, without following a symbolic link there.
-    async fn there(&self, task: &Task) -> Result<Option<Found>, Failure> {
+    async fn there(&self, task: &Task) -> Result<Option<EntryInfo>, Failure> {
         match &task.there {
-            There::Named => task.to.itself().stat(self.target.client()).await,
-            There::Unknown => task.to.stat(self.target.client()).await,
-            There::Seen(there) => Ok(there.as_deref().cloned()),
+            DestinationState::Named => task.to.itself().stat(self.target.client()).await,
+            DestinationState::Unknown => task.to.stat(self.target.client()).await,
+            DestinationState::Seen(there) => Ok(there.as_deref().cloned()),
         }
     }
 
     /// Writes a file to the cluster.
-    async fn store(&self, task: &Task, place: &Place, moved: files::Progress<'_>) -> Result<Done, Failure> {
+    async fn store(
+        &self,
+        task: &Task,
+        place: &TreePath,
+        moved: files::Progress<'_>,
+    ) -> Result<Done, Failure> {
         let there = self.there(task).await?;
         let keep = match (self.existing, &there) {
             (Existing::Replace, _) | (_, None) => false,
@@ -95,8 +100,10 @@ impl Copying<'_> {
             return Ok(Done::entry(false));
         }
         let to = match task.there {
-            There::Named if !self.keeps_existing() => Destination::path(&place.path),
-            There::Named | There::Unknown | There::Seen(_) => destination(place, there.as_ref()),
+            DestinationState::Named if !self.keeps_existing() => Destination::path(&place.path),
+            DestinationState::Named | DestinationState::Unknown | DestinationState::Seen(_) => {
+                destination(place, there.as_ref())
+            }
         };
         let stored = match &task.from {
             Location::Remote(from) => self.target.copy_to(self.source, &from.path, &to, moved).await,
@@ -124,7 +131,7 @@ impl Copying<'_> {
     async fn fetch(
         &self,
         task: &Task,
-        from: &Place,
+        from: &TreePath,
         to: &LocalPath,
         moved: files::Progress<'_>,
     ) -> Result<Done, Failure> {
@@ -167,7 +174,7 @@ impl Copying<'_> {
         Ok(Done::entry(made))
     }
 
-    fn creation(&self, place: &Place, kind: RemoteKind, source: &Found) -> Create {
+    fn creation(&self, place: &TreePath, kind: RemoteKind, source: &EntryInfo) -> Create {
         Create {
             target: Some(place.target.clone()),
             kind: kind.into(),
@@ -228,7 +235,7 @@ impl Copying<'_> {
 
     /// Creates the destination directory, or reuses an existing one. A symbolic link to a directory is not accepted.
     /// Returns the directory's location and what is known about its entries.
-    async fn make(&self, to: &Location, source: &Found) -> Result<(Location, There), Failure> {
+    async fn make(&self, to: &Location, source: &EntryInfo) -> Result<(Location, DestinationState), Failure> {
         let made = match to {
             Location::Local(local) => {
                 // If owners are preserved, the directory gets its final group only at the end. Keep it private until
@@ -236,7 +243,7 @@ impl Copying<'_> {
                 let mode = if self.owners { 0 } else { source.mode };
                 if !blocking(local, move |it| local_tree::make_directory(it, mode)).await? {
                     self.prepare(to, None, source).await?;
-                    return Ok((to.clone(), There::Unknown));
+                    return Ok((to.clone(), DestinationState::Unknown));
                 }
                 to.clone()
             }
@@ -254,11 +261,15 @@ impl Copying<'_> {
         // setgid bit.
         attributes.mode.take_if(|_| !made.is_local() && !self.archive);
         self.set_at_end(&made, attributes);
-        Ok((made, There::Seen(None)))
+        Ok((made, DestinationState::Seen(None)))
     }
 
     /// Prepares an existing directory in the cluster as the destination. Fails if the entry at `to` is not a directory.
-    async fn reuse(&self, to: &Location, source: &Found) -> Result<(Location, There), Failure> {
+    async fn reuse(
+        &self,
+        to: &Location,
+        source: &EntryInfo,
+    ) -> Result<(Location, DestinationState), Failure> {
         let there = to.stat(self.target.client()).await?;
         let Some(there) = there.filter(|there| there.kind == Kind::Directory) else {
             let message = format!("already exists, and is not a directory: {}", to.shown());
@@ -266,6 +277,6 @@ impl Copying<'_> {
         };
         let directory = to.entered(&there);
         self.prepare(&directory, Some(there.mode), source).await?;
-        Ok((directory, There::Unknown))
+        Ok((directory, DestinationState::Unknown))
     }
 }

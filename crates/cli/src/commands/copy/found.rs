@@ -9,11 +9,11 @@ use crate::shared::output::hard_links;
 
 /// One entry of a directory listing: its name in the cluster's escaped form, and its attributes or the error from
 /// reading them.
-pub(super) type Listed = (String, Result<Found, Failure>);
+pub(super) type Listed = (String, Result<EntryInfo, Failure>);
 
 /// A file, directory or link, local or in the cluster.
 #[derive(Debug, Clone)]
-pub(super) struct Found {
+pub(super) struct EntryInfo {
     pub(super) kind: Kind,
     /// The size in bytes. For a directory in the cluster, it is the total size of the tree. For a local directory, it
     /// is meaningless.
@@ -34,7 +34,7 @@ pub(super) struct Found {
     pub(super) version: u64,
 }
 
-impl Found {
+impl EntryInfo {
     /// Returns the attributes to set on a copy of this entry: the modification time, the mode (except for a link), and,
     /// if `owner` is set, the user and group.
     pub(super) fn attributes(&self, owner: bool) -> AttributeChange {
@@ -48,9 +48,9 @@ impl Found {
     }
 }
 
-impl From<Node> for Found {
+impl From<Node> for EntryInfo {
     fn from(node: Node) -> Self {
-        Found {
+        EntryInfo {
             kind: Kind::of_node(&node),
             has_hard_links: hard_links(&node).is_some(),
             size: node.size,

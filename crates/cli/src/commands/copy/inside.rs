@@ -1,9 +1,9 @@
 //! Copies inside the cluster, with [`minfs_client::tree`]. A tree is copied as it was at one moment, while others may change it.
 
 use minfs_client::Error;
-use minfs_client::tree::{Action, Mode, Place, Plan, Step, is_folder};
+use minfs_client::tree::{Action, Mode, Plan, Step, TreePath, is_folder};
 
-use super::{Copying, Done, Found};
+use super::{Copying, Done, EntryInfo};
 use crate::shared::failure::Failure;
 use crate::shared::held_moment::HeldMoment;
 use crate::shared::local::Kind;
@@ -14,9 +14,9 @@ impl Copying<'_> {
     /// directories of `from`.
     pub(super) async fn copy_inside(
         &self,
-        found: &Found,
+        found: &EntryInfo,
         from: &str,
-        to: &Place,
+        to: &TreePath,
         way: &str,
     ) -> Result<Done, Failure> {
         let replaces = !self.keeps_existing();
@@ -36,7 +36,7 @@ impl Copying<'_> {
         Ok(done)
     }
 
-    async fn copy_tree(&self, from: &str, to: &Place, way: &str) -> Result<Done, Failure> {
+    async fn copy_tree(&self, from: &str, to: &TreePath, way: &str) -> Result<Done, Failure> {
         let (replaces, merges, filter) = (!self.keeps_existing(), self.archive, &self.filter);
         let includes = |step: &Step| {
             let below = step.from.path[from.len()..].trim_start_matches('/');

@@ -18,7 +18,7 @@ use minfs_client::names::{escape, unescape};
 use rustix::fs::{self, AtFlags, Dir, FileType, Gid, Mode, Stat, Timespec, Timestamps, Uid};
 use rustix::io::Errno;
 
-use super::found::{Found, Listed};
+use super::found::{EntryInfo, Listed};
 use crate::shared::failure::{Failure, local_failure};
 use crate::shared::local::Kind;
 
@@ -37,7 +37,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 /// Returns the attributes of the entry at `local`, or `None` if it does not exist.
-pub(super) fn stat(local: &LocalPath) -> io::Result<Option<Found>> {
+pub(super) fn stat(local: &LocalPath) -> io::Result<Option<EntryInfo>> {
     let found = match local.is_root() {
         true => fs::stat(local.path()).map(found_of).map_err(io::Error::from),
         false => local
@@ -50,14 +50,14 @@ pub(super) fn stat(local: &LocalPath) -> io::Result<Option<Found>> {
     }
 }
 
-fn without_acl(mut found: Found, path: &Path) -> Found {
+fn without_acl(mut found: EntryInfo, path: &Path) -> EntryInfo {
     if found.kind != Kind::Symlink {
         found.mode = files::plain_mode_of(path, found.mode);
     }
     found
 }
 
-fn stat_in(directory: impl AsFd, name: &OsStr) -> io::Result<Found> {
+fn stat_in(directory: impl AsFd, name: &OsStr) -> io::Result<EntryInfo> {
     let mut found = found_of(fs::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW)?);
     if found.kind == Kind::Symlink {
         let to = fs::readlinkat(&directory, name, Vec::new())?;
@@ -70,7 +70,7 @@ fn stat_in(directory: impl AsFd, name: &OsStr) -> io::Result<Found> {
     clippy::unnecessary_cast,
     reason = "the types of the fields differ between systems"
 )]
-fn found_of(stat: Stat) -> Found {
+fn found_of(stat: Stat) -> EntryInfo {
     let kind = match FileType::from_raw_mode(stat.st_mode) {
         FileType::Directory => Kind::Directory,
         FileType::RegularFile => Kind::File,
@@ -78,7 +78,7 @@ fn found_of(stat: Stat) -> Found {
         _ => Kind::Special,
     };
     let whole_ms = (stat.st_mtime as i64).saturating_mul(1000);
-    Found {
+    EntryInfo {
         kind,
         size: stat.st_size as u64,
         mode: stat.st_mode as u32 & 0o7777,
@@ -198,7 +198,7 @@ fn let_owner_read(local: &LocalPath, kind: Kind) -> io::Result<u32> {
 
 /// Creates a symbolic link. If `replace` is set, the link atomically replaces any existing entry except a directory.
 /// Returns false if an existing entry was kept.
-pub(super) fn make_link(local: &LocalPath, link: &Found, owner: bool, replace: bool) -> io::Result<bool> {
+pub(super) fn make_link(local: &LocalPath, link: &EntryInfo, owner: bool, replace: bool) -> io::Result<bool> {
     static TEMPORARY: AtomicU64 = AtomicU64::new(0);
     let (directory, name) = local.open_parent()?;
     let to = unescape(&link.link_to);

@@ -11,10 +11,10 @@ use std::io;
 use minfs_client::files::{Destination, LocalPath};
 use minfs_client::names::{escape, escape_typed, unescape};
 use minfs_client::proto::refusals;
-pub(super) use minfs_client::tree::Place;
+pub(super) use minfs_client::tree::TreePath;
 use minfs_client::{self as client, Client, Error, Node};
 
-use super::found::{Found, Listed};
+use super::found::{EntryInfo, Listed};
 use super::local_tree::{self, blocking};
 use crate::shared::failure::{Failure, local_failure};
 use crate::shared::local::Kind;
@@ -25,7 +25,7 @@ use crate::shared::paths::{REMOTE, clean, existing};
 #[derive(Debug, Clone)]
 pub(super) enum Location {
     Local(LocalPath),
-    Remote(Place),
+    Remote(TreePath),
 }
 
 /// A parsed source or destination argument.
@@ -121,7 +121,7 @@ impl Location {
 
     /// Returns a location for writing into the directory `found`. In the cluster, that location addresses the directory
     /// by its inode.
-    pub(super) fn entered(&self, found: &Found) -> Self {
+    pub(super) fn entered(&self, found: &EntryInfo) -> Self {
         match self {
             Location::Local(_) => self.clone(),
             Location::Remote(place) => Location::Remote(place.entered(found.inode)),
@@ -129,7 +129,7 @@ impl Location {
     }
 
     /// Returns the attributes of the entry at this location, or `None` if it does not exist.
-    pub(super) async fn stat(&self, client: &Client) -> Result<Option<Found>, Failure> {
+    pub(super) async fn stat(&self, client: &Client) -> Result<Option<EntryInfo>, Failure> {
         match self {
             Location::Remote(place) => found(client.stat_link(place.target.clone()).await),
             Location::Local(local) => blocking(local, local_tree::stat).await,
@@ -137,7 +137,7 @@ impl Location {
     }
 
     /// Returns the attributes of the entry that a command-line argument refers to, following symbolic links.
-    pub(super) async fn stat_followed(&self, client: &Client) -> Result<Option<Found>, Failure> {
+    pub(super) async fn stat_followed(&self, client: &Client) -> Result<Option<EntryInfo>, Failure> {
         match self {
             Location::Remote(place) => found(client.stat(place.target.clone()).await),
             Location::Local(_) => self.stat(client).await,
@@ -173,12 +173,12 @@ impl Location {
     }
 }
 
-fn found(node: Result<Node, Error>) -> Result<Option<Found>, Failure> {
-    Ok(existing(node)?.map(Found::from))
+fn found(node: Result<Node, Error>) -> Result<Option<EntryInfo>, Failure> {
+    Ok(existing(node)?.map(EntryInfo::from))
 }
 
 /// Returns the kind of a listed entry for the filter. An unreadable entry is treated as a file.
-pub(super) fn kind_of(found: &Result<Found, Failure>) -> Kind {
+pub(super) fn kind_of(found: &Result<EntryInfo, Failure>) -> Kind {
     found.as_ref().map_or(Kind::File, |found| found.kind)
 }
 
@@ -201,7 +201,7 @@ pub(super) fn check_name(directory: &str, node: &Node) -> Result<(), Failure> {
 }
 
 /// Builds the upload destination for a file at `place`. `there` is the existing entry that the file replaces, if any.
-pub(super) fn destination(place: &Place, there: Option<&Found>) -> Destination {
+pub(super) fn destination(place: &TreePath, there: Option<&EntryInfo>) -> Destination {
     let seen = there.map(|there| Node {
         version: there.version,
         kind: match there.kind {

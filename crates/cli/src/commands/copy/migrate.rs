@@ -11,7 +11,7 @@ use minfs_client::files::{self, Files, TransferOptions};
 use minfs_client::{Client, Error, Options, Source};
 use minfs_daemon::addresses::META_SERVER;
 
-use super::{AtOnce, Copying, Existing, Found, Location, Report, Task, There};
+use super::{AtOnce, Copying, DestinationState, EntryInfo, Existing, Location, Report, Task};
 use crate::shared::connection::servers;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::local::Kind;
@@ -88,7 +88,7 @@ impl Migrate {
             }
             Some(_) | None => location.clone(),
         };
-        let task = Task::new(location, to, found, There::Unknown);
+        let task = Task::new(location, to, found, DestinationState::Unknown);
         let mut report = Report::default();
         copying.run([task].into(), &mut report).await;
         let rate = copying.progress.finish(report.bytes());
@@ -102,7 +102,7 @@ impl Copying<'_> {
     pub(super) async fn is_copied(
         &self,
         task: &Task,
-        there: &Found,
+        there: &EntryInfo,
         replace: bool,
         moved: files::Progress<'_>,
     ) -> Result<bool, Failure> {

@@ -48,7 +48,7 @@ use tokio::sync::Semaphore;
 
 pub(crate) use self::cp::Cp;
 use self::filter::{Filter, Patterns};
-use self::found::Found;
+use self::found::EntryInfo;
 pub(crate) use self::location::names_content;
 use self::location::{Location, PathArgument};
 pub(crate) use self::migrate::Migrate;
@@ -95,9 +95,9 @@ struct Task {
     from: Location,
     to: Location,
     /// The type and attributes of the source entry.
-    found: Found,
+    found: EntryInfo,
     /// What is known to exist at `to`. If `rest` is set, this describes the entries inside `to` instead.
-    there: There,
+    there: DestinationState,
     /// The remaining pages of the source directory's listing. If set, the task continues a directory that already
     /// exists at `to`.
     rest: Option<Pages>,
@@ -106,7 +106,7 @@ struct Task {
 }
 
 impl Task {
-    fn new(from: Location, to: Location, found: Found, there: There) -> Self {
+    fn new(from: Location, to: Location, found: EntryInfo, there: DestinationState) -> Self {
         Self {
             from,
             to,
@@ -128,14 +128,14 @@ impl Task {
 
 /// What is known of the destination of a task.
 #[derive(Debug, Clone)]
-enum There {
+enum DestinationState {
     /// The user gave this destination on the command line. So a symbolic link there is followed, and a pipe or device
     /// is written to.
     Named,
     Unknown,
     /// The entry that a listing showed at the destination, or `None` if there was none or the directory is new. The
     /// destination may have changed since.
-    Seen(Option<Box<Found>>),
+    Seen(Option<Box<EntryInfo>>),
 }
 
 /// What happens to an existing file.

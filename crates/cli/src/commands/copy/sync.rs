@@ -4,7 +4,7 @@
 //! source, and a later run assumes that a file with the same size and modification time has the same content.
 //!
 //! A run has two phases. First, `compare.rs` lists both trees, several directories at a time, matches the entries by
-//! name, and builds a `Plan`. A directory that exists only in the source becomes a single copy task. `--dry-run` prints
+//! name, and builds a `SyncPlan`. A directory that exists only in the source becomes a single copy task. `--dry-run` prints
 //! the plan and stops. For example:
 //!
 //! ```text
@@ -41,10 +41,10 @@ use minfs_client::proto::v1::Delete;
 use minfs_client::{Client, Error, Moment, Operation};
 use serde_json::json;
 
-use super::compare::{Comparison, Pair, Plan};
+use super::compare::{Comparison, Pair, SyncPlan};
 use super::local_tree::{self, blocking};
 use super::real_path::below;
-use super::{AtOnce, Copying, Existing, Location, PathArgument, Patterns, Report, Task, There};
+use super::{AtOnce, Copying, DestinationState, Existing, Location, PathArgument, Patterns, Report, Task};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::local::Kind;
 use crate::shared::moment::At;
@@ -155,9 +155,14 @@ impl Sync {
                     .await?
             }
             Some(_) => return Err(to.not_a_directory()),
-            None => Plan {
-                copies: vec![Task::new(from, to.itself().held().await?, new, There::Unknown)],
-                ..Plan::default()
+            None => SyncPlan {
+                copies: vec![Task::new(
+                    from,
+                    to.itself().held().await?,
+                    new,
+                    DestinationState::Unknown,
+                )],
+                ..SyncPlan::default()
             },
         };
         match self.dry_run {
@@ -192,7 +197,7 @@ impl Sync {
 }
 
 /// Prints what would be done.
-fn show(out: &mut Output, plan: Plan) -> Exit {
+fn show(out: &mut Output, plan: SyncPlan) -> Exit {
     let shown = |locations: Vec<Location>| locations.iter().map(Location::shown).collect::<Vec<_>>();
     let copies = shown(plan.copies.into_iter().map(|task| task.to).collect());
     let deletes = shown(plan.deletes.into_iter().map(|(to, _)| to).collect());
@@ -219,7 +224,7 @@ fn show(out: &mut Output, plan: Plan) -> Exit {
     exit
 }
 
-async fn perform(copying: Copying<'_>, out: &mut Output, plan: Plan) -> Exit {
+async fn perform(copying: Copying<'_>, out: &mut Output, plan: SyncPlan) -> Exit {
     let mut report = Report::default();
     report.add(plan.problems, &mut Vec::new());
     // Restrict the permissions of directories first, so that new files never appear in a directory that is more open

@@ -62,7 +62,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The counts and problems that the deep check has found.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Content {
+pub(super) struct ReadSummary {
     /// The number of files that the check read or tried to read.
     files: u64,
     bytes: u64,
@@ -114,10 +114,11 @@ impl Throttle {
 pub(super) async fn read_all(
     client: &Client,
     out: &Output,
-    (path, checked): (&str, &FileCheck),
+    path: &str,
+    checked: &FileCheck,
     rate: u64,
     max_problems: u32,
-) -> Result<Content, Failure> {
+) -> Result<ReadSummary, Failure> {
     let verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default())).repairing();
     let throttle = Throttle {
         rate,
@@ -135,7 +136,7 @@ pub(super) async fn read_all(
         describe_all: true,
         ..CheckFilesRequest::default()
     });
-    let (mut content, mut disputed) = (Content::default(), Vec::new());
+    let (mut content, mut disputed) = (ReadSummary::default(), Vec::new());
     while let Some((page, _)) = pages.next(client).await? {
         let counts = page.counts.unwrap_or_default();
         if (page.problems.len() as u64) < counts.files.saturating_sub(counts.being_written) {
@@ -258,7 +259,7 @@ pub(crate) fn place_of(file: &FileProblem) -> (Target, Moment) {
     }
 }
 
-impl Content {
+impl ReadSummary {
     fn add(&mut self, file: &FileReport, verified: Result<Verified, TransferError>) -> Result<(), Failure> {
         self.files += 1;
         self.bytes += u64::try_from(file.size).unwrap_or(0);

@@ -61,7 +61,7 @@ impl Fsck {
         let result = view::check_files(client, below, max_problems).await?;
         let patience = begun.elapsed() * 3;
         let content = match self.deep.then_some(self.rate) {
-            Some(rate) => Some(deep::read_all(client, out, (below, &result), rate, max_problems).await?),
+            Some(rate) => Some(deep::read_all(client, out, below, &result, rate, max_problems).await?),
             None => None,
         };
         // Ask for the fault tolerance last, so that it reflects any damage that the deep read has found.
@@ -71,7 +71,7 @@ impl Fsck {
         }
         let verdict = content
             .iter()
-            .map(deep::Content::verdict)
+            .map(deep::ReadSummary::verdict)
             .fold(result.verdict(), Verdict::max);
         let upkeep = upkeep(client, begun, result.all().missing == 0).await?;
         if out.json() {

@@ -16,9 +16,9 @@ use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
 use minfs_security::Role;
 use serde_json::{Map, Value};
 
-use super::{DATA_SERVER, META_SERVER, Plan, write};
-use crate::shared::door::ADMINISTRATOR;
+use super::{ClusterLayout, DATA_SERVER, META_SERVER, write};
 use crate::shared::failure::{Failure, local_failure};
+use crate::shared::frontend::ADMINISTRATOR;
 
 const SCRIPT: &str = include_str!("../../../../../ops/grow.sh");
 
@@ -204,7 +204,7 @@ impl Former {
 
     /// Writes the systemd units and certificates for the existing servers into `dir`, the first host's output
     /// directory. Returns the names of the units.
-    pub fn write_servers(&self, plan: &Plan<'_>, dir: &Path) -> Result<Vec<String>, Failure> {
+    pub fn write_servers(&self, plan: &ClusterLayout<'_>, dir: &Path) -> Result<Vec<String>, Failure> {
         let (mut units, host) = (Vec::new(), plan.hosts[0].address.trim_matches(['[', ']']));
         let issue = |role, name: &str| {
             plan.issue(

@@ -14,7 +14,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::stream;
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES, NewBlock, QUORUM};
-use minfs_proto::causes::Cause;
+use minfs_proto::causes::FailureKind;
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse};
 use minfs_proto::refusals;
@@ -113,7 +113,7 @@ impl Files {
             };
             let scheme = Scheme::from_number(shards.scheme).filter(|it| it.width() == shards.locations.len());
             let unknown = || TransferError::DataServers(format!("block {} has an unknown scheme", block.id));
-            self.write_shards(&block, (scheme.ok_or_else(unknown)?, shards), &payload)
+            self.write_shards(&block, scheme.ok_or_else(unknown)?, shards, &payload)
                 .await
         })
     }
@@ -123,7 +123,8 @@ impl Files {
     pub(in crate::files) async fn try_block(
         &self,
         block: Block,
-        (replication, may_move): (u32, bool),
+        replication: u32,
+        may_move: bool,
         payload: Payload,
     ) -> Result<usize, NotStored> {
         let (id, locations) = (block.id, block.locations.clone());
@@ -283,7 +284,7 @@ impl BlockWrite<'_> {
         match data_servers.write(addr, self.block, replicas, self.payload).await {
             Ok(answer) => Some((answer.success, answer.failed_replicas)),
             Err(status) => {
-                self.is_full |= Cause::of(&status) == Some(Cause::DiskFull);
+                self.is_full |= FailureKind::of(&status) == Some(FailureKind::DiskFull);
                 self.record_error(addr, &describe(&status));
                 None
             }
@@ -327,7 +328,7 @@ impl DataServers {
             .options()
             .tls
             .allow_old_data_servers(&block.old_locations);
-        let write = |ticket| self.write_once(addr, (block.id, ticket), replicas, payload);
+        let write = |ticket| self.write_once(addr, block.id, ticket, replicas, payload);
         self.with_ticket(block, write).await
     }
 
@@ -353,7 +354,8 @@ impl DataServers {
     async fn write_once(
         &self,
         addr: &str,
-        (block_id, ticket): (u64, Bytes),
+        block_id: u64,
+        ticket: Bytes,
         replicas: &[String],
         Payload { data, crc32c }: &Payload,
     ) -> Result<WriteBlockResponse, Status> {

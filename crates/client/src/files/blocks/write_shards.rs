@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use minfs_proto::causes::Cause;
+use minfs_proto::causes::FailureKind;
 use minfs_proto::dfs::WriteBlockMetadata;
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::Scheme;
@@ -35,7 +35,7 @@ const STRAGGLERS: Duration = Duration::from_millis(1500);
 const BUSY_PAUSE: Range<Duration> = Duration::from_millis(20)..Duration::from_millis(300);
 
 fn is_busy(status: &Status) -> bool {
-    status.code() == Code::ResourceExhausted && Cause::of(status) != Some(Cause::DiskFull)
+    status.code() == Code::ResourceExhausted && FailureKind::of(status) != Some(FailureKind::DiskFull)
 }
 
 impl Files {
@@ -43,14 +43,12 @@ impl Files {
     pub(super) async fn write_shards(
         &self,
         block: &Block,
-        (
-            scheme,
-            Shards {
-                locations,
-                write_quorum,
-                ..
-            },
-        ): (Scheme, &Shards),
+        scheme: Scheme,
+        Shards {
+            locations,
+            write_quorum,
+            ..
+        }: &Shards,
         payload: &Payload,
     ) -> Result<usize, NotStored> {
         let (id, servers) = (block.id, &self.data_servers);

@@ -33,7 +33,7 @@ const MAX_ATTEMPTS: usize = 16;
 
 /// A replica or a shard that differs from the chosen one.
 #[derive(Debug, Clone)]
-pub(super) struct Wrong {
+pub(super) struct DivergentReplica {
     /// The id under which the DataServer stores this replica or shard.
     pub(super) id: u64,
     pub(super) address: String,
@@ -46,7 +46,7 @@ pub(super) struct Disputes {
     choices: Vec<usize>,
     /// How many versions each dispute has.
     versions: Vec<usize>,
-    pub(super) wrong: Vec<Wrong>,
+    pub(super) wrong: Vec<DivergentReplica>,
     /// The description of the first dispute.
     pub(super) first: Option<String>,
     /// Whether any chosen version lacks a majority of the replicas, so that only the file's checksum can confirm it.
@@ -81,7 +81,7 @@ impl Disputes {
             let (crc32c, count) = versions[choice];
             self.needs_checksum |= 2 * count <= replicas.len();
             let wrong = replicas.extract_if(.., |(_, data)| data.crc32c != crc32c);
-            self.wrong.extend(wrong.map(|(address, _)| Wrong {
+            self.wrong.extend(wrong.map(|(address, _)| DivergentReplica {
                 id,
                 address: address.clone(),
             }));

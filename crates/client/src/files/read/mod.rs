@@ -30,7 +30,7 @@ use self::pieces::{ReadAhead, pieces};
 pub use self::verify::{Verified, Verifier};
 use super::blocks::{BlockRead, Piece};
 use super::{Files, TransferError};
-use crate::namespace::{Wanted, by_name};
+use crate::namespace::{FileToLocate, by_name};
 
 /// The maximum number of blocks that [`Files::open`] locates up front. About this many fit into one MetaServer
 /// response.
@@ -148,7 +148,7 @@ impl Files {
                 Listing::UpTo(most) => (None, most),
                 Listing::Range(range) => (Some(range), 0),
             };
-            let wanted = Wanted::to_read(file.clone(), range);
+            let wanted = FileToLocate::to_read(file.clone(), range);
             let name = wanted.target.path.clone();
             let mut answer = self.requests.locate(&self.client, wanted).await?;
             if blocks_of_paged(&answer).is_some_and(|blocks| blocks <= most) {

@@ -54,7 +54,7 @@ pub(super) enum ReadAhead {
 }
 
 /// A started read of a block, and its result if read-ahead has already produced one.
-type Begun = (BlockRead, Option<Result<Piece>>);
+type StartedRead = (BlockRead, Option<Result<Piece>>);
 
 /// Returns a stream of the bytes `range` of a file, cut off at the end of the file.
 pub(super) fn pieces(
@@ -92,7 +92,7 @@ struct Reading {
     /// The read of the block at the start of `rest`, if that block is partly delivered. `reads` yields the following
     /// blocks.
     current: Option<BlockRead>,
-    reads: BoxStream<'static, Result<Begun>>,
+    reads: BoxStream<'static, Result<StartedRead>>,
     /// The offset at which a failed read was last retried at a new location. A second failure at this offset is final.
     moved_at: Option<u64>,
 }
@@ -152,7 +152,7 @@ fn reads(
     file: Arc<Located>,
     range: Range<u64>,
     ahead: ReadAhead,
-) -> BoxStream<'static, Result<Begun>> {
+) -> BoxStream<'static, Result<StartedRead>> {
     let depth = match ahead {
         ReadAhead::Request => 2,
         ReadAhead::Blocks => files.options.jobs,
@@ -191,7 +191,7 @@ fn reads(
 
 /// Runs the read-ahead of one block in its own task, so that it continues while the caller is not polling. DataServers
 /// close the connection to a reader that stops reading. Dropping the returned future cancels the task.
-fn in_task(mut read: BlockRead, ahead: ReadAhead) -> BoxFuture<'static, Result<Begun>> {
+fn in_task(mut read: BlockRead, ahead: ReadAhead) -> BoxFuture<'static, Result<StartedRead>> {
     let mut task = tokio::task::JoinSet::new();
     task.spawn(async move {
         let got = match ahead {

@@ -17,7 +17,7 @@ use minfs_proto::ids::BlockId;
 use minfs_proto::v1::{Block, Target};
 use tokio::time::{Instant, sleep};
 
-use super::disputes::{Disputes, Wrong};
+use super::disputes::{Disputes, DivergentReplica};
 use super::get::{hash_for, verified};
 use super::located::{Located, Placed, changed};
 use crate::Moment;
@@ -25,7 +25,7 @@ use crate::files::blocks::{BlockRead, StoredRead, Stripe, decode, encode_all, st
 use crate::files::data_servers::ReadFailure;
 use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
-use crate::namespace::{Extent, Wanted, by_name};
+use crate::namespace::{Extent, FileToLocate, by_name};
 
 /// How long the verifier waits until a wrong replica is deleted. The leader can send that order only when the DataServer sends its
 /// next heartbeat.
@@ -116,7 +116,7 @@ impl Verifier {
         read: impl AsyncFn(u64, u64),
     ) -> Result<Verified, TransferError> {
         let (client, file) = (self.files.client.at(at), by_name(target));
-        let locate = || client.locate_one(Wanted::to_read(file.clone(), None), Extent::FirstPage);
+        let locate = || client.locate_one(FileToLocate::to_read(file.clone(), None), Extent::FirstPage);
         let origin = Some((client.clone(), file.clone()));
         let file = Located::new(name.to_owned(), locate().await?, origin)?;
         match self.settle(&file, read).await {
@@ -127,7 +127,7 @@ impl Verifier {
 
     /// Reads the file until no replicas differ, or it is clear that they cannot be repaired.
     async fn settle(&self, file: &Located, read: impl AsyncFn(u64, u64)) -> Result<Verified, TransferError> {
-        let (mut discarded, mut deadline) = (Vec::<Wrong>::new(), None);
+        let (mut discarded, mut deadline) = (Vec::<DivergentReplica>::new(), None);
         loop {
             let (mut disputes, mut attempts) = (Disputes::default(), 1..);
             let mut compared = self.compare(file, &read, &mut disputes).await;
@@ -189,7 +189,7 @@ impl Verifier {
 
     /// Asks the leader to delete a wrong replica. Retries for a while, because the leader refuses until the DataServers
     /// have reported the good replicas of a new block.
-    async fn discard(&self, wrong: &Wrong) -> crate::Result<()> {
+    async fn discard(&self, wrong: &DivergentReplica) -> crate::Result<()> {
         let deadline = Instant::now() + REPORT_TIMEOUT;
         loop {
             let request = DiscardReplicaRequest {
@@ -207,7 +207,7 @@ impl Verifier {
 
     /// Waits until each DataServer that holds one of `replicas` has sent a new heartbeat, whose response carries the
     /// order to delete. Then waits briefly for the deletion itself.
-    async fn await_heartbeats(&self, replicas: &[Wrong]) -> Result<(), TransferError> {
+    async fn await_heartbeats(&self, replicas: &[DivergentReplica]) -> Result<(), TransferError> {
         let (begun, mut is_heard) = (Instant::now(), false);
         while !is_heard && begun.elapsed() < DISCARD_TIMEOUT {
             let (waited, servers) = (begun.elapsed(), self.files.client.upkeep().await?.data_servers);
@@ -349,7 +349,7 @@ impl Verifier {
                     "shard {index} of block {id} on {address} does not match the others"
                 ));
                 let id = stripe.scheme.shard(BlockId(id), index).0;
-                disputes.wrong.push(Wrong { id, address });
+                disputes.wrong.push(DivergentReplica { id, address });
                 wrong += 1;
             }
         }

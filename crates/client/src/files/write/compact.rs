@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use minfs_proto::causes::Cause;
+use minfs_proto::causes::FailureKind;
 use minfs_proto::limits::MAX_LAYERS;
 use minfs_proto::v1::Wishes;
 use minfs_proto::v1::{self, Block, ExpectedBlock, Extent, Write};
@@ -63,7 +63,7 @@ impl Files {
         tried: &mut Tried,
     ) -> Result<Option<v1::Written>> {
         let file = patch.write.file.clone().unwrap_or_default();
-        let Some(Cause::Fragmented { offset }) = refusal.refusal_cause() else {
+        let Some(FailureKind::Fragmented { offset }) = refusal.refusal_cause() else {
             if tried.folds < MAX_FOLDS {
                 tried.folds += 1;
                 let folded = send(session, compaction_for(patch), &Staged::default(), patch.time).await;
@@ -83,7 +83,7 @@ impl Files {
             .zip(block)
         {
             Some((small, block)) if tried.merged.insert(place.offset) => {
-                or_next_way(self.merge(session, patch, (block, place.offset), small).await)
+                or_next_way(self.merge(session, patch, block, place.offset, small).await)
             }
             Some(_) | None => {
                 let range = place.offset..place.offset + place.size;
@@ -97,7 +97,8 @@ impl Files {
         &self,
         session: &Session,
         patch: &Patch,
-        (block, start): (&Block, u64),
+        block: &Block,
+        start: u64,
         mut extents: Vec<Extent>,
     ) -> Result<v1::Written> {
         let (mut size, mut places) = (0, Vec::new());

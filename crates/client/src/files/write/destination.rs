@@ -25,11 +25,11 @@ const ATTEMPTS: usize = 20;
 #[derive(Debug, Clone)]
 pub struct Destination {
     pub(super) target: Target,
-    expected: Expected,
+    expected: ExpectedDestination,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Expected {
+enum ExpectedDestination {
     /// Any entry is acceptable, and a symbolic link is followed.
     Anything,
     Nothing,
@@ -46,7 +46,7 @@ impl Destination {
     }
 
     pub(super) fn target(target: Target) -> Self {
-        let expected = Expected::Anything;
+        let expected = ExpectedDestination::Anything;
         Self { target, expected }
     }
 
@@ -56,7 +56,7 @@ impl Destination {
     /// `seen` is the entry that [`Client::stat_link`](crate::Client::stat_link) or a listing showed at `target`, and
     /// may be out of date. If it is a link, the link is deleted before the content is written.
     pub fn entry(target: Target, seen: Option<&Node>) -> Self {
-        let expected = Expected::of(seen);
+        let expected = ExpectedDestination::of(seen);
         Self { target, expected }
     }
 
@@ -68,12 +68,12 @@ impl Destination {
     }
 }
 
-impl Expected {
+impl ExpectedDestination {
     fn of(seen: Option<&Node>) -> Self {
         match seen {
-            None => Expected::Nothing,
-            Some(node) if node.kind() == Kind::Symlink => Expected::Link,
-            Some(node) => Expected::Version(node.version),
+            None => ExpectedDestination::Nothing,
+            Some(node) if node.kind() == Kind::Symlink => ExpectedDestination::Link,
+            Some(node) => ExpectedDestination::Version(node.version),
         }
     }
 }
@@ -82,7 +82,7 @@ impl Files {
     /// Deletes a symbolic link that was seen at the destination. Otherwise the servers would allocate the blocks for
     /// the link's target.
     pub(super) async fn clear(&self, to: &Destination, condition: Option<Condition>) -> Result<()> {
-        if !matches!(to.expected, Expected::Link) || condition.is_some() {
+        if !matches!(to.expected, ExpectedDestination::Link) || condition.is_some() {
             return Ok(());
         }
         match self.requests.change(&self.client, vec![to.delete()?]).await {
@@ -101,25 +101,27 @@ impl Files {
     ) -> Result<u64> {
         let send = |operations| async { finalized(self.requests.change(&self.client, operations).await?) };
         let mut expected = match condition {
-            Some(Condition::MISSING) if !matches!(to.expected, Expected::Anything) => {
+            Some(Condition::MISSING) if !matches!(to.expected, ExpectedDestination::Anything) => {
                 return self.commit_new(to, write(None)?).await;
             }
-            Some(_) => Expected::Anything,
+            Some(_) => ExpectedDestination::Anything,
             None => to.expected,
         };
         for _ in 0..ATTEMPTS {
             let version = match expected {
-                Expected::Anything => return send(vec![write(condition)?]).await,
-                Expected::Nothing | Expected::Link => return send(vec![to.delete()?, write(None)?]).await,
-                Expected::Version(version) => version,
+                ExpectedDestination::Anything => return send(vec![write(condition)?]).await,
+                ExpectedDestination::Nothing | ExpectedDestination::Link => {
+                    return send(vec![to.delete()?, write(None)?]).await;
+                }
+                ExpectedDestination::Version(version) => version,
             };
             match send(vec![write(Some(Condition { version }))?]).await {
                 Err(refusal) if refusal.reason() == Some(Reason::ConditionFailed) => (),
                 written => return written,
             }
             expected = match self.client.stat_link(to.target.clone()).await {
-                Ok(now) => Expected::of(Some(&now)),
-                Err(Error::NotFound(_)) => Expected::Nothing,
+                Ok(now) => ExpectedDestination::of(Some(&now)),
+                Err(Error::NotFound(_)) => ExpectedDestination::Nothing,
                 Err(error) => return Err(error),
             };
         }

@@ -36,7 +36,7 @@ pub use self::commit::Committed;
 pub use self::destination::Destination;
 pub use self::patch::{Patch, Staged};
 pub use self::put::Stored;
-pub use self::stream::{Appended, Begun};
+pub use self::stream::{Appended, StartedWrite};
 pub use self::upload::Written;
 pub use self::writer::{WriteOptions, Writer};
 

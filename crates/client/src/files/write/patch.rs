@@ -234,7 +234,7 @@ impl Files {
                         false => None,
                     };
                     let payload = Payload::new(bytes_of(spans, range));
-                    self.try_block(block.clone(), (allocated.replication, may_move), payload)
+                    self.try_block(block.clone(), allocated.replication, may_move, payload)
                         .await
                 });
             }

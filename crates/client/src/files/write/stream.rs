@@ -22,7 +22,7 @@ const AHEAD: usize = 4;
 
 /// A streaming write that is ready to receive its content through [`Files::write_stream`].
 #[derive(Debug)]
-pub struct Begun {
+pub struct StartedWrite {
     draft: Box<Draft<'static>>,
     /// The size of the content in bytes, if it is known.
     size: Option<u64>,
@@ -55,7 +55,7 @@ impl Files {
     /// # Errors
     /// Fails if the parent directory is missing, `path` is a directory, too few DataServers are healthy, or `size`
     /// exceeds a quota or the maximum file size.
-    pub async fn begin(&self, path: &str, size: u64) -> crate::Result<Begun> {
+    pub async fn begin(&self, path: &str, size: u64) -> crate::Result<StartedWrite> {
         self.begin_sized(path, Some(size)).await
     }
 
@@ -64,7 +64,7 @@ impl Files {
         &'a self,
         path: &'a str,
         size: Option<u64>,
-    ) -> BoxFuture<'a, crate::Result<Begun>> {
+    ) -> BoxFuture<'a, crate::Result<StartedWrite>> {
         Box::pin(async move {
             let mut begun = self.begun(path, size);
             match (begun.draft.log.allocate_first(size).await?, size) {
@@ -78,16 +78,16 @@ impl Files {
 
     /// Starts a streaming write of a file that is small enough to be stored inline in the MetaServers, without
     /// allocating blocks. Returns `None` if the file cannot be stored inline; use [`Self::begin`] in that case.
-    pub fn begin_small(&self, size: u64) -> Option<Begun> {
+    pub fn begin_small(&self, size: u64) -> Option<StartedWrite> {
         self.goes_inline(size).then(|| self.begun("", Some(size)))
     }
 
-    fn begun(&self, path: &str, size: Option<u64>) -> Begun {
+    fn begun(&self, path: &str, size: Option<u64>) -> StartedWrite {
         let mut commit = Commit::new(Destination::path(path), WriteOptions::default());
         commit.size = size;
         let mut draft = Box::new(Draft::create(self, commit, &|_| ()));
         draft.log.ahead = AHEAD;
-        Begun { draft, size }
+        StartedWrite { draft, size }
     }
 
     /// Uploads `source` as the content of the write `begun`. The file changes only when the result is passed to
@@ -96,12 +96,12 @@ impl Files {
     /// # Errors
     /// Returns any error that `source` yields, and a converted [`TransferError`] if the upload fails. A stream that is
     /// shorter or longer than announced gives [`TransferError::Damaged`].
-    pub async fn write_stream<S, E>(&self, begun: Begun, source: S) -> Result<Written, E>
+    pub async fn write_stream<S, E>(&self, begun: StartedWrite, source: S) -> Result<Written, E>
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin,
         E: From<TransferError>,
     {
-        let Begun { mut draft, size } = begun;
+        let StartedWrite { mut draft, size } = begun;
         draft.log.files = Arc::new(self.clone());
         draft.write_stream(source, size).await?;
         Ok(match draft.log.take_held() {

@@ -160,10 +160,10 @@ impl Hashing {
 }
 
 /// The size of a stored block in bytes, and the number of its replicas that are missing.
-type Stored = (usize, usize);
+type UploadedBlock = (usize, usize);
 
 /// A block that must be written again to a new allocation.
-struct Homeless {
+struct UnplacedBlock {
     /// The index of the block's allocation, and the index of the block in that allocation.
     at: (usize, usize),
     data: Bytes,
@@ -190,7 +190,7 @@ pub(super) struct Upload<'p> {
     permit: Option<Permit>,
     /// The number of blocks of the last allocation that were sent.
     used: usize,
-    sending: JoinSet<Result<Stored, Homeless>>,
+    sending: JoinSet<Result<UploadedBlock, UnplacedBlock>>,
     /// Receives a message once the most recently sent block and all earlier blocks are stored.
     last_stored: Option<oneshot::Receiver<()>>,
     /// The DataServers that have failed during this upload. `new_places` counts the reallocations that their failures
@@ -305,7 +305,7 @@ impl<'p> Upload<'p> {
             let allocated =
                 files
                     .requests
-                    .allocate(&files.client, self.target.clone(), before, (asked, wishes));
+                    .allocate(&files.client, self.target.clone(), before, asked, wishes);
             match allocated.await {
                 // The guessed size exceeds the maximum file size, so try half of it.
                 Err(Error::InvalidArgument(_)) if size.is_none() && asked > part / 16 => asked /= 2,
@@ -445,13 +445,13 @@ impl<'p> Upload<'p> {
         let before = self.last_stored.replace(is_stored);
         let write = async move {
             let (_permit, data) = (permit, payload.data.clone());
-            let written = files.try_block(block, (replication, true), payload).await;
+            let written = files.try_block(block, replication, true, payload).await;
             match (written, OptionFuture::from(before).await) {
                 (Ok(missing), None | Some(Ok(()))) => {
                     let _ = stored.send(());
                     Ok((length, missing))
                 }
-                (written, _) => Err(Homeless {
+                (written, _) => Err(UnplacedBlock {
                     at,
                     data,
                     failure: written.err(),
@@ -484,7 +484,7 @@ impl<'p> Upload<'p> {
         Ok(())
     }
 
-    async fn settle(&mut self, ended: Result<Stored, Homeless>) -> Result<()> {
+    async fn settle(&mut self, ended: Result<UploadedBlock, UnplacedBlock>) -> Result<()> {
         match ended {
             Ok(stored) => self.count(stored),
             Err(homeless) => Box::pin(self.place_anew(homeless)).await?,
@@ -494,7 +494,7 @@ impl<'p> Upload<'p> {
 
     /// Writes a failed block and all later blocks to a new, replicated allocation. Returns the original error if the
     /// new allocation offers no better DataServers.
-    async fn place_anew(&mut self, homeless: Homeless) -> Result<()> {
+    async fn place_anew(&mut self, homeless: UnplacedBlock) -> Result<()> {
         let mut all = vec![homeless];
         while let Some(ended) = self.sending.join_next().await {
             match ended.map_err(died)? {
@@ -552,7 +552,7 @@ impl<'p> Upload<'p> {
                 let (length, written) = (
                     part.len(),
                     self.files
-                        .try_block(block.clone(), (*replication, may_move), Payload::new(part)),
+                        .try_block(block.clone(), *replication, may_move, Payload::new(part)),
                 );
                 written.map_ok(move |missing| (length, missing))
             });
@@ -589,7 +589,7 @@ impl<'p> Upload<'p> {
         writes_given_up().await;
     }
 
-    fn count(&mut self, (bytes, missing_replicas): Stored) {
+    fn count(&mut self, (bytes, missing_replicas): UploadedBlock) {
         self.sent.under_replicated_blocks += u64::from(missing_replicas > 0);
         (self.progress)(i64::try_from(bytes).unwrap_or(i64::MAX));
     }

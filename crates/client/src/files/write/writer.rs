@@ -83,7 +83,7 @@ enum State {
     Failed(String),
 }
 
-enum Step {
+enum WriterCommand {
     Write(u64, Bytes),
     SetLen(u64),
     Commit,
@@ -174,7 +174,7 @@ impl Writer {
     /// Fails if an earlier write has failed, if the file is already committed, or if `size` exceeds `i64::MAX`.
     pub async fn set_len(&mut self, size: u64) -> Result<()> {
         self.idle().await?;
-        self.begin(Step::SetLen(possible(size)?))?;
+        self.begin(WriterCommand::SetLen(possible(size)?))?;
         self.size = size;
         Ok(())
     }
@@ -199,7 +199,7 @@ impl Writer {
         let piece = &bytes[..bytes.len().min(PIECE)];
         if !piece.is_empty() {
             let end = possible(offset.saturating_add(piece.len() as u64))?;
-            self.begin(Step::Write(offset, Bytes::copy_from_slice(piece)))?;
+            self.begin(WriterCommand::Write(offset, Bytes::copy_from_slice(piece)))?;
             self.size = self.size.max(end);
         }
         Poll::Ready(Ok(piece.len()))
@@ -210,7 +210,7 @@ impl Writer {
             ready!(self.poll_idle(context))?;
             match &self.state {
                 State::Committed(committed) => return Poll::Ready(Ok(committed.clone())),
-                State::Idle(_) | State::Busy(_) | State::Failed(_) => self.begin(Step::Commit)?,
+                State::Idle(_) | State::Busy(_) | State::Failed(_) => self.begin(WriterCommand::Commit)?,
             }
         }
     }
@@ -232,7 +232,7 @@ impl Writer {
 
     /// Starts `step`; [`Self::poll_idle`] must have completed first. Most steps finish immediately, so a task is
     /// spawned only for a step that has to wait.
-    fn begin(&mut self, step: Step) -> Result<()> {
+    fn begin(&mut self, step: WriterCommand) -> Result<()> {
         let mut draft =
             match std::mem::replace(&mut self.state, State::Failed("a step has panicked".to_owned())) {
                 State::Idle(draft) => draft,
@@ -243,9 +243,9 @@ impl Writer {
             };
         let work = async move {
             match step {
-                Step::Write(offset, data) => draft.write(offset, data).await?,
-                Step::SetLen(size) => draft.extents.set_len(size),
-                Step::Commit => return draft.commit().await.map(State::Committed),
+                WriterCommand::Write(offset, data) => draft.write(offset, data).await?,
+                WriterCommand::SetLen(size) => draft.extents.set_len(size),
+                WriterCommand::Commit => return draft.commit().await.map(State::Committed),
             }
             Ok(State::Idle(draft))
         };

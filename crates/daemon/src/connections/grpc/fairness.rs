@@ -35,11 +35,11 @@ impl Tenant {
 #[derive(Clone, Debug)]
 pub struct FairBudget {
     size: usize,
-    taken: Arc<Mutex<Taken>>,
+    taken: Arc<Mutex<BudgetUsage>>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct BudgetUsage {
     total: usize,
     by_tenant: HashMap<Tenant, usize>,
 }
@@ -72,11 +72,11 @@ impl FairBudget {
         Some(share)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Taken> {
+    fn lock(&self) -> MutexGuard<'_, BudgetUsage> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn allows(&self, taken: &Taken, tenant: Tenant, more: usize) -> bool {
+    fn allows(&self, taken: &BudgetUsage, tenant: Tenant, more: usize) -> bool {
         let total = taken.total.saturating_add(more);
         let held = || taken.by_tenant.get(&tenant).copied().unwrap_or(0);
         total <= self.size

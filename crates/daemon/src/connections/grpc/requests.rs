@@ -25,19 +25,19 @@ const PREFIX: usize = 5;
 const SMALL: usize = 16 << 10;
 
 /// A message's share of the memory budget. Hold it as long as the message exists.
-pub(super) type MemoryShare = Arc<OnceLock<Taken>>;
+pub(super) type MemoryShare = Arc<OnceLock<BudgetPermits>>;
 
 /// The shares of the tenant's budget and of the common one.
-type Taken = (
+type BudgetPermits = (
     Option<(OwnedSemaphorePermit, Arc<ByteBudget>)>,
     OwnedSemaphorePermit,
 );
 
-type TakingShare = Pin<Box<dyn Future<Output = Option<Taken>> + Send>>;
+type TakingShare = Pin<Box<dyn Future<Output = Option<BudgetPermits>> + Send>>;
 
 /// Reserves `bytes` first in the tenant's own budget and then in the common budget. In this order, one tenant's
 /// messages cannot fill the queue of the common budget.
-async fn take_from(own: Option<Arc<ByteBudget>>, common: ByteBudget, bytes: usize) -> Option<Taken> {
+async fn take_from(own: Option<Arc<ByteBudget>>, common: ByteBudget, bytes: usize) -> Option<BudgetPermits> {
     let own = match own {
         Some(own) => Some((ByteBudget::clone(&own).take(bytes).await?, own)),
         None => None,
@@ -46,7 +46,7 @@ async fn take_from(own: Option<Arc<ByteBudget>>, common: ByteBudget, bytes: usiz
 }
 
 /// Takes the share from the common memory or from the reserve, whichever has room first.
-async fn take_share(limits: MessageLimits, bytes: usize) -> Option<Taken> {
+async fn take_share(limits: MessageLimits, bytes: usize) -> Option<BudgetPermits> {
     let usual = take_from(limits.own_memory, limits.memory, bytes);
     let Some((own, reserve)) = limits.reserve else {
         return usual.await;

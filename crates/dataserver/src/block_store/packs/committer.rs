@@ -14,9 +14,9 @@ use super::super::disk::Disk;
 use super::super::index::{Blocks, Index, Pack, State};
 use super::super::layout::Layout;
 use super::super::write::write_all;
-use super::file::{self, Content, Contents, PackFile};
-use super::format::{HEAD, HEADER, Head, Place, record_size};
-use super::{Change, FOLDER, Job, Queue};
+use super::file::{self, Contents, PackFile, SmallBlockData};
+use super::format::{HEAD, HEADER, Head, PackLocation, record_size};
+use super::{FOLDER, Job, PackChange, Queue};
 
 /// The maximum size of a footer in bytes. It is kept in memory until the pack is full.
 const MAX_HEADS: usize = 16 << 20;
@@ -103,7 +103,7 @@ impl Group {
         }
     }
 
-    fn add(&mut self, index: &Index, block: BlockId, change: &Change) {
+    fn add(&mut self, index: &Index, block: BlockId, change: &PackChange) {
         let now = self.states.get(&block.0).copied();
         let packed = match now.unwrap_or_else(|| index.get(block)) {
             Some(State::Packed(place)) => Some(place),
@@ -111,25 +111,25 @@ impl Group {
         };
         let replaced = packed.map_or(0, |place| place.pack);
         match change {
-            Change::Put(content) => self.put(block, content, replaced),
-            Change::Move {
+            PackChange::Put(content) => self.put(block, content, replaced),
+            PackChange::Move {
                 from,
                 content,
                 replaces,
             } if packed == Some(*from) => self.put(block, content, *replaces),
-            Change::Remove { only, then } if packed.is_some() && (only.is_none() || *only == packed) => {
+            PackChange::Remove { only, then } if packed.is_some() && (only.is_none() || *only == packed) => {
                 let before = (self.pack.number, self.end);
                 self.record(block, None, replaced, before);
                 self.states.insert(block.0, *then);
             }
-            Change::Keep { replaces, before } => self.record(block, None, *replaces, *before),
+            PackChange::Keep { replaces, before } => self.record(block, None, *replaces, *before),
             // The block has been moved or deleted in the meantime, so this change is obsolete.
-            Change::Move { .. } | Change::Remove { .. } => (),
+            PackChange::Move { .. } | PackChange::Remove { .. } => (),
         }
     }
 
-    fn put(&mut self, block: BlockId, content: &Content, replaces: u32) {
-        let place = Place {
+    fn put(&mut self, block: BlockId, content: &SmallBlockData, replaces: u32) {
+        let place = PackLocation {
             pack: self.pack.number,
             offset: self.end,
             length: content.length,
@@ -138,7 +138,13 @@ impl Group {
         self.states.insert(block.0, Some(State::Packed(place)));
     }
 
-    fn record(&mut self, block: BlockId, content: Option<&Content>, replaces: u32, before: (u32, u32)) {
+    fn record(
+        &mut self,
+        block: BlockId,
+        content: Option<&SmallBlockData>,
+        replaces: u32,
+        before: (u32, u32),
+    ) {
         let checksums = content.map_or(&[][..], |content| &content.checksums);
         let checksums: Vec<u8> = checksums
             .iter()

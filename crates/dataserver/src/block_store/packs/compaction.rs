@@ -41,7 +41,7 @@ use super::super::read::{WHOLE, read_packed};
 use super::super::{Inner, ReadError, is_closed_error};
 use super::file::PackFile;
 use super::format::Head;
-use super::{Change, FOLDER};
+use super::{FOLDER, PackChange};
 
 /// The data that are copied in one step, in bytes.
 const STEP: usize = 1 << 20;
@@ -144,7 +144,7 @@ impl Compaction {
     }
 
     /// Returns the change that must be written to the newest pack before the record `head` may be discarded.
-    fn change(&self, head: &Head, has_other_stale: bool) -> io::Result<Option<Change>> {
+    fn change(&self, head: &Head, has_other_stale: bool) -> io::Result<Option<PackChange>> {
         let pack = self.pack.number;
         let (state, needed) = {
             let index = self.store.index();
@@ -158,7 +158,7 @@ impl Compaction {
             && state == Some(State::Packed(from))
         {
             return match read_packed(&self.store, head.block, from, &self.pack, &WHOLE) {
-                Ok(content) => Ok(Some(Change::Move {
+                Ok(content) => Ok(Some(PackChange::Move {
                     from,
                     content,
                     replaces,
@@ -171,7 +171,7 @@ impl Compaction {
         // A dead record may be the only evidence that an even older copy of the block is dead. In that case, keep it as
         // a tombstone.
         let before = head.before;
-        let tombstone = Change::Keep { replaces, before };
+        let tombstone = PackChange::Keep { replaces, before };
         Ok((needed && (head.replaces > 0 || head.length.is_none())).then_some(tombstone))
     }
 

@@ -13,7 +13,7 @@ use minfs_proto::ids::BlockId;
 
 use super::super::disk::drop_cache;
 use super::super::footer::{Damage, Fault, ReadPart, chunks, verified};
-use super::format::{self, HEAD, HEADER, Head, Place};
+use super::format::{self, HEAD, HEADER, Head, PackLocation};
 
 /// The bytes that are read at once when a pack without a footer is searched for records.
 const WINDOW: usize = 4 << 20;
@@ -29,7 +29,7 @@ pub(in super::super) struct PackFile {
 
 /// The data of a small block and their checksums.
 #[derive(Debug)]
-pub(in super::super) struct Content {
+pub(in super::super) struct SmallBlockData {
     /// The block's data. After a ranged read, only the requested part.
     pub pieces: Vec<Bytes>,
     /// The length of the block in bytes.
@@ -132,10 +132,10 @@ impl PackFile {
     pub fn read(
         &self,
         block: BlockId,
-        place: Place,
+        place: PackLocation,
         range: &Range<u64>,
         read_part: ReadPart,
-    ) -> Result<Content, Fault> {
+    ) -> Result<SmallBlockData, Fault> {
         let (at, data_at) = (u64::from(place.offset), HEAD + 4 * chunks(place.length.into()));
         let end = at + data_at as u64 + u64::from(place.length);
         let wanted = chunks_of(range, place.length.into());
@@ -160,7 +160,7 @@ impl PackFile {
             0 => Bytes::from(bytes).split_off(data_at),
             start => read_part(&self.file, at + data_at as u64 + start, length, end)?.into(),
         };
-        Ok(Content {
+        Ok(SmallBlockData {
             pieces: verified(data, range, &checksums)?,
             length: place.length,
             checksums,
@@ -168,7 +168,7 @@ impl PackFile {
     }
 
     /// Returns the data of a damaged block without verifying it. Unreadable sectors become zeros.
-    pub fn read_damaged(&self, place: Place) -> Vec<u8> {
+    pub fn read_damaged(&self, place: PackLocation) -> Vec<u8> {
         let mut bytes = vec![0; place.length as usize];
         let begin = place.offset as usize + HEAD + 4 * chunks(place.length.into());
         read_all_possible(&self.file, &mut bytes, begin as u64);

@@ -36,7 +36,7 @@ const TOMBSTONE: u32 = u32::MAX;
 
 /// The location of a block in a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) struct Place {
+pub(in super::super) struct PackLocation {
     /// The number of the pack.
     pub pack: u32,
     /// The position of the record in the pack, in bytes.
@@ -45,7 +45,7 @@ pub(in super::super) struct Place {
     pub length: u32,
 }
 
-impl Place {
+impl PackLocation {
     /// The size of the whole record.
     pub fn size(self) -> u32 {
         record_size(Some(self.length))
@@ -124,8 +124,8 @@ impl Head {
         record_size(self.length)
     }
 
-    pub fn place(&self, pack: u32) -> Option<Place> {
-        self.length.map(|length| Place {
+    pub fn place(&self, pack: u32) -> Option<PackLocation> {
+        self.length.map(|length| PackLocation {
             pack,
             offset: self.offset,
             length,

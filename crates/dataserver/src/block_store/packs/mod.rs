@@ -56,8 +56,8 @@ use self::committer::{Active, Committer};
 pub use self::compaction::Compaction;
 pub(super) use self::compaction::blocks_of;
 use self::file::Contents;
-pub(super) use self::file::{Content, PackFile};
-pub(super) use self::format::Place;
+pub(super) use self::file::{PackFile, SmallBlockData};
+pub(super) use self::format::PackLocation;
 use super::disk::Disk;
 use super::index::{Blocks, Index, Pack, State};
 use super::layout::Layout;
@@ -70,20 +70,20 @@ const MAX_FLUSH: usize = 8 << 20;
 
 /// One change of one block.
 #[derive(Debug)]
-pub(super) enum Change {
+pub(super) enum PackChange {
     /// Stores the block.
-    Put(Content),
+    Put(SmallBlockData),
     /// Copies the block into the newest pack for compaction, provided that it is still at `from`. `replaces` is carried
     /// over from the copied record.
     Move {
-        from: Place,
-        content: Content,
+        from: PackLocation,
+        content: SmallBlockData,
         replaces: u32,
     },
     /// Deletes the block from its pack, and sets its index state to `then`. Does nothing if the block is not packed, or
     /// if `only` is given and the block has moved from there.
     Remove {
-        only: Option<Place>,
+        only: Option<PackLocation>,
         then: Option<State>,
     },
     /// Copies a tombstone that is still needed into the newest pack. The index does not change.
@@ -93,25 +93,25 @@ pub(super) enum Change {
 /// Changes that are made in one flush.
 #[derive(Debug)]
 struct Job {
-    changes: Vec<(BlockId, Change)>,
+    changes: Vec<(BlockId, PackChange)>,
     done: oneshot::Sender<io::Result<()>>,
 }
 
 /// The jobs that wait for the committer.
 #[derive(Debug, Default)]
 struct Queue {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<JobQueue>,
     wake: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct JobQueue {
     jobs: VecDeque<Job>,
     closed: bool,
 }
 
 impl Queue {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+    fn waiting(&self) -> MutexGuard<'_, JobQueue> {
         // A panic cannot leave the queue in an inconsistent state.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -143,9 +143,9 @@ impl Queue {
 
 impl Job {
     fn bytes(&self) -> usize {
-        let bytes = |change: &Change| match change {
-            Change::Put(content) | Change::Move { content, .. } => content.length as usize,
-            Change::Remove { .. } | Change::Keep { .. } => 0,
+        let bytes = |change: &PackChange| match change {
+            PackChange::Put(content) | PackChange::Move { content, .. } => content.length as usize,
+            PackChange::Remove { .. } | PackChange::Keep { .. } => 0,
         };
         // Add 1, so that jobs without data also count towards the limit.
         1 + self
@@ -231,7 +231,10 @@ impl Packs {
     ///
     /// # Errors
     /// Fails if the write or the flush fails. In that case the index is unchanged.
-    pub fn commit(&self, changes: Vec<(BlockId, Change)>) -> impl Future<Output = io::Result<()>> + use<> {
+    pub fn commit(
+        &self,
+        changes: Vec<(BlockId, PackChange)>,
+    ) -> impl Future<Output = io::Result<()>> + use<> {
         let (done, result) = oneshot::channel();
         let mut waiting = self.queue.waiting();
         if !waiting.closed {

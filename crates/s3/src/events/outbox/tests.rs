@@ -9,7 +9,7 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-type Answer = (Duration, Result<(), Trouble>);
+type Answer = (Duration, Result<(), DeliveryFailure>);
 
 /// A simulated receiver with a fixed number of workers. It processes every request, even one that the sender has given
 /// up on.
@@ -23,7 +23,7 @@ struct Simulated {
 }
 
 impl Receiver for Simulated {
-    async fn post(&self, message: Bytes, limit: Duration) -> Result<(), (Trouble, String)> {
+    async fn post(&self, message: Bytes, limit: Duration) -> Result<(), (DeliveryFailure, String)> {
         let (message, workers) = (String::from_utf8(message.to_vec()).unwrap(), self.workers.clone());
         let (takes, outcome) = (self.answer)(&message, self.began.elapsed());
         self.requests
@@ -34,7 +34,7 @@ impl Receiver for Simulated {
             let _worker = workers.acquire().await;
             sleep(takes).await;
         });
-        let answered = timeout(limit, work).await.map_err(|_| Trouble::TimedOut);
+        let answered = timeout(limit, work).await.map_err(|_| DeliveryFailure::TimedOut);
         answered.and(outcome).map_err(|trouble| (trouble, String::new()))
     }
 
@@ -129,14 +129,18 @@ async fn one_bad_event_holds_back_no_other_and_survives_a_restart() {
         |key, _| {
             (
                 SECOND / 10,
-                if key == "1" { Err(Trouble::Refused) } else { Ok(()) },
+                if key == "1" {
+                    Err(DeliveryFailure::Refused)
+                } else {
+                    Ok(())
+                },
             )
         },
         |key, _| {
             (
                 SECOND / 10,
                 if key == "1" {
-                    Err(Trouble::Unavailable(None))
+                    Err(DeliveryFailure::Unavailable(None))
                 } else {
                     Ok(())
                 },
@@ -175,7 +179,7 @@ async fn retry_after_is_obeyed_and_an_outage_ends_at_once() {
         (
             Duration::ZERO,
             if at < SECOND {
-                Err(Trouble::Unavailable(Some(90 * SECOND)))
+                Err(DeliveryFailure::Unavailable(Some(90 * SECOND)))
             } else {
                 Ok(())
             },
@@ -189,7 +193,7 @@ async fn retry_after_is_obeyed_and_an_outage_ends_at_once() {
         (
             Duration::ZERO,
             if at < 3600 * SECOND {
-                Err(Trouble::Unavailable(None))
+                Err(DeliveryFailure::Unavailable(None))
             } else {
                 Ok(())
             },

@@ -8,13 +8,13 @@ use minfs_client::proto::object_keys::{MAX_KEY_BYTES, key_of};
 use minfs_client::{ChangedPath, Error, Kind, Node, Result, Version};
 
 use super::{AT_ONCE, Name, Sender};
-use crate::events::changes::{Change, is_same_object};
+use crate::events::changes::{KeyChange, is_same_object};
 use crate::store::attributes::stored_at;
 use crate::store::delete::{ERASED, ERASED_ID, EVENTS};
 
 /// The effect of a changed path on the keys of its bucket.
-pub(super) enum Found {
-    Key(Box<Change>),
+pub(super) enum PathMeaning {
+    Key(Box<KeyChange>),
     /// Any key with this prefix may have changed. The flag is [`ChangedPath::had_content`].
     Prefix(Name, bool),
 }
@@ -53,7 +53,7 @@ impl Sender<'_> {
             node,
             had_content,
         }: ChangedPath,
-    ) -> Result<Vec<Found>> {
+    ) -> Result<Vec<PathMeaning>> {
         let (bucket, rest) = path.split_once('/').unwrap_or_default();
         let keys = key_of(rest)
             .zip(key_of(&format!("{rest}/%")))
@@ -66,14 +66,14 @@ impl Sender<'_> {
             node.as_ref().filter(|node| node.kind() == Kind::File),
         );
         let change = |node, stamp| {
-            Found::Key(Box::new(Change {
+            PathMeaning::Key(Box::new(KeyChange {
                 bucket: bucket.to_owned(),
                 key: key.clone(),
                 node,
                 stamp,
             }))
         };
-        let folder = Found::Prefix((bucket.to_owned(), prefix.clone()), had_content);
+        let folder = PathMeaning::Prefix((bucket.to_owned(), prefix.clone()), had_content);
         // The usual case is a newly stored file, which needs no further request to the cluster.
         if let Some(file) = file.filter(|file| stored_at(file) > after) {
             let created = change(Some(file.clone()), stored_at(file));
@@ -97,26 +97,26 @@ impl Sender<'_> {
                     .await?;
         let mut found = Vec::from_iter(has_keys.then_some(folder));
         match last {
-            Some(last) if last.stamp > after => found.push(Found::Key(last.into())),
+            Some(last) if last.stamp > after => found.push(PathMeaning::Key(last.into())),
             // Only the entry's attributes have changed, which causes no event.
             _ if node.as_ref().is_some_and(|node| node.version > after) => (),
             // The path was a directory. Test `has_keys` too, because the history of a directory cannot be queried once
             // its parent is also gone.
             None if has_keys || self.was_directory(&path).await? => (),
             // The change has left no trace: a file was deleted forever.
-            _ => found.push(Found::Key(self.present_state(bucket, &key).await?.into())),
+            _ => found.push(PathMeaning::Key(self.present_state(bucket, &key).await?.into())),
         }
         Ok(found)
     }
 
-    async fn present_state(&self, bucket: &str, key: &str) -> Result<Change> {
+    async fn present_state(&self, bucket: &str, key: &str) -> Result<KeyChange> {
         let stamp = self.client.last_change(self.root()).await?.number();
         let last = self
             .listing(bucket, key, false, 8)
             .of_prefix(&self.client)
             .await?;
         let (bucket, key) = (bucket.to_owned(), key.to_owned());
-        Ok(Change {
+        Ok(KeyChange {
             bucket,
             key,
             node: last.and_then(|last| last.node),
@@ -126,7 +126,7 @@ impl Sender<'_> {
 
     /// Returns the keys that have no current object and had a version permanently deleted since the cursor. Each key
     /// comes with the ids of its deleted versions.
-    pub(super) async fn erased(&self) -> Result<Vec<(Change, Vec<String>)>> {
+    pub(super) async fn erased(&self) -> Result<Vec<(KeyChange, Vec<String>)>> {
         let (path, after) = (
             format!("{}/{ERASED}", self.session.bucket_path(EVENTS)),
             self.after(),

@@ -64,13 +64,17 @@ struct Granted {
 
 /// How much of a file or directory is visible to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sight {
+pub enum Visibility {
     /// The request may read the entry.
     Whole,
     /// The request may only see that the directory exists, because it is an ancestor of a path that the request may
     /// read.
     Way,
 }
+
+/// An alias of [`Visibility`], for programs that were written against release 0.5.0 or earlier.
+#[doc(hidden)]
+pub use self::Visibility as Sight;
 
 /// The permission that an operation needs at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -220,11 +224,11 @@ impl Access {
     }
 
     /// Returns the visibility of a resolved path, or `None` if the caller may not see it at all.
-    pub fn sight(&self, path: &str) -> Option<Sight> {
+    pub fn visibility(&self, path: &str) -> Option<Visibility> {
         if self.is_allowed(path, Need::Right(Right::Read)) {
-            return Some(Sight::Whole);
+            return Some(Visibility::Whole);
         }
-        self.is_allowed(path, Need::See).then_some(Sight::Way)
+        self.is_allowed(path, Need::See).then_some(Visibility::Way)
     }
 
     /// Returns the visibility of an entry that path resolution has found. Returns `None` for a directory from the
@@ -232,12 +236,16 @@ impl Access {
     ///
     /// # Errors
     /// Fails if the tables cannot be read.
-    pub fn sight_of<T: ReadTables>(&self, tables: &T, entry: &Entry) -> Result<Option<Sight>, T::Error> {
+    pub fn visibility_of<T: ReadTables>(
+        &self,
+        tables: &T,
+        entry: &Entry,
+    ) -> Result<Option<Visibility>, T::Error> {
         if !entry.is_directory() || self.is_allowed("/", Need::Right(Right::Read)) {
-            return Ok(Some(Sight::Whole));
+            return Ok(Some(Visibility::Whole));
         }
         let path = real_path(tables, entry.inode, "")?;
-        Ok(path.and_then(|path| self.sight(&path)))
+        Ok(path.and_then(|path| self.visibility(&path)))
     }
 
     /// Returns a filter for the children of `directory` that the caller may see. Returns `None` if the caller may not
@@ -253,9 +261,9 @@ impl Access {
         let (access, mut above) = (self, None);
         if !self.is_allowed("/", Need::Right(Right::Read)) {
             let path = real_path(tables, directory, "")?;
-            match path.map(|path| (self.sight(&path), path)) {
-                Some((Some(Sight::Whole), _)) => {}
-                Some((Some(Sight::Way), path)) => above = Some(path),
+            match path.map(|path| (self.visibility(&path), path)) {
+                Some((Some(Visibility::Whole), _)) => {}
+                Some((Some(Visibility::Way), path)) => above = Some(path),
                 Some((None, _)) | None => return Ok(None),
             }
         }
@@ -295,13 +303,13 @@ impl Visible<'_> {
     }
 
     /// Returns the visibility of the child `name`, or `None` if the child is hidden from the caller.
-    pub fn sight(&self, name: &str, is_directory: bool) -> Option<Sight> {
+    pub fn visibility(&self, name: &str, is_directory: bool) -> Option<Visibility> {
         let Some(above) = &self.above else {
-            return Some(Sight::Whole);
+            return Some(Visibility::Whole);
         };
         let path = format!("{}/{name}", above.trim_end_matches('/'));
-        let sight = self.access.sight(&path);
-        sight.filter(|sight| *sight == Sight::Whole || is_directory)
+        let visibility = self.access.visibility(&path);
+        visibility.filter(|visibility| *visibility == Visibility::Whole || is_directory)
     }
 }
 
@@ -384,7 +392,8 @@ impl Demand<'_> {
         self,
         tables: &T,
         target: &Target,
-        (mut directory, name): (InodeId, &str),
+        mut directory: InodeId,
+        name: &str,
         entry: Option<&Entry>,
     ) -> Result<bool, T::Error> {
         let Some(root) = (match &self.access.0 {

@@ -8,7 +8,7 @@ use crate::domain::access::users;
 use crate::domain::blocks::{coding, data_servers, epoch, replicas, replication};
 use crate::domain::command::{Applied, ClientOp, Command, MountOp, Outcome, UpkeepOp};
 use crate::domain::content::{allocations, compose, finalize, inline, write_at};
-use crate::domain::history::past::Cause;
+use crate::domain::history::past::ChangeContext;
 use crate::domain::history::{expiry, forget};
 use crate::domain::mounts::{leases, locks, sessions};
 use crate::domain::names::{links, namespace, rename, restore};
@@ -18,7 +18,7 @@ use crate::domain::tree::walk::allowed;
 
 pub(super) fn perform_client_op<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     op: &ClientOp,
     command: &Command,
 ) -> Result<Applied, T::Error> {
@@ -27,19 +27,19 @@ pub(super) fn perform_client_op<T: Tables>(
             target,
             kind,
             attributes,
-        } => namespace::create(tables, cause, target, kind, attributes),
-        ClientOp::Delete { target, recursive } => namespace::delete(tables, cause, target, *recursive),
-        ClientOp::Rename { from, to, replace } => rename::rename(tables, cause, from, to, *replace),
+        } => namespace::create(tables, context, target, kind, attributes),
+        ClientOp::Delete { target, recursive } => namespace::delete(tables, context, target, *recursive),
+        ClientOp::Rename { from, to, replace } => rename::rename(tables, context, from, to, *replace),
         ClientOp::SetAttributes { target, attributes } => {
-            namespace::set_attributes(tables, cause, target, attributes)
+            namespace::set_attributes(tables, context, target, attributes)
         }
         ClientOp::SetRules {
             target,
             quota,
             keeps_versions,
-        } => namespace::set_rules(tables, cause, target, *quota, *keeps_versions),
+        } => namespace::set_rules(tables, context, target, *quota, *keeps_versions),
         ClientOp::SetReplicas { target, replicas } => {
-            finalize::set_replicas(tables, cause, target, *replicas)
+            finalize::set_replicas(tables, context, target, *replicas)
         }
         ClientOp::Copy {
             from,
@@ -47,10 +47,10 @@ pub(super) fn perform_client_op<T: Tables>(
             to,
             replace,
             purpose,
-        } => restore::copy(tables, cause, (from, *at), to, *replace, *purpose),
-        ClientOp::Restore { from, to } => restore::restore(tables, cause, from, to),
-        ClientOp::CreateSnapshot { name, at } => expiry::create_snapshot(tables, cause, name, *at),
-        ClientOp::DeleteSnapshot { name } => expiry::delete_snapshot(tables, cause, name),
+        } => restore::copy(tables, context, from, *at, to, *replace, *purpose),
+        ClientOp::Restore { from, to } => restore::restore(tables, context, from, to),
+        ClientOp::CreateSnapshot { name, at } => expiry::create_snapshot(tables, context, name, *at),
+        ClientOp::DeleteSnapshot { name } => expiry::delete_snapshot(tables, context, name),
         ClientOp::Allocate {
             target,
             size,
@@ -67,9 +67,9 @@ pub(super) fn perform_client_op<T: Tables>(
                 is_reserved: wishes.is_reserved,
                 edits: wishes.edits,
             };
-            allocations::allocate(tables, cause, target, request)
+            allocations::allocate(tables, context, target, request)
         }
-        ClientOp::Abandon { inode, first } => allocations::give_up(tables, cause, *inode, *first),
+        ClientOp::Abandon { inode, first } => allocations::give_up(tables, context, *inode, *first),
         ClientOp::Finalize {
             target,
             inode,
@@ -79,7 +79,7 @@ pub(super) fn perform_client_op<T: Tables>(
             attributes,
             condition,
         } => {
-            let content = finalize::Content {
+            let content = finalize::WrittenContent {
                 inode: *inode,
                 size: *size,
                 checksums,
@@ -87,7 +87,7 @@ pub(super) fn perform_client_op<T: Tables>(
                 attributes,
                 condition: *condition,
             };
-            finalize::finalize(tables, cause, target, content)
+            finalize::finalize(tables, context, target, content)
         }
         ClientOp::Put {
             target,
@@ -104,7 +104,7 @@ pub(super) fn perform_client_op<T: Tables>(
                 condition: *condition,
                 plan: plan.as_ref(),
             };
-            inline::put(tables, cause, target, new)
+            inline::put(tables, context, target, new)
         }
         ClientOp::Compose {
             target,
@@ -121,89 +121,90 @@ pub(super) fn perform_client_op<T: Tables>(
                 max_size: command.max_file_size,
                 is_judged_later: replaces_parts(command),
             };
-            compose::compose(tables, cause, target, composition)
+            compose::compose(tables, context, target, composition)
         }
         ClientOp::DeleteForever { target, recursive } => {
-            namespace::delete_forever(tables, cause, target, *recursive)
+            namespace::delete_forever(tables, context, target, *recursive)
         }
-        ClientOp::Require { target, version } => namespace::require(tables, cause, target, *version),
-        ClientOp::ForgetChange { target, change } => forget::forget_change(tables, cause, target, *change),
-        ClientOp::MoveInside { target } => keys::move_inside(tables, cause, target),
+        ClientOp::Require { target, version } => namespace::require(tables, context, target, *version),
+        ClientOp::ForgetChange { target, change } => forget::forget_change(tables, context, target, *change),
+        ClientOp::MoveInside { target } => keys::move_inside(tables, context, target),
         ClientOp::DeleteObject {
             bucket,
             key,
             condition,
-        } => keys::delete_object(tables, cause, (bucket, key), *condition),
+        } => keys::delete_object(tables, context, bucket, key, *condition),
         ClientOp::DeleteVersion {
             bucket,
             key,
             id,
             expired,
             bypass_governance,
-        } => keys::delete_version(tables, cause, (bucket, key), id, (*expired, *bypass_governance)),
+        } => keys::delete_version(tables, context, bucket, key, id, *expired, *bypass_governance),
         ClientOp::ConfigureBucket {
             bucket,
             access,
             object_lock,
         } => bucket_commands::configure(
             tables,
-            (cause, command.tenure),
+            context,
+            command.tenure,
             bucket,
             access.as_deref(),
             *object_lock,
         ),
-        ClientOp::ChangeVersion(change) => bucket_commands::change_version(tables, cause, change),
+        ClientOp::ChangeVersion(change) => bucket_commands::change_version(tables, context, change),
         ClientOp::Stage {
             file,
             ahead,
             size,
             plan,
             wishes: _,
-        } => write_at::stage(tables, cause, (file, *ahead), *size, plan.as_ref()),
+        } => write_at::stage(tables, context, file, *ahead, *size, plan.as_ref()),
         ClientOp::Write(write) => {
-            allowed!(locks::check_not_revoked(tables, cause, &write.file)?);
-            write_at::write(tables, cause, write, command.max_file_size)
+            allowed!(locks::check_not_revoked(tables, context, &write.file)?);
+            write_at::write(tables, context, write, command.max_file_size)
         }
-        ClientOp::Mount(op) => perform_mount_op(tables, cause, op, command),
+        ClientOp::Mount(op) => perform_mount_op(tables, context, op, command),
     }
 }
 
 fn perform_mount_op<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     op: &MountOp,
     command: &Command,
 ) -> Result<Applied, T::Error> {
     match op {
         MountOp::OpenSession => sessions::open(tables, &command.caller.subject),
         MountOp::CloseSession => {
-            let session = allowed!(locks::session_of(tables, cause)?);
+            let session = allowed!(locks::session_of(tables, context)?);
             sessions::end(tables, session.id).map(|()| Ok(Outcome::Changed))
         }
         MountOp::CreateUnnamed { target, attributes } => {
-            allowed!(locks::session_of(tables, cause)?);
-            links::create_unnamed(tables, cause, target, attributes)
+            allowed!(locks::session_of(tables, context)?);
+            links::create_unnamed(tables, context, target, attributes)
         }
         MountOp::RenameWhiteout {
             from,
             to,
             replaces,
             attributes,
-        } => links::rename_whiteout(tables, cause, (from, to), *replaces, attributes),
-        MountOp::Link { file, to } => links::link(tables, cause, file, to),
+        } => links::rename_whiteout(tables, context, from, to, *replaces, attributes),
+        MountOp::Link { file, to } => links::link(tables, context, file, to),
         MountOp::SetInode {
             file,
             attributes,
             mtime,
             atime,
-        } => links::set_inode(tables, cause, file, attributes, (*mtime, *atime)),
-        MountOp::Lease(op) => leases::change(tables, cause, op),
-        MountOp::Pin(file) => locks::pin(tables, cause, file),
+        } => links::set_inode(tables, context, file, attributes, *mtime, *atime),
+        MountOp::Lease(op) => leases::change(tables, context, op),
+        MountOp::Pin(file) => locks::pin(tables, context, file),
         MountOp::Unpin(inode) => {
-            let session = allowed!(locks::session_of(tables, cause)?);
+            let session = allowed!(locks::session_of(tables, context)?);
             locks::release_hold(tables, session.id, *inode).map(|()| Ok(Outcome::Changed))
         }
-        MountOp::Lock { file, lock, action } => locks::lock(tables, cause, file, *lock, *action),
+        MountOp::Lock { file, lock, action } => locks::lock(tables, context, file, *lock, *action),
     }
 }
 
@@ -244,7 +245,7 @@ pub(super) fn perform_upkeep_op<T: Tables>(
             server,
             assembles,
             wide,
-        } => data_servers::set_assembles(tables, *server, (*assembles, *wide)),
+        } => data_servers::set_assembles(tables, *server, *assembles, *wide),
         UpkeepOp::SetDataServerEncryption { server, encryption } => {
             data_servers::set_encryption(tables, *server, encryption)
         }

@@ -32,7 +32,7 @@ use crate::domain::access::rights::Access;
 use crate::domain::access::users;
 use crate::domain::command::{Applied, ClientOp, Command, Condition, Expected, Group, Op, Outcome, Refusal};
 use crate::domain::formats::{WITH_CLOCK_CORRECTIONS, WITH_LEASES, WITH_LIMITS};
-use crate::domain::history::past::Cause;
+use crate::domain::history::past::ChangeContext;
 use crate::domain::mounts::claims::Leases;
 use crate::domain::mounts::{bookings, leases, sessions};
 use crate::domain::names::expected;
@@ -151,12 +151,12 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
     let (began, first) = (counters.last_stamp, counters.next_stamp(now, 0));
     match &command.op {
         Op::Client(op) => guarded(tables, now, |tables| {
-            perform_with_stamp(tables, command, &access, (began, first, None), op)
+            perform_with_stamp(tables, command, &access, began, first, None, op)
         }),
         Op::Group(Group { ops, atomic }) => {
             let first = counters.next_stamp(now, ops.len() as u64);
             let change = |tables: &mut Metered<'_, T>, op: &ClientOp| {
-                perform_with_stamp(tables, command, &access, (began, first, None), op)
+                perform_with_stamp(tables, command, &access, began, first, None, op)
             };
             match atomic {
                 true => {
@@ -167,7 +167,7 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
                     let is_leased = |answer: &Applied| matches!(answer, Ok(Outcome::Leased { .. }));
                     let change = |tables: &mut Metered<'_, T>, n| change(tables, &ops[n]);
                     let mut answers =
-                        perform_each(tables, (now, ops.len()), change, |_, answer| is_leased(answer))?;
+                        perform_each(tables, now, ops.len(), change, |_, answer| is_leased(answer))?;
                     // A change that a lease has blocked gets no answer here. It is retried in the next command,
                     // together with the changes that follow it.
                     let leased = answers
@@ -184,7 +184,7 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
                     group.returned.contains(&n),
                     group.expected.get(&n),
                 ));
-                perform_with_stamp(tables, command, &access, (began, first, step), &group.ops[n])
+                perform_with_stamp(tables, command, &access, began, first, step, &group.ops[n])
             };
             let is_last = |n, answer: &Applied| {
                 group.returned.contains(&n)
@@ -195,7 +195,8 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
             };
             Ok(Ok(Outcome::Group(perform_each(
                 tables,
-                (now, group.ops.len()),
+                now,
+                group.ops.len(),
                 change,
                 is_last,
             )?)))
@@ -226,7 +227,9 @@ fn perform_with_stamp<T: Tables>(
     tables: &mut Metered<'_, T>,
     command: &Command,
     access: &Access,
-    (began, first, step): (Stamp, Stamp, Option<Step<'_>>),
+    began: Stamp,
+    first: Stamp,
+    step: Option<Step<'_>>,
     op: &ClientOp,
 ) -> Result<Applied, Stop<T::Error>> {
     tables.begin_change(op.size_hint())?;
@@ -244,7 +247,7 @@ fn perform_with_stamp<T: Tables>(
         tables.claims.counted = leases::counted(op, has_returned);
         tables.claims.wants_turn = leases::wants_turn(op);
     }
-    let mut cause = Cause {
+    let mut context = ChangeContext {
         stamp,
         began,
         now_ms: command.time_ms,
@@ -257,17 +260,17 @@ fn perform_with_stamp<T: Tables>(
         access,
     };
     if let Some(expects) = expects {
-        allowed!(expected::check(tables, cause, op, expects)?);
+        allowed!(expected::check(tables, context, op, expects)?);
     }
-    tables.claims.is_booked = has_returned && bookings::use_room(tables, cause, op)?;
+    tables.claims.is_booked = has_returned && bookings::use_room(tables, context, op)?;
     if tables.claims.is_booked {
-        cause.claim = Claim::Reserved;
+        context.claim = Claim::Reserved;
     }
     let applied = match has_returned {
-        true => leases::returned(tables, cause, op, |tables, cause| {
-            perform_client_op(tables, cause, op, command)
+        true => leases::returned(tables, context, op, |tables, context| {
+            perform_client_op(tables, context, op, command)
         })?,
-        false => perform_client_op(tables, cause, op, command)?,
+        false => perform_client_op(tables, context, op, command)?,
     };
     if applied.is_ok() {
         let mut counters = tables.counters()?;
@@ -371,7 +374,8 @@ fn deferred_quotas<T: ReadTables>(
 /// budget is used up, or after a change for which `is_last` returns `true`.
 fn perform_each<'t, T: Tables>(
     tables: &mut Metered<'t, T>,
-    (now, count): (i64, usize),
+    now: i64,
+    count: usize,
     change: impl Fn(&mut Metered<'t, T>, usize) -> Result<Applied, Stop<T::Error>>,
     is_last: impl Fn(usize, &Applied) -> bool,
 ) -> Result<Vec<Applied>, Stop<T::Error>> {

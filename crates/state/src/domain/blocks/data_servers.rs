@@ -94,7 +94,8 @@ pub(crate) fn set_zone<T: Tables>(tables: &mut T, server: ServerId, zone: &str) 
 pub(crate) fn set_assembles<T: Tables>(
     tables: &mut T,
     server: ServerId,
-    (assembles, wide): (bool, bool),
+    assembles: bool,
+    wide: bool,
 ) -> Result<Applied, T::Error> {
     change(tables, server, |record| {
         (record.assembles, record.assembles_wide) = (assembles, wide);

@@ -82,9 +82,11 @@ pub fn plan(
 /// Returns `None` if the sizes are unsuitable for erasure coding, or if the `eligible` DataServers cannot spread the
 /// shards over the cluster's failure `domains`.
 pub fn plan_shards(
-    (eligible, domains): (&[(ServerId, FailureDomains)], Spread),
+    eligible: &[(ServerId, FailureDomains)],
+    domains: Spread,
     scheme: Scheme,
-    (plan, size): (&AllocationPlan, u64),
+    plan: &AllocationPlan,
+    size: u64,
     start: u64,
 ) -> Option<AllocationPlan> {
     let (width, blocks) = (scheme.width(), blocks_in(size, plan.block_size));

@@ -26,7 +26,7 @@ use crate::domain::formats::{
     WITH_LIMITS, WITH_NO_REUSE_ACROSS_EPOCHS, WITH_QUOTA_RESERVATIONS, WITH_SOFT_RECALLS,
 };
 use crate::domain::history::change_versions::what_stays;
-use crate::domain::history::past::Cause;
+use crate::domain::history::past::ChangeContext;
 use crate::domain::names::namespace::new_entry;
 use crate::domain::state::{
     BlockRun, Entry, EntryKind, GarbageReason, OpenWrite, Totals, UsedRun, WriteState,
@@ -58,10 +58,10 @@ pub(crate) struct Request<'a> {
 /// a directory is refused.
 pub(crate) fn place_to_write<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
 ) -> Result<Result<Dentry, Refusal>, T::Error> {
-    let place = allowed!(cause.place_to_write(tables, target, LastLink::Follow)?);
+    let place = allowed!(context.place_to_write(tables, target, LastLink::Follow)?);
     Ok(match place.entry.as_ref().is_some_and(Entry::is_directory) {
         true => Err(refusals::is_a_directory(target).into()),
         false => Ok(place),
@@ -84,7 +84,7 @@ impl Request<'_> {
 /// allocation.
 pub(crate) fn allocate<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     request: Request<'_>,
 ) -> Result<Applied, T::Error> {
@@ -94,7 +94,7 @@ pub(crate) fn allocate<T: Tables>(
             "allocation of {size} bytes without a sound plan: {target}"
         ))));
     };
-    let place = allowed!(place_to_write(tables, cause, target)?);
+    let place = allowed!(place_to_write(tables, context, target)?);
     let mut plan = plan.clone();
     if let Some(file) = place.entry.as_ref().filter(|_| request.edits) {
         replication::fit_plan(tables, &mut plan, file)?;
@@ -123,7 +123,7 @@ pub(crate) fn allocate<T: Tables>(
     let quotas = Quotas::at(tables, place.directory)?;
     let mut growth = None;
     // A DataServer's rewrite does not enlarge the file, so it must not reserve quota that the user's own writes need.
-    if !quotas.is_empty() && !cause.access.only_rewrites() {
+    if !quotas.is_empty() && !context.access.only_rewrites() {
         match staged {
             true if request.is_reserved => {
                 allowed!(quotas.check_replacing(tables, size)?);
@@ -140,7 +140,7 @@ pub(crate) fn allocate<T: Tables>(
     if staged && tables.counters()?.format >= WITH_LIMITS {
         size = size.min(MAX_ALLOCATED_BLOCKS.saturating_mul(plan.block_size));
     }
-    let (run, mut write) = allowed!(begin(tables, cause, place, (size, staged), &plan)?);
+    let (run, mut write) = allowed!(begin(tables, context, place, size, staged, &plan)?);
     if let Some(credit) = growth {
         let mut growth = credit.map(|credit| credit.growth(size)).unwrap_or_default();
         // If the size is only a guess, do not reserve quota that mounts have booked, because that would recall their
@@ -158,9 +158,10 @@ pub(crate) fn allocate<T: Tables>(
 /// Assigns the block numbers and the inode of a new write. The caller stores the returned run.
 fn begin<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: Dentry,
-    (size, staged): (u64, bool),
+    size: u64,
+    staged: bool,
     plan: &AllocationPlan,
 ) -> Result<Result<(BlockRun, OpenWrite), Refusal>, T::Error> {
     let run = allowed!(next_run(tables, size, plan)?);
@@ -172,12 +173,14 @@ fn begin<T: Tables>(
     let inode = if staged {
         allowed!(assign_inode(tables)?)
     } else {
-        allowed!(file_to_write(tables, cause, directory, &name, entry, run.first)?)
+        allowed!(file_to_write(
+            tables, context, directory, &name, entry, run.first
+        )?)
     };
     take_numbers(tables, &run)?;
     let write = OpenWrite {
         inode,
-        since_ms: cause.now_ms,
+        since_ms: context.now_ms,
         size,
         parent: directory,
         name,
@@ -281,7 +284,7 @@ fn granted<T: ReadTables>(
 /// Adds an open allocation to a file. Creates the file if it is missing.
 fn file_to_write<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
     name: &str,
     found: Option<Entry>,
@@ -293,10 +296,11 @@ fn file_to_write<T: Tables>(
             let (kind, attributes) = (EntryKind::empty_file(), AttributeChange::default());
             allowed!(new_entry(
                 tables,
-                cause,
+                context,
                 directory,
                 name,
-                (kind, None),
+                kind,
+                None,
                 &attributes
             )?)
         }
@@ -402,7 +406,7 @@ pub(crate) fn review<T: Tables>(tables: &mut T, now: i64, runs: &[BlockId]) -> R
 /// nothing changes, but the answer is still a success.
 pub(crate) fn give_up<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     inode: InodeId,
     first: BlockId,
 ) -> Result<Applied, T::Error> {
@@ -410,11 +414,11 @@ pub(crate) fn give_up<T: Tables>(
         open_write(tables, first)?.filter(|(_, write)| write.staged && write.inode == inode)
     {
         let file = tables.entry(write.parent, &write.name)?;
-        if cause
+        if context
             .to_write()
             .is_met(tables, write.parent, &write.name, file.as_ref())?
         {
-            abandon_each(tables, cause.now_ms, &[first])?;
+            abandon_each(tables, context.now_ms, &[first])?;
         }
     }
     Ok(Ok(Outcome::Changed))

@@ -20,7 +20,7 @@ use crate::domain::blocks::placement::blocks_in;
 use crate::domain::blocks::replication;
 use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Part, Refusal, Target};
 use crate::domain::formats::{WITH_FACTOR_OF_EDITS, WITH_MANY_PIECES};
-use crate::domain::history::past::{Cause, has_versions};
+use crate::domain::history::past::{ChangeContext, has_versions};
 use crate::domain::history::read_versions::place_at;
 use crate::domain::names::carry::Operation;
 use crate::domain::names::inodes::check_other_names;
@@ -94,7 +94,7 @@ fn pieces_of<'s>(slices: impl IntoIterator<Item = &'s Slice>) -> Vec<Piece> {
 /// Gives the file at `target` the content of all parts. A missing file is created; an existing one keeps its inode.
 pub(crate) fn compose<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     composition: Composition<'_>,
 ) -> Result<Applied, T::Error> {
@@ -106,7 +106,7 @@ pub(crate) fn compose<T: Tables>(
         max_size,
         is_judged_later,
     } = composition;
-    let place = allowed!(place_to_write(tables, cause, target)?);
+    let place = allowed!(place_to_write(tables, context, target)?);
     allowed!(check_condition(target, &place, condition));
     let most = match tables.counters()?.format >= WITH_MANY_PIECES {
         true => MAX_PIECES,
@@ -117,11 +117,11 @@ pub(crate) fn compose<T: Tables>(
     for part in parts {
         match part {
             Part::File { file, at, blocks } => {
-                let file = allowed!(file_at(tables, cause, file, *at)?);
+                let file = allowed!(file_at(tables, context, file, *at)?);
                 slices.extend(slices_of(tables, &file, blocks)?);
             }
             Part::Write { inode, first, size } => {
-                let used = allowed!(staged_run(tables, cause, target, &place, *inode, *first)?);
+                let used = allowed!(staged_run(tables, context, target, &place, *inode, *first)?);
                 allowed!(check_room(target, *size, &used.run));
                 if !writes.insert(*first) {
                     let why = format!("two parts are the write that begins with block {first}: {target}");
@@ -142,7 +142,7 @@ pub(crate) fn compose<T: Tables>(
         return Ok(Err(refusals::file_too_large(target).into()));
     }
     let successor = Successor::of(
-        cause,
+        context,
         place.entry.as_ref(),
         size,
         checksums,
@@ -160,7 +160,7 @@ pub(crate) fn compose<T: Tables>(
         false => Claim::of(slices.iter().map(|slice| &slice.used)),
     };
     if let Err(refusal) = check_growth(tables, &place, size, successor, claim)? {
-        abandon_refused(tables, cause.now_ms, &Vec::from_iter(writes))?;
+        abandon_refused(tables, context.now_ms, &Vec::from_iter(writes))?;
         return Ok(Err(refusal));
     }
     let old = place.entry.as_ref();
@@ -173,22 +173,17 @@ pub(crate) fn compose<T: Tables>(
         )?);
     }
     let mut entry = allowed!(next_version(
-        tables,
-        cause,
-        &place,
-        (size, checksums),
-        attributes,
-        successor
+        tables, context, &place, size, checksums, attributes, successor
     )?);
     // An inode must never change its file type, so a file that replaces a device, FIFO or socket gets a new inode.
     entry.inode = match old.filter(|old| old.attributes.special.is_none()) {
         Some(old) => old.inode,
         None => allowed!(assign_inode(tables)?),
     };
-    take_over(tables, cause.now_ms, &slices)?;
+    take_over(tables, context.now_ms, &slices)?;
     slices.retain(|slice| slice.bytes > 0);
     if let (Some(old), Successor::New(_, Operation::Edit)) = (old, successor)
-        && cause.format >= WITH_FACTOR_OF_EDITS
+        && context.format >= WITH_FACTOR_OF_EDITS
     {
         let written = slices
             .iter()
@@ -197,8 +192,8 @@ pub(crate) fn compose<T: Tables>(
         replication::raise(tables, &pieces_of(written), factor)?;
     }
     entry.set_content(pieces_of(&slices), is_uneven(&slices));
-    put_version(tables, cause, place, entry, None, successor)?;
-    Ok(Ok(Outcome::Finalized { since: cause.stamp }))
+    put_version(tables, context, place, entry, None, successor)?;
+    Ok(Ok(Outcome::Finalized { since: context.stamp }))
 }
 
 /// Adds the composed file's references to its runs. Finalizes staged runs, and splits runs that are used only in part.
@@ -223,7 +218,7 @@ fn take_over<T: Tables>(tables: &mut T, now: i64, slices: &[Slice]) -> Result<()
 /// The file at `target` as it was at a moment.
 fn file_at<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     at: Stamp,
 ) -> Result<Result<Entry, Refusal>, T::Error> {
@@ -235,7 +230,7 @@ fn file_at<T: ReadTables>(
     };
     let place = allowed!(place_at(
         tables,
-        cause.access.to(Right::Read),
+        context.access.to(Right::Read),
         target,
         at,
         LastLink::Follow

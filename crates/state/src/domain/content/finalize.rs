@@ -20,7 +20,7 @@ use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Refus
 use crate::domain::formats::{WITH_RIGHTS_ON_THE_WAY, WITH_STABLE_INODES};
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::unlinked;
-use crate::domain::history::past::{Cause, has_versions, keep_as_it_was, replace, retire_as};
+use crate::domain::history::past::{ChangeContext, has_versions, keep_as_it_was, replace, retire_as};
 use crate::domain::history::thinning::is_unseen;
 use crate::domain::names::carry::{Operation, carry, inherit_group};
 use crate::domain::names::inodes::{Revision, check_other_names, spread};
@@ -37,7 +37,7 @@ use crate::domain::tree::totals::{Growth, add_totals};
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, continued, place_of};
 
 /// The content that a client reports at the end of a write.
-pub(crate) struct Content<'a> {
+pub(crate) struct WrittenContent<'a> {
     pub(crate) inode: InodeId,
     pub(crate) size: u64,
     pub(crate) checksums: &'a Checksums,
@@ -55,11 +55,11 @@ fn is_directory(target: &Target) -> Applied {
 /// the existing file.
 pub(crate) fn finalize<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
-    content: Content<'_>,
+    content: WrittenContent<'_>,
 ) -> Result<Applied, T::Error> {
-    let place = cause.place_to_write(tables, target, LastLink::Follow)?;
+    let place = context.place_to_write(tables, target, LastLink::Follow)?;
     let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
     if place.entry.as_ref().is_some_and(Entry::is_directory) {
         return Ok(is_directory(target));
@@ -68,7 +68,7 @@ pub(crate) fn finalize<T: Tables>(
     let ended = match content.staged {
         Some(first) => Some(allowed!(staged_run(
             tables,
-            cause,
+            context,
             target,
             &place,
             content.inode,
@@ -76,7 +76,7 @@ pub(crate) fn finalize<T: Tables>(
         )?)),
         None => allowed!(plain_run(tables, target, &place, &content)?),
     };
-    let Content {
+    let WrittenContent {
         inode,
         size,
         checksums,
@@ -89,11 +89,15 @@ pub(crate) fn finalize<T: Tables>(
         None => check_unchanged(target, size, old),
     });
     let successor = match ended {
-        Some(_) => Successor::of(cause, old, size, checksums, attributes, content.condition),
+        Some(_) => Successor::of(context, old, size, checksums, attributes, content.condition),
         None => Successor::Modified,
     };
     if let Err(refusal) = check_growth(tables, &place, size, successor, Claim::of(ended.iter()))? {
-        abandon_refused(tables, cause.now_ms, ended.map(|used| used.run.first).as_slice())?;
+        abandon_refused(
+            tables,
+            context.now_ms,
+            ended.map(|used| used.run.first).as_slice(),
+        )?;
         return Ok(Err(refusal));
     }
     if let Some(old) = old.filter(|old| old.inode == inode) {
@@ -105,16 +109,11 @@ pub(crate) fn finalize<T: Tables>(
         )?);
     }
     let mut entry = allowed!(next_version(
-        tables,
-        cause,
-        &place,
-        (size, checksums),
-        attributes,
-        successor
+        tables, context, &place, size, checksums, attributes, successor
     )?);
     entry.inode = inode;
     if let Some(old) = old.filter(|_| ended.is_none())
-        && is_locked(tables, cause.now_ms, old)?
+        && is_locked(tables, context.now_ms, old)?
         && (old.kind != entry.kind || !has_same_metadata(&old.attributes, &entry.attributes))
     {
         return Ok(Err(refusals::locked(target).into()));
@@ -122,14 +121,14 @@ pub(crate) fn finalize<T: Tables>(
     let first = match ended {
         Some(used) => {
             let first = used.run.first;
-            let pieces = close_run(tables, cause.now_ms, used, size)?;
+            let pieces = close_run(tables, context.now_ms, used, size)?;
             entry.set_content(pieces.into_iter().collect(), false);
             Some(first)
         }
         None => None,
     };
-    put_version(tables, cause, place, entry, first, successor)?;
-    Ok(Ok(Outcome::Finalized { since: cause.stamp }))
+    put_version(tables, context, place, entry, first, successor)?;
+    Ok(Ok(Outcome::Finalized { since: context.stamp }))
 }
 
 /// How a newly written version relates to the version that it replaces.
@@ -146,7 +145,7 @@ pub(crate) enum Successor<'a> {
 impl<'a> Successor<'a> {
     /// Classifies a write that supplies blocks as a rewrite (defragmentation), an edit or an overwrite of `old`.
     pub(crate) fn of(
-        cause: Cause<'_>,
+        context: ChangeContext<'_>,
         old: Option<&Entry>,
         size: u64,
         checksums: &Checksums,
@@ -163,7 +162,7 @@ impl<'a> Successor<'a> {
             let keeps_the_rest = change.mtime_ms == Some(old.mtime_ms) && change.extended.is_empty();
             // The MetaServer cannot verify that a rewrite preserves the bytes. So under object lock, a user's write
             // never counts as a rewrite.
-            let is_trusted = old.origin.lock == ObjectLock::default() || !cause.access.is_of_user();
+            let is_trusted = old.origin.lock == ObjectLock::default() || !context.access.is_of_user();
             old.needs_rewrite()
                 && condition == Condition::Version(old.since)
                 && is_same
@@ -210,9 +209,10 @@ fn growth(old: Option<&Entry>, size: u64) -> Growth {
 /// and no inode; the caller sets both.
 pub(crate) fn next_version<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: &Dentry,
-    (size, checksums): (u64, &Checksums),
+    size: u64,
+    checksums: &Checksums,
     change: &AttributeChange,
     successor: Successor<'_>,
 ) -> Result<Result<Entry, Refusal>, T::Error> {
@@ -226,7 +226,7 @@ pub(crate) fn next_version<T: ReadTables>(
     }
     let mut entry = Entry {
         inode: InodeId::NONE,
-        since: cause.stamp,
+        since: context.stamp,
         mtime_ms: 0,
         size,
         attributes: match old {
@@ -234,15 +234,15 @@ pub(crate) fn next_version<T: ReadTables>(
                 special: None,
                 ..old.attributes.clone()
             },
-            None => cause.new_attributes(&kind),
+            None => context.new_attributes(&kind),
         },
         kind,
         origin: Origin::default(),
     };
-    entry.set_mtime(change.mtime_ms.map_or(cause.time, Time::of_ms));
+    entry.set_mtime(change.mtime_ms.map_or(context.time, Time::of_ms));
     match (old, successor) {
-        (None, _) => inherit_group(tables, cause, place.directory, &mut entry, change)?,
-        (Some(_), Successor::New(_, operation)) => carry(cause, &mut entry.attributes, operation),
+        (None, _) => inherit_group(tables, context, place.directory, &mut entry, change)?,
+        (Some(_), Successor::New(_, operation)) => carry(context, &mut entry.attributes, operation),
         (Some(_), Successor::Rewritten | Successor::Modified) => {}
     }
     Ok(set_attributes_of(&mut entry, change).map(|()| entry))
@@ -260,12 +260,12 @@ pub(crate) fn check_condition(target: &Target, place: &Dentry, condition: Condit
 /// Changes the replication factor of a file's blocks. FSCK later finds the missing or surplus replicas.
 pub(crate) fn set_replicas<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     replicas: u32,
 ) -> Result<Applied, T::Error> {
     allowed!(replication::check_factor(replicas, target));
-    let demand = cause.access.to(Right::Administer);
+    let demand = context.access.to(Right::Administer);
     let place = place_of(tables, demand, target, Stamp::PRESENT, LastLink::Follow)?;
     let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
     let Some(entry) = place.entry else {
@@ -304,7 +304,7 @@ fn plain_run<T: Tables>(
     tables: &T,
     target: &Target,
     place: &Dentry,
-    content: &Content<'_>,
+    content: &WrittenContent<'_>,
 ) -> Result<Result<Option<UsedRun>, Refusal>, T::Error> {
     let Some(file) = &place.entry else {
         return Ok(Err(Refusal::not_found(format!("not found: {target}"))));
@@ -335,7 +335,7 @@ pub fn run_to_end<T: ReadTables>(tables: &T, file: &Entry, size: u64) -> Result<
 /// at `place`.
 pub(crate) fn staged_run<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     place: &Dentry,
     inode: InodeId,
@@ -350,7 +350,7 @@ pub(crate) fn staged_run<T: ReadTables>(
         return Ok(Err(refusals::no_staged_write(inode, first, target).into()));
     };
     if (open.parent, &open.name) != (place.directory, &place.name) {
-        let to_read = cause.access.to(Right::Read);
+        let to_read = context.access.to(Right::Read);
         if tables.counters()?.format >= WITH_RIGHTS_ON_THE_WAY
             && !to_read.is_met(tables, open.parent, &open.name, None)?
         {
@@ -393,7 +393,7 @@ fn check_unchanged(target: &Target, size: u64, file: Option<&Entry>) -> Result<(
 /// first block of the write that this version completes.
 pub(crate) fn put_version<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: Dentry,
     mut entry: Entry,
     ended: Option<BlockId>,
@@ -420,14 +420,14 @@ pub(crate) fn put_version<T: Tables>(
         // A program that has the file open must not notice a rewrite.
         let ctime = (keeps_inode && revision == Revision::Rewrite).then(|| old.ctime());
         if ctime.is_some() {
-            discard_open_writes(tables, cause.now_ms, &old)?;
+            discard_open_writes(tables, context.now_ms, &old)?;
             old = old.without_open_writes();
             entry.inode = old.inode;
             entry.set_mtime(old.mtime());
         }
         match old.inode == entry.inode {
-            true => spread(tables, cause, (directory, &name), &entry, revision)?,
-            false => unlinked(tables, cause, (directory, &name), &old)?,
+            true => spread(tables, context, (directory, &name), &entry, revision)?,
+            false => unlinked(tables, context, (directory, &name), &old)?,
         }
         if old.inode == entry.inode
             && let EntryKind::File { open, .. } = &mut old.kind
@@ -436,23 +436,23 @@ pub(crate) fn put_version<T: Tables>(
             still_open = std::mem::take(open);
             still_open.retain(|open| Some(*open) != ended);
         }
-        entry.origin = give_way(tables, cause, (directory, &name), old, successor)?;
+        entry.origin = give_way(tables, context, (directory, &name), old, successor)?;
         entry.origin.ctime = ctime;
     }
     if let EntryKind::File { open, .. } = &mut entry.kind {
         *open = still_open;
     }
     match successor {
-        Successor::New(change, _) => store(tables, cause, (directory, &name), &mut entry, change)?,
+        Successor::New(change, _) => store(tables, context, directory, &name, &mut entry, change)?,
         Successor::Rewritten | Successor::Modified => tables.put_entry(directory, &name, &entry)?,
     }
-    add_totals(tables, directory, growth, Some(cause.time))
+    add_totals(tables, directory, growth, Some(context.time))
 }
 
 /// Moves the old version of a file to the history, and returns the `Origin` for the new version.
 fn give_way<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: (InodeId, &str),
     old: Entry,
     successor: Successor<'_>,
@@ -461,23 +461,23 @@ fn give_way<T: Tables>(
     let same = continued(tables, &old)?;
     match successor {
         Successor::Modified => {
-            keep_as_it_was(tables, cause, place, &old, (Change::Modified, Role::default()))?;
+            keep_as_it_was(tables, context, place, &old, Change::Modified, Role::default())?;
             return Ok(same);
         }
         _ if !has_versions(tables)? => {}
         Successor::Rewritten => {
-            discard_open_writes(tables, cause.now_ms, &old)?;
+            discard_open_writes(tables, context.now_ms, &old)?;
             retire_as(
                 tables,
-                cause.now_ms,
+                context.now_ms,
                 directory,
                 name,
-                cause.past(old, Change::Replaced, Role::NONE),
+                context.past(old, Change::Replaced, Role::NONE),
             )?;
             return Ok(same);
         }
-        Successor::New(..) if is_placeholder(tables, cause, place, &old)? => {
-            discard_open_writes(tables, cause.now_ms, &old)?;
+        Successor::New(..) if is_placeholder(tables, context, place, &old)? => {
+            discard_open_writes(tables, context.now_ms, &old)?;
             return Ok(Origin {
                 stands_in_from: Some(old.first()),
                 ..Origin::default()
@@ -485,7 +485,7 @@ fn give_way<T: Tables>(
         }
         Successor::New(..) => {}
     }
-    replace(tables, cause, directory, name, old)?;
+    replace(tables, context, directory, name, old)?;
     Ok(Origin::default())
 }
 
@@ -496,16 +496,16 @@ fn give_way<T: Tables>(
 /// any other empty file is a real version.
 fn is_placeholder<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: (InodeId, &str),
     old: &Entry,
 ) -> Result<bool, T::Error> {
     let was_only_created = old.kind == EntryKind::empty_file()
         && old.attributes.extended.is_empty()
-        && old.stored() == cause.stamp.before();
+        && old.stored() == context.stamp.before();
     Ok(old.pieces().is_empty()
         && old.origin.lock == ObjectLock::default()
-        && (is_unseen(tables, cause.now_ms, place, old, cause.stamp)?
+        && (is_unseen(tables, context.now_ms, place, old, context.stamp)?
             || was_only_created && versioning_at(tables, place.0, place.1)?.is_some()))
 }
 

@@ -16,7 +16,7 @@ use std::ops::Range;
 use minfs_proto::ids::BlockId;
 use minfs_proto::limits::MAX_PIECES;
 
-use super::layout::{Content, Span};
+use super::layout::{Span, SpanKind};
 use crate::domain::blocks::extents::draw;
 use crate::domain::blocks::pieces::runs_in;
 use crate::domain::state::Extent;
@@ -54,7 +54,7 @@ pub(crate) struct Folding {
 
 /// Returns whether two adjacent spans both need new patched blocks that can share one run.
 pub(super) fn is_one_new_run(before: &Span, span: &Span) -> bool {
-    let is_new = |span: &Span| !matches!(span.content, Content::Blocks(_));
+    let is_new = |span: &Span| !matches!(span.content, SpanKind::Blocks(_));
     is_new(before) && is_new(span) && before.is_full() && before.block_size == span.block_size
 }
 
@@ -137,7 +137,7 @@ impl Folding {
         span: &Span,
         most: u64,
     ) -> Result<Option<(Vec<Span>, u64)>, T::Error> {
-        let Content::Blocks(first) = span.content else {
+        let SpanKind::Blocks(first) = span.content else {
             return Ok(Some((vec![span.clone()], 0)));
         };
         let part = |blocks: Range<u64>, content| {
@@ -151,7 +151,7 @@ impl Folding {
         };
         let (mut blocks, mut spans, mut cost) = (first.0..first.0 + span.count(), Vec::new(), 0);
         if first.is_patched() && tables.next_extents(blocks.clone())?.is_none() {
-            return Ok(Some((vec![part(blocks, Content::Hole)], 0)));
+            return Ok(Some((vec![part(blocks, SpanKind::Hole)], 0)));
         }
         while !blocks.is_empty() {
             let (next, one) = (BlockId(blocks.start), blocks.start..blocks.start + 1);
@@ -164,20 +164,20 @@ impl Folding {
             };
             let found = match first.is_patched() {
                 true => tables.next_extents(sought.clone())?,
-                false => Some((next, vec![Extent::whole(next, part(one, Content::Hole).bytes)])),
+                false => Some((next, vec![Extent::whole(next, part(one, SpanKind::Hole).bytes)])),
             };
             let hole = blocks.start..found.as_ref().map_or(sought.end, |(block, _)| block.0);
             blocks.start = hole.end;
             match self.is_steady {
                 _ if hole.is_empty() => (),
-                true => spans.push(part(hole, Content::Hole)),
-                false => spans.push(part(hole, Content::Patch(Vec::new()))),
+                true => spans.push(part(hole, SpanKind::Hole)),
+                false => spans.push(part(hole, SpanKind::Patch(Vec::new()))),
             }
             if let Some((block, extents)) = found {
                 if cost == most {
                     return Ok(None);
                 }
-                spans.push(part(block.0..block.0 + 1, Content::Patch(extents)));
+                spans.push(part(block.0..block.0 + 1, SpanKind::Patch(extents)));
                 (cost, blocks.start) = (cost + 1, block.0 + 1);
             }
         }
@@ -190,8 +190,8 @@ impl Folding {
 fn continues_last_run<T: ReadTables>(tables: &T, spans: &[Span]) -> Result<bool, T::Error> {
     let next = draw(&mut tables.counters()?, 1);
     let ends = spans.iter().map_while(|span| match span.content {
-        Content::Blocks(first) => Some((first, span)),
-        Content::Hole | Content::Patch(_) => None,
+        SpanKind::Blocks(first) => Some((first, span)),
+        SpanKind::Hole | SpanKind::Patch(_) => None,
     });
     Ok(ends
         .last()
@@ -201,7 +201,7 @@ fn continues_last_run<T: ReadTables>(tables: &T, spans: &[Span]) -> Result<bool,
 /// Splits `span` at the boundaries of its runs, and appends the parts to `runs`.
 fn split_into_runs<T: ReadTables>(tables: &T, span: &Span, runs: &mut Vec<Span>) -> Result<(), T::Error> {
     let mut rest = span.clone();
-    if let Content::Blocks(first) = span.content
+    if let SpanKind::Blocks(first) = span.content
         && span.count() > 1
         && let Some(head) = tables.run_of(first)?
     {
@@ -227,13 +227,13 @@ fn cheapest<T: ReadTables>(
     let mut sums = vec![0];
     for span in runs {
         let cost = match (&span.content, span.count()) {
-            (Content::Blocks(first), count @ 2..) if first.is_patched() => {
+            (SpanKind::Blocks(first), count @ 2..) if first.is_patched() => {
                 count * u64::from(tables.next_extents(first.0..first.0 + count)?.is_some())
             }
-            (Content::Blocks(_), count) => count,
+            (SpanKind::Blocks(_), count) => count,
             // New blocks may already share one run, in which case folding them gains nothing. So they are given a cost,
             // too.
-            (Content::Hole | Content::Patch(_), _) => 2,
+            (SpanKind::Hole | SpanKind::Patch(_), _) => 2,
         };
         sums.push(sums[sums.len() - 1] + cost);
     }

@@ -17,7 +17,7 @@ use super::allocations::place_to_write;
 use super::finalize::{Successor, check_condition, check_growth, next_version, put_version};
 use crate::domain::blocks::epoch::stored_limit;
 use crate::domain::command::{AllocationPlan, Applied, AttributeChange, Condition, Outcome, Refusal, Target};
-use crate::domain::history::past::Cause;
+use crate::domain::history::past::ChangeContext;
 use crate::domain::state::{BlockRun, Checksums, Piece, Storage, UsedRun, WriteState};
 use crate::domain::tables::Tables;
 use crate::domain::tree::quotas::Claim;
@@ -47,7 +47,7 @@ pub(crate) struct NewContent<'a> {
 /// Writes the file at `target` with inline content. Creates the file if it is missing, and replaces it otherwise.
 pub(crate) fn put<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     new: NewContent<'_>,
 ) -> Result<Applied, T::Error> {
@@ -58,10 +58,10 @@ pub(crate) fn put<T: Tables>(
             "{size} bytes of content without a sound plan: {target}"
         ))));
     }
-    let place = allowed!(place_to_write(tables, cause, target)?);
+    let place = allowed!(place_to_write(tables, context, target)?);
     allowed!(check_condition(target, &place, new.condition));
     let successor = Successor::of(
-        cause,
+        context,
         place.entry.as_ref(),
         size,
         new.checksums,
@@ -75,9 +75,10 @@ pub(crate) fn put<T: Tables>(
     }
     let mut entry = allowed!(next_version(
         tables,
-        cause,
+        context,
         &place,
-        (size, new.checksums),
+        size,
+        new.checksums,
         new.attributes,
         successor
     )?);
@@ -87,8 +88,8 @@ pub(crate) fn put<T: Tables>(
         None => None,
     };
     entry.set_content(piece.into_iter().collect(), false);
-    put_version(tables, cause, place, entry, None, successor)?;
-    Ok(Ok(Outcome::Finalized { since: cause.stamp }))
+    put_version(tables, context, place, entry, None, successor)?;
+    Ok(Ok(Outcome::Finalized { since: context.stamp }))
 }
 
 /// Stores `content` as a new inline block with one reference.

@@ -24,12 +24,12 @@ pub(crate) struct Span {
     /// The length of the span in bytes; more than 0.
     pub(crate) bytes: u64,
     pub(crate) block_size: u64,
-    pub(crate) content: Content,
+    pub(crate) content: SpanKind,
 }
 
 /// What the blocks of a [`Span`] are.
 #[derive(Clone, Debug)]
-pub(crate) enum Content {
+pub(crate) enum SpanKind {
     /// Existing stored or patched blocks, with consecutive numbers that start at this block.
     Blocks(BlockId),
     /// New patched blocks without extents.
@@ -53,8 +53,8 @@ impl Span {
     /// span.
     pub(crate) fn split_off(&mut self, kept: u64) -> Span {
         let content = match self.content {
-            Content::Blocks(first) => Content::Blocks(BlockId(first.0 + kept)),
-            Content::Hole | Content::Patch(_) => Content::Hole,
+            SpanKind::Blocks(first) => SpanKind::Blocks(BlockId(first.0 + kept)),
+            SpanKind::Hole | SpanKind::Patch(_) => SpanKind::Hole,
         };
         let all = std::mem::replace(&mut self.bytes, kept * self.block_size);
         Span {
@@ -67,7 +67,7 @@ impl Span {
 
 /// Bytes in consecutive stored blocks.
 #[derive(Clone, Copy)]
-pub(crate) struct Stored {
+pub(crate) struct StoredRange {
     pub(crate) first: BlockId,
     pub(crate) block_size: u64,
     /// Where the bytes begin, counted from the beginning of the first block.
@@ -116,7 +116,7 @@ impl Layout {
             let span = Span {
                 bytes,
                 block_size,
-                content: Content::Blocks(first),
+                content: SpanKind::Blocks(first),
             };
             spans.extend((bytes > 0).then_some((size, span)));
             size += bytes;
@@ -146,7 +146,7 @@ impl Layout {
         })
     }
 
-    fn push(&mut self, bytes: u64, block_size: u64, content: Content) {
+    fn push(&mut self, bytes: u64, block_size: u64, content: SpanKind) {
         if bytes > 0 {
             let span = Span {
                 bytes,
@@ -176,7 +176,7 @@ impl Layout {
     pub(crate) fn block_at(&self, offset: u64) -> Option<BlockId> {
         let (start, span) = self.spans.range(..=offset).next_back()?;
         match span.content {
-            Content::Blocks(first) if offset < self.size => {
+            SpanKind::Blocks(first) if offset < self.size => {
                 Some(BlockId(first.0 + (offset - start) / span.block_size))
             }
             _ => None,
@@ -216,19 +216,19 @@ impl Layout {
             self.spans.insert(start + span.bytes, rest);
         }
         let mut extents = match span.content {
-            Content::Patch(extents) => extents,
-            Content::Hole => Vec::new(),
-            Content::Blocks(block) if block.is_patched() => {
+            SpanKind::Patch(extents) => extents,
+            SpanKind::Hole => Vec::new(),
+            SpanKind::Blocks(block) if block.is_patched() => {
                 let extents = extents_of(tables, block)?;
                 self.inherited.extend(extents.iter().map(|extent| extent.stored));
                 extents
             }
-            Content::Blocks(block) => vec![Extent::whole(block, span.bytes)],
+            SpanKind::Blocks(block) => vec![Extent::whole(block, span.bytes)],
         };
         tables.count_work(1 + extents.len() as u64 / 16)?;
         let had = start..start + span.bytes;
         edit(start, &mut span.bytes, &mut extents);
-        span.content = Content::Patch(extents);
+        span.content = SpanKind::Patch(extents);
         self.spans.insert(start, span);
         Ok(had)
     }
@@ -259,7 +259,7 @@ impl Layout {
             self.patch(tables, self.size - 1, |_, bytes, _| *bytes += more)?;
             self.size += more;
         }
-        self.push(size - self.size, self.block_size, Content::Hole);
+        self.push(size - self.size, self.block_size, SpanKind::Hole);
         Ok(())
     }
 
@@ -268,7 +268,7 @@ impl Layout {
         &mut self,
         tables: &T,
         range: Range<u64>,
-        source: Stored,
+        source: StoredRange,
     ) -> Result<(), T::Error> {
         if range.is_empty() {
             return Ok(());
@@ -305,7 +305,7 @@ impl Layout {
         }
         for (_, span) in self.spans.range_mut(from..whole_to.max(from)) {
             tables.count_work(1)?;
-            span.content = Content::Hole;
+            span.content = SpanKind::Hole;
         }
         Ok(())
     }
@@ -354,7 +354,7 @@ impl Layout {
     }
 }
 
-impl Stored {
+impl StoredRange {
     /// Returns the extents that map the range `inside` of a patched block to the stored bytes that start at `from`.
     fn extents(self, mut from: u64, mut inside: Range<u64>) -> Vec<Extent> {
         let mut extents = Vec::new();

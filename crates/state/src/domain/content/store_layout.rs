@@ -13,7 +13,7 @@ use minfs_proto::limits::{MAX_EXTENTS, MAX_LAYERS, MAX_PIECES, MAX_WIDE_EXTENTS}
 use minfs_proto::refusals;
 
 use super::fold::{Folding, is_one_new_run};
-use super::layout::{Content, Layout, Span};
+use super::layout::{Layout, Span, SpanKind};
 use crate::domain::blocks::extents::{self, References, discarded, release_next};
 use crate::domain::blocks::pieces::{differing, release_pieces, split_before};
 use crate::domain::command::Refusal;
@@ -43,7 +43,8 @@ pub(crate) fn record<T: Tables>(
     tables: &mut T,
     now: i64,
     mut layout: Layout,
-    (replication, mut folding): (u32, Folding),
+    replication: u32,
+    mut folding: Folding,
     file: &impl Display,
 ) -> Result<Result<Patched, Refusal>, T::Error> {
     let (size, inherited) = (layout.size(), std::mem::take(&mut layout.inherited));
@@ -73,8 +74,8 @@ pub(crate) fn record<T: Tables>(
     for run in spans.chunk_by(is_one_new_run) {
         let count = run.iter().map(Span::count).sum();
         let first = match run[0].content {
-            Content::Blocks(first) => first,
-            Content::Hole | Content::Patch(_) => {
+            SpanKind::Blocks(first) => first,
+            SpanKind::Hole | SpanKind::Patch(_) => {
                 let first = allowed!(new_run(tables, now, run, replication)?);
                 patched.held.push(Piece { first, count });
                 patched.put_extents(tables, first, run, &inherited, &mut added)?;
@@ -146,7 +147,7 @@ impl Patched {
         added: &mut References,
     ) -> Result<(), T::Error> {
         for span in run {
-            if let Content::Patch(extents) = &span.content {
+            if let SpanKind::Patch(extents) = &span.content {
                 let (old, new): (Vec<&Extent>, Vec<_>) = extents
                     .iter()
                     .partition(|extent| inherited.contains(&extent.stored));
@@ -193,7 +194,7 @@ impl Bounds<'_> {
 /// Replaces a patched block with a hole if it has no extents, or with a stored block if its only extent covers that
 /// whole block. Returns `false` if the block is too fragmented for `bounds`.
 fn simplify<T: ReadTables>(tables: &T, span: &mut Span, bounds: &mut Bounds<'_>) -> Result<bool, T::Error> {
-    let Content::Patch(extents) = &span.content else {
+    let SpanKind::Patch(extents) = &span.content else {
         return Ok(true);
     };
     let stored = BTreeSet::from_iter(extents.iter().map(|extent| extent.stored));
@@ -212,13 +213,13 @@ fn simplify<T: ReadTables>(tables: &T, span: &mut Span, bounds: &mut Bounds<'_>)
         if (bytes, used.run.block_size) == (span.bytes, span.block_size)
             && *extents == [Extent::whole(block, bytes)]
         {
-            span.content = Content::Blocks(block);
+            span.content = SpanKind::Blocks(block);
             return Ok(true);
         }
         kept += bytes;
     }
     if extents.is_empty() {
-        span.content = Content::Hole;
+        span.content = SpanKind::Hole;
     }
     // The limit uses the full block size rather than this block's length: at the end of a long range, a short last
     // block may have to refer to a full stored block.
@@ -235,13 +236,13 @@ fn join(spans: &mut Vec<Span>, span: Span) -> bool {
         && last.is_full()
         && last.block_size == span.block_size
         && match (&last.content, &span.content) {
-            (Content::Blocks(before), Content::Blocks(first)) => before.0 + last.count() == first.0,
-            (Content::Hole, Content::Hole) => true,
+            (SpanKind::Blocks(before), SpanKind::Blocks(first)) => before.0 + last.count() == first.0,
+            (SpanKind::Hole, SpanKind::Hole) => true,
             _ => false,
         }
     {
         last.bytes += span.bytes;
-        matches!(span.content, Content::Blocks(_))
+        matches!(span.content, SpanKind::Blocks(_))
     } else {
         spans.push(span);
         false

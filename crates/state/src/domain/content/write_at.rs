@@ -45,15 +45,15 @@ use minfs_proto::refusals;
 use super::allocations::{next_run, requested_size, take_numbers};
 use super::finalize::close_run;
 use super::fold::Folding;
-use super::layout::{Layout, Stored, block_size_of};
+use super::layout::{Layout, StoredRange, block_size_of};
 use super::{inline, store_layout};
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::replication;
 use crate::domain::command::{AllocationPlan, Applied, Handle, Outcome, Refusal, Source, Write};
 use crate::domain::formats::WITH_STEADY_WRITES;
-use crate::domain::history::past::Cause;
+use crate::domain::history::past::ChangeContext;
 use crate::domain::names::carry::{Operation, carry, remove};
-use crate::domain::names::inodes::{Found, Revision, resolve, revise};
+use crate::domain::names::inodes::{ResolvedHandle, Revision, resolve, revise};
 use crate::domain::state::{
     Checksums, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
 };
@@ -70,8 +70,9 @@ const BLOCK_WORK: u64 = 4;
 /// that they can replace whole blocks of the file.
 pub(crate) fn stage<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
-    (file, ahead): (&Handle, bool),
+    context: ChangeContext<'_>,
+    file: &Handle,
+    ahead: bool,
     size: u64,
     plan: Option<&AllocationPlan>,
 ) -> Result<Applied, T::Error> {
@@ -82,11 +83,11 @@ pub(crate) fn stage<T: Tables>(
     };
     let (place, found) = match ahead {
         true => (
-            allowed!(cause.place_to_write(tables, target, LastLink::Keep)?),
+            allowed!(context.place_to_write(tables, target, LastLink::Keep)?),
             None,
         ),
         false => {
-            let found = allowed!(regular_file(tables, cause.to_write(), file, Stamp::PRESENT)?);
+            let found = allowed!(regular_file(tables, context.to_write(), file, Stamp::PRESENT)?);
             plan.block_size = block_size_of(tables, &found.entry)?.unwrap_or(plan.block_size);
             replication::fit_plan(tables, &mut plan, &found.entry)?;
             (found.clone().into(), Some(found))
@@ -111,7 +112,7 @@ pub(crate) fn stage<T: Tables>(
     take_numbers(tables, &run)?;
     let mut write = OpenWrite {
         inode: file.inode,
-        since_ms: cause.now_ms,
+        since_ms: context.now_ms,
         size,
         parent: place.directory,
         name: place.name,
@@ -129,16 +130,16 @@ pub(crate) fn stage<T: Tables>(
 /// allocations stay open.
 pub(crate) fn write<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     write: &Write,
     max_size: Option<u64>,
 ) -> Result<Applied, T::Error> {
-    tables.all_or_none(|tables| write_or_refuse(tables, cause, write, max_size))
+    tables.all_or_none(|tables| write_or_refuse(tables, context, write, max_size))
 }
 
 fn write_or_refuse<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     write: &Write,
     max_size: Option<u64>,
 ) -> Result<Applied, T::Error> {
@@ -150,11 +151,11 @@ fn write_or_refuse<T: Tables>(
     };
     let found = allowed!(regular_file(
         tables,
-        cause.to_write(),
+        context.to_write(),
         &write.file,
         Stamp::PRESENT
     )?);
-    let (old, now) = (&found.entry, cause.now_ms);
+    let (old, now) = (&found.entry, context.now_ms);
     let factor = replication::inherited(tables, old)?;
     let plan = &AllocationPlan {
         replication: factor.unwrap_or(plan.replication),
@@ -169,8 +170,8 @@ fn write_or_refuse<T: Tables>(
     if !(write.expected.iter()).all(|&(offset, block)| layout.block_at(offset) == Some(block)) {
         return Ok(Err(refusals::other_version_required(target).into()));
     }
-    let mut change = Change {
-        cause,
+    let mut change = PreparedWrite {
+        context,
         write,
         // A file that already exceeds the size limit may still be changed or truncated, as long as it does not grow.
         max_size: max_size.unwrap_or(u64::MAX).min(i64::MAX as u64).max(old.size),
@@ -180,7 +181,7 @@ fn write_or_refuse<T: Tables>(
     let mut stored = Vec::from_iter(
         change
             .inline
-            .map(|Stored { first, .. }| Piece { first, count: 1 }),
+            .map(|StoredRange { first, .. }| Piece { first, count: 1 }),
     );
     for used in staged.values() {
         stored.extend(close_run(tables, now, used.clone(), requested_size(used))?);
@@ -193,7 +194,7 @@ fn write_or_refuse<T: Tables>(
         return Ok(Err(Refusal::invalid_argument(why)));
     }
     let folding = Folding {
-        is_steady: cause.format >= WITH_STEADY_WRITES,
+        is_steady: context.format >= WITH_STEADY_WRITES,
         pieces: old.pieces().len(),
         hides_runs: (write.ranges.iter()).any(|range| matches!(range.source, Source::Shared { .. })),
         is_asked: write.compacts && write.ranges.is_empty(),
@@ -202,10 +203,11 @@ fn write_or_refuse<T: Tables>(
         tables,
         now,
         layout,
-        (plan.replication, folding),
+        plan.replication,
+        folding,
         target
     )?);
-    patched.split_runs(tables, old.pieces(), cause.format)?;
+    patched.split_runs(tables, old.pieces(), context.format)?;
     let (mut entry, replaced, revision) = (old.clone(), old.since, revision_of(tables, write, &found)?);
     if revision != Revision::Rewrite && patched.pieces != old.pieces() {
         if let EntryKind::File { checksums, .. } = &mut entry.kind {
@@ -213,19 +215,19 @@ fn write_or_refuse<T: Tables>(
         }
         // These attributes are removed in every format. In newer formats, `carry` removes more.
         remove(&mut entry.attributes, &["content", "version"], &[PART_SIZES]);
-        carry(cause, &mut entry.attributes, Operation::Edit);
+        carry(context, &mut entry.attributes, Operation::Edit);
     }
     if revision != Revision::Rewrite && write.truncate == Some(0) {
-        carry(cause, &mut entry.attributes, Operation::Overwrite);
+        carry(context, &mut entry.attributes, Operation::Overwrite);
     }
     if write.clears_setuid {
         entry.attributes.mode = without_setuid(entry.attributes.mode);
     }
     entry.size = size;
     entry.set_content(std::mem::take(&mut patched.pieces), patched.is_uneven);
-    allowed!(revise(tables, cause, found, entry, revision)?);
+    allowed!(revise(tables, context, found, entry, revision)?);
     patched.settle(tables, now, stored)?;
-    let since = cause.stamp;
+    let since = context.stamp;
     Ok(Ok(Outcome::Written {
         since,
         size,
@@ -239,7 +241,7 @@ fn regular_file<T: ReadTables>(
     demand: Demand<'_>,
     file: &Handle,
     at: Stamp,
-) -> Result<Result<Found, Refusal>, T::Error> {
+) -> Result<Result<ResolvedHandle, Refusal>, T::Error> {
     let found = allowed!(resolve(tables, demand, file, at)?);
     Ok(match found.entry.kind {
         EntryKind::File { .. } if found.entry.attributes.special.is_none() => Ok(found),
@@ -254,7 +256,11 @@ fn regular_file<T: ReadTables>(
 ///
 /// The MetaServer cannot verify that a compacting write preserves the bytes. So in a bucket with versioning, such a
 /// write creates a new version, unless the file has patched blocks (a mount wrote it) or needs a rewrite.
-fn revision_of<T: ReadTables>(tables: &T, write: &Write, found: &Found) -> Result<Revision, T::Error> {
+fn revision_of<T: ReadTables>(
+    tables: &T,
+    write: &Write,
+    found: &ResolvedHandle,
+) -> Result<Revision, T::Error> {
     let file = &found.entry;
     let is_rewrite = write.compacts
         && (file.is_patched()
@@ -312,7 +318,7 @@ fn store_inline<T: Tables>(
     write: &Write,
     plan: &AllocationPlan,
     block_size: u64,
-) -> Result<Result<Option<Stored>, Refusal>, T::Error> {
+) -> Result<Result<Option<StoredRange>, Refusal>, T::Error> {
     let mut content = Vec::with_capacity(write.inline_bytes());
     for range in &write.ranges {
         if let Source::Content(bytes) = &range.source {
@@ -332,7 +338,7 @@ fn store_inline<T: Tables>(
     };
     allowed!(next_run(tables, 1, &plan)?);
     let first = inline::store(tables, &plan, &content)?.first;
-    Ok(Ok(Some(Stored {
+    Ok(Ok(Some(StoredRange {
         first,
         block_size,
         offset: 0,
@@ -340,16 +346,16 @@ fn store_inline<T: Tables>(
 }
 
 /// A Write whose new bytes are in stored blocks.
-struct Change<'w> {
-    cause: Cause<'w>,
+struct PreparedWrite<'w> {
+    context: ChangeContext<'w>,
     write: &'w Write,
     max_size: u64,
     /// The position, in the inline block, of the content of the next inline range.
-    inline: Option<Stored>,
+    inline: Option<StoredRange>,
     staged: &'w BTreeMap<BlockId, UsedRun>,
 }
 
-impl Change<'_> {
+impl PreparedWrite<'_> {
     fn apply_to<T: ReadTables>(
         &mut self,
         tables: &T,
@@ -374,7 +380,7 @@ impl Change<'_> {
                     length,
                 } => {
                     let block_size = self.staged[&first].run.block_size;
-                    let stored = Stored {
+                    let stored = StoredRange {
                         first,
                         block_size,
                         offset,
@@ -389,7 +395,7 @@ impl Change<'_> {
                     length,
                 } => {
                     allowed!(self.range(start, length));
-                    let to_read = self.cause.access.to(Right::Read);
+                    let to_read = self.context.access.to(Right::Read);
                     let other = allowed!(regular_file(tables, to_read, file, at)?).entry;
                     let other = Layout::of(tables, &other, layout.block_size())?;
                     if !layout.share(tables, start, other, offset..offset.saturating_add(length))? {

@@ -12,8 +12,8 @@ use minfs_proto::object_keys::{ATTRIBUTES, FOLDER, IMPLICIT, ITSELF, MARKED, NUL
 
 use super::expiry::{expire_if_passed, strip};
 use super::inode_names::forgotten;
-use super::past::{Cause, file_past, keep_as_it_was, release, remove_past};
-use super::read_versions::{Record, RecordKind, Records, Version, Versions, View};
+use super::past::{ChangeContext, file_past, keep_as_it_was, release, remove_past};
+use super::read_versions::{RecordKind, Records, Version, VersionRecord, Versions, View};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::AttributeChange;
 use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_VERSIONS};
@@ -34,15 +34,16 @@ const MAX_SEARCHED: usize = 20_000;
 /// already have retired the previous entry. `change` contains the attributes that the client sent with the object.
 pub(crate) fn store<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
-    (directory, name): (InodeId, &str),
+    context: ChangeContext<'_>,
+    directory: InodeId,
+    name: &str,
     entry: &mut Entry,
     change: &AttributeChange,
 ) -> Result<(), T::Error> {
     let mut bucket = bucket_of(tables, directory, name)?;
-    entry.since = cause.stamp;
+    entry.since = context.stamp;
     entry.origin.stored = None;
-    entry.origin.ctime = cause.ctime();
+    entry.origin.ctime = context.ctime();
     entry.origin.has_id = bucket.as_ref().is_some_and(|bucket| match id_of_gateway(entry) {
         // A version id that was only inherited with the file's old attributes belongs to another version, so this
         // version needs its own id.
@@ -57,8 +58,8 @@ pub(crate) fn store<T: Tables>(
         // look like a delete marker.
         entry.origin.has_id = true;
         entry.attributes.extended.remove(MARKED);
-        entry.origin.lock = default_lock(settings, now(tables, cause.now_ms)?);
-        entry.origin.lock.is_default = settings.default.is_some() && cause.format >= WITH_CLOCK_GUARDS;
+        entry.origin.lock = default_lock(settings, now(tables, context.now_ms)?);
+        entry.origin.lock.is_default = settings.default.is_some() && context.format >= WITH_CLOCK_GUARDS;
         note_lock(tables, directory, entry)?;
     }
     note_versioning(tables, entry)?;
@@ -67,7 +68,7 @@ pub(crate) fn store<T: Tables>(
         bucket.names.push(FOLDER.to_owned());
     }
     match bucket.filter(|_| (entry.is_file() || is_folder(entry)) && is_null(entry)) {
-        Some(bucket) => drop_older_null(tables, cause, bucket),
+        Some(bucket) => drop_older_null(tables, context, bucket),
         None => Ok(()),
     }
 }
@@ -87,12 +88,12 @@ pub(crate) fn note_versioning<T: Tables>(tables: &mut T, entry: &Entry) -> Resul
 /// version `null`.
 pub(crate) fn deleted<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
     name: &str,
 ) -> Result<(), T::Error> {
     match bucket_of(tables, directory, name)? {
-        Some(bucket) => drop_older_null(tables, cause, bucket),
+        Some(bucket) => drop_older_null(tables, context, bucket),
         None => Ok(()),
     }
 }
@@ -116,7 +117,11 @@ pub(crate) fn what_stays<T: ReadTables>(
 
 /// If this change has created a new version `null` of a key, deletes the previous version `null`. That version stays in
 /// the ordinary history until it expires.
-fn drop_older_null<T: Tables>(tables: &mut T, cause: Cause<'_>, bucket: Bucket) -> Result<(), T::Error> {
+fn drop_older_null<T: Tables>(
+    tables: &mut T,
+    context: ChangeContext<'_>,
+    bucket: Bucket,
+) -> Result<(), T::Error> {
     let Bucket {
         inode,
         versioning: Versioning::Suspended,
@@ -130,7 +135,7 @@ fn drop_older_null<T: Tables>(tables: &mut T, cause: Cause<'_>, bucket: Bucket) 
     let mut versions = Versions::new(inode, names, View::KEPT);
     if versions
         .next(tables)?
-        .is_none_or(|new| new.id != NULL || new.stored != cause.stamp)
+        .is_none_or(|new| new.id != NULL || new.stored != context.stamp)
     {
         return Ok(());
     }
@@ -144,7 +149,7 @@ fn drop_older_null<T: Tables>(tables: &mut T, cause: Cause<'_>, bucket: Bucket) 
             (RecordKind::File(_) | RecordKind::Folder(_), None) => false,
         };
         if is_null {
-            return unlist(tables, cause, View::KEPT, &older);
+            return unlist(tables, context, View::KEPT, &older);
         }
     }
     Ok(())
@@ -154,12 +159,12 @@ fn drop_older_null<T: Tables>(tables: &mut T, cause: Cause<'_>, bucket: Bucket) 
 /// expires.
 pub(crate) fn unlist<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     view: View,
     version: &Version,
 ) -> Result<(), T::Error> {
-    let Record { directory, name, .. } = &version.record;
-    let old = as_past(tables, cause, view, &version.record)?;
+    let VersionRecord { directory, name, .. } = &version.record;
+    let old = as_past(tables, context, view, &version.record)?;
     let mut past = old.clone();
     match version.is_marker {
         true => past.role.no_marker = true,
@@ -167,9 +172,9 @@ pub(crate) fn unlist<T: Tables>(
     }
     past.role.kept &= past.is_version() || past.is_marker();
     file_past(tables, *directory, name, Some(&old), &past)?;
-    expire_if_passed(tables, cause.now_ms, *directory, name, past)?;
+    expire_if_passed(tables, context.now_ms, *directory, name, past)?;
     match version.record.deleted.filter(|_| view.only_kept) {
-        Some(deleted) => release_empty(tables, cause, *directory, deleted),
+        Some(deleted) => release_empty(tables, context, *directory, deleted),
         None => Ok(()),
     }
 }
@@ -178,13 +183,13 @@ pub(crate) fn unlist<T: Tables>(
 /// entries if its attributes were changed.
 pub(crate) fn erase<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     bucket: InodeId,
     names: Vec<String>,
     stored: Stamp,
 ) -> Result<(), T::Error> {
     let mut records = Records::new(bucket, names, View::default());
-    while let Some(Record {
+    while let Some(VersionRecord {
         directory,
         name,
         kind,
@@ -195,8 +200,8 @@ pub(crate) fn erase<T: Tables>(
             RecordKind::Past(past) if past.until < stored => break,
             RecordKind::Past(past) if past.entry.stored() == stored && !past.is_version() => {
                 match past.is_marker() {
-                    true => strip(tables, cause.now_ms, directory, &name, &past)?,
-                    false => remove_past(tables, cause.now_ms, directory, &name, &past)?,
+                    true => strip(tables, context.now_ms, directory, &name, &past)?,
+                    false => remove_past(tables, context.now_ms, directory, &name, &past)?,
                 }
             }
             RecordKind::Past(_) | RecordKind::File(_) | RecordKind::Folder(_) => {}
@@ -209,24 +214,24 @@ pub(crate) fn erase<T: Tables>(
 /// object below a deleted directory gets the history entry that it would have if it had been deleted individually.
 fn as_past<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     view: View,
-    record: &Record,
+    record: &VersionRecord,
 ) -> Result<PastEntry, T::Error> {
-    let Record { directory, name, .. } = record;
-    let until = record.deleted.unwrap_or(cause.stamp);
+    let VersionRecord { directory, name, .. } = record;
+    let until = record.deleted.unwrap_or(context.stamp);
     let entry = match &record.kind {
         RecordKind::Past(past) => return Ok(past.clone()),
         RecordKind::File(entry) => {
-            discard_open_writes(tables, cause.now_ms, entry)?;
+            discard_open_writes(tables, context.now_ms, entry)?;
             forgotten(tables, (*directory, name), entry)?;
             tables.remove_entry(*directory, name)?;
-            let touched = record.deleted.is_none().then_some(cause.time);
+            let touched = record.deleted.is_none().then_some(context.time);
             add_totals(tables, *directory, Growth::new(-(entry.size as i64), -1), touched)?;
             entry.clone().without_open_writes()
         }
         RecordKind::Folder(entry) => {
-            make_implicit(tables, cause, entry.inode)?;
+            make_implicit(tables, context, entry.inode)?;
             file_of_folder(entry, until)
         }
     };
@@ -236,7 +241,7 @@ fn as_past<T: Tables>(
         entry,
         until,
         ended_by: Change::Deleted,
-        caller: cause.caller.to_owned(),
+        caller: context.caller.to_owned(),
         role: Role {
             kept,
             no_marker: record.deleted.is_none(),
@@ -276,7 +281,7 @@ fn entry_of<T: ReadTables>(tables: &T, record: &Directory) -> Result<Option<Entr
 /// Marks a directory as implicit: it stops being an S3 object, and only serves as the parent of other keys.
 pub(crate) fn make_implicit<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
 ) -> Result<(), T::Error> {
     let Some(record) = tables.directory(directory)? else {
@@ -300,12 +305,13 @@ pub(crate) fn make_implicit<T: Tables>(
     if is_in_tree(tables, directory)? {
         keep_as_it_was(
             tables,
-            cause,
+            context,
             (*parent, name),
             &old,
-            (Change::Modified, Role::default()),
+            Change::Modified,
+            Role::default(),
         )?;
-        (entry.since, entry.origin) = (cause.stamp, Origin::default());
+        (entry.since, entry.origin) = (context.stamp, Origin::default());
     }
     tables.put_entry(*parent, name, &entry)
 }
@@ -314,7 +320,7 @@ pub(crate) fn make_implicit<T: Tables>(
 /// is the stamp of the nearest deletion at or above `directory`.
 fn release_empty<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     mut directory: InodeId,
     deleted: Stamp,
 ) -> Result<(), T::Error> {
@@ -339,13 +345,13 @@ fn release_empty<T: Tables>(
                 entry,
                 until,
                 ended_by: Change::Deleted,
-                caller: cause.caller.to_owned(),
+                caller: context.caller.to_owned(),
                 role: Role::default(),
             };
             file_past(tables, parent, &name, None, &past)?;
         }
         if let Some(past) = tables.past_before(parent, &name, until)? {
-            expire_if_passed(tables, cause.now_ms, parent, &name, past)?;
+            expire_if_passed(tables, context.now_ms, parent, &name, past)?;
         }
         directory = parent;
     }

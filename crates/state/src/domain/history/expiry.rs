@@ -18,7 +18,7 @@ use minfs_proto::refusals;
 
 use super::adoption;
 use super::inode_names::{forget_deleted, forgotten};
-use super::past::{Cause, check_readable, file_past, release, remove_past};
+use super::past::{ChangeContext, check_readable, file_past, release, remove_past};
 use crate::domain::blocks::pieces::{release_more, remove_references};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, Outcome, Refusal};
@@ -368,13 +368,13 @@ fn expire_directory<T: Tables>(tables: &mut T, directory: InodeId, deleted: Stam
 /// Creates a snapshot called `name` of the moment `at`.
 pub(crate) fn create_snapshot<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     name: &str,
     at: Stamp,
 ) -> Result<Applied, T::Error> {
     // A snapshot keeps the history of the whole tree, so it requires the right to administer the root.
-    allowed!(cause.access.check_path(Right::Administer, "/"));
-    let at = at.min(cause.stamp);
+    allowed!(context.access.check_path(Right::Administer, "/"));
+    let at = at.min(context.stamp);
     allowed!(check_readable(tables, at)?);
     let latest = tables.counters()?.latest_horizon;
     if at < latest && !tables.snapshot_in(at, Stamp(at.0 + 1))? {
@@ -399,10 +399,10 @@ pub(crate) fn create_snapshot<T: Tables>(
 /// Deletes a snapshot, and rewinds the expiry position so that the entries it protected can expire.
 pub(crate) fn delete_snapshot<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     name: &str,
 ) -> Result<Applied, T::Error> {
-    allowed!(cause.access.check_path(Right::Administer, "/"));
+    allowed!(context.access.check_path(Right::Administer, "/"));
     let snapshots = tables.snapshots()?;
     let Some(snapshot) = snapshots.into_iter().find(|snapshot| snapshot.name == name) else {
         return Ok(Err(Refusal::not_found(format!("snapshot not found: {name}"))));

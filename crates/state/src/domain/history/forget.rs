@@ -8,7 +8,7 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
 use super::inode_names::{forgotten, is_linked};
-use super::past::{Cause, file_past, remove_past};
+use super::past::{ChangeContext, file_past, remove_past};
 use crate::domain::blocks::pieces::{add_references, remove_references};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, Outcome, Refusal, Target};
@@ -24,12 +24,12 @@ type Name<'n> = (InodeId, &'n str);
 
 pub(crate) fn forget_change<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     change: Stamp,
 ) -> Result<Applied, T::Error> {
     let not_found = || Refusal::not_found(format!("nothing was changed at {change}: {target}"));
-    let demand = cause.access.to(Right::Administer);
+    let demand = context.access.to(Right::Administer);
     let place = place_of(tables, demand, target, Stamp::PRESENT, LastLink::Keep)?;
     let Dentry {
         directory,
@@ -62,14 +62,14 @@ pub(crate) fn forget_change<T: Tables>(
         return Ok(Err(refusals::directory_change_forgotten(target).into()));
     }
     for entry in older.iter().map(|older| &older.entry).chain(next) {
-        if is_locked(tables, cause.now_ms, entry)? {
+        if is_locked(tables, context.now_ms, entry)? {
             return Ok(Err(refusals::locked(target).into()));
         }
     }
     let place = (directory, name.as_str());
     match (newer, present) {
         (Some(newer), _) if newer.entry.first() == change => {
-            remove_past(tables, cause.now_ms, directory, &name, &newer)?;
+            remove_past(tables, context.now_ms, directory, &name, &newer)?;
             if let Some(older) = older {
                 let mut longer = PastEntry {
                     entry: older.entry.clone(),
@@ -91,7 +91,7 @@ pub(crate) fn forget_change<T: Tables>(
                 file_past(tables, directory, &name, Some(&older), &longer)?;
             }
         }
-        (_, present) => return bring_forward(tables, cause, place, older, present),
+        (_, present) => return bring_forward(tables, context, place, older, present),
     }
     Ok(Ok(Outcome::Changed))
 }
@@ -100,7 +100,7 @@ pub(crate) fn forget_change<T: Tables>(
 /// name is removed.
 fn bring_forward<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     (directory, name): Name<'_>,
     mut older: Option<PastEntry>,
     mut present: Option<Entry>,
@@ -131,16 +131,16 @@ fn bring_forward<T: Tables>(
         {
             forgotten(tables, (directory, name), &present)?;
         }
-        discard_open_writes(tables, cause.now_ms, &present)?;
+        discard_open_writes(tables, context.now_ms, &present)?;
         tables.remove_entry(directory, name)?;
-        remove_references(tables, cause.now_ms, &present)?;
+        remove_references(tables, context.now_ms, &present)?;
     }
     if let Some(older) = older {
         add_references(tables, &older.entry)?;
-        remove_past(tables, cause.now_ms, directory, name, &older)?;
+        remove_past(tables, context.now_ms, directory, name, &older)?;
         tables.put_entry(directory, name, &older.entry)?;
     }
-    add_totals(tables, directory, growth, Some(cause.time))?;
+    add_totals(tables, directory, growth, Some(context.time))?;
     Ok(Ok(Outcome::Changed))
 }
 

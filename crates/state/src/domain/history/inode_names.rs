@@ -17,7 +17,7 @@
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::MAX_PATH_BYTES;
 
-use super::past::Cause;
+use super::past::ChangeContext;
 use crate::domain::access::rights::real_path;
 use crate::domain::blocks::pieces::{add_references, remove_references};
 use crate::domain::command::Refusal;
@@ -90,7 +90,7 @@ pub(crate) fn present_other_names<T: Tables>(
 /// Records that the file at `place` has the name `new`, too.
 pub(crate) fn linked<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     (directory, name): Name<'_>,
     new: Name<'_>,
     entry: &Entry,
@@ -100,14 +100,14 @@ pub(crate) fn linked<T: Tables>(
         ..Names::default()
     });
     names.places.push((new.0, new.1.to_owned()));
-    names.changed = cause.time;
-    save(tables, cause.stamp, entry.inode, names)
+    names.changed = context.time;
+    save(tables, context.stamp, entry.inode, names)
 }
 
 /// Records that a file was renamed from `from` to `to`.
 pub(crate) fn moved<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     from: Name<'_>,
     to: Name<'_>,
     entry: &Entry,
@@ -121,21 +121,21 @@ pub(crate) fn moved<T: Tables>(
         .places
         .retain(|(directory, name)| (*directory, name.as_str()) != from);
     names.places.push((to.0, to.1.to_owned()));
-    names.changed = cause.time;
-    save(tables, cause.stamp, entry.inode, names)
+    names.changed = context.time;
+    save(tables, context.stamp, entry.inode, names)
 }
 
 /// Records that a file loses the name `place`. Call it while the entry still has its reference on the content.
 pub(crate) fn unlinked<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: Name<'_>,
     entry: &Entry,
 ) -> Result<(), T::Error> {
     let has_sessions = tables.counters()?.sessions > 0;
     let mut names = match recorded(tables, entry)? {
         Some(names) if (2..=CHECKED_BY_DELETE).contains(&names.places.len()) => {
-            present_other_names(tables, cause.stamp, place, entry)?;
+            present_other_names(tables, context.stamp, place, entry)?;
             tables.names(entry.inode)?.unwrap_or_default()
         }
         Some(names) => names,
@@ -145,46 +145,46 @@ pub(crate) fn unlinked<T: Tables>(
     names
         .places
         .retain(|(directory, name)| (*directory, name.as_str()) != place);
-    names.changed = cause.time;
+    names.changed = context.time;
     if let [(directory, name)] = &names.places[..]
         && let Some(mut last) = tables.entry(*directory, name)?
     {
         // With one name left, the `Names` record will be removed. Copy its ctime to the remaining entry.
-        last.origin.ctime = Some(cause.time);
+        last.origin.ctime = Some(context.time);
         tables.put_entry(*directory, name, &last)?;
     }
     if names.places.is_empty() && has_sessions {
         names.deleted = Some(hide(tables, place, entry)?);
     }
-    save(tables, cause.stamp, entry.inode, names)
+    save(tables, context.stamp, entry.inode, names)
 }
 
 /// Keeps a new file without a name, as if it was deleted at `place`.
 pub(crate) fn keep_unnamed<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: Name<'_>,
     entry: &Entry,
 ) -> Result<(), T::Error> {
     let names = Names {
-        changed: cause.time,
+        changed: context.time,
         deleted: Some(Unlinked {
             is_linkable: true,
             ..hide(tables, place, entry)?
         }),
         ..Names::default()
     };
-    save(tables, cause.stamp, entry.inode, names)
+    save(tables, context.stamp, entry.inode, names)
 }
 
 /// Returns whether a file in [`HIDDEN`] was created without a name (`O_TMPFILE`), and so may be linked. Older formats
 /// have no such files, and skip the lookup so that their counted work does not change.
 pub(crate) fn is_linkable<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     inode: InodeId,
 ) -> Result<bool, T::Error> {
-    Ok(cause.created().is_some()
+    Ok(context.created().is_some()
         && tables
             .names(inode)?
             .and_then(|names| names.deleted)

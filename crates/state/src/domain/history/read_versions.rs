@@ -61,7 +61,8 @@ impl View {
     pub(crate) fn leads<T: ReadTables>(
         self,
         tables: &T,
-        (directory, name): (InodeId, &str),
+        directory: InodeId,
+        name: &str,
         needs_all: bool,
     ) -> Result<Vec<Entry>, T::Error> {
         let mut leads = Vec::from_iter(tables.entry(directory, name)?);
@@ -94,7 +95,7 @@ pub(crate) fn names_of_key(key: &str) -> Vec<String> {
 
 /// A current entry or a history entry at the path of a key, with its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct VersionRecord {
     pub(crate) directory: InodeId,
     pub(crate) name: String,
     /// When the directory, or one above it, was deleted.
@@ -113,7 +114,7 @@ pub(crate) enum RecordKind {
     Past(PastEntry),
 }
 
-impl Record {
+impl VersionRecord {
     pub(crate) fn entry(&self) -> &Entry {
         match &self.kind {
             RecordKind::File(entry) | RecordKind::Folder(entry) => entry,
@@ -129,7 +130,7 @@ impl Record {
 
 /// The state of the search at one component of the key's path.
 #[derive(Clone)]
-struct Step {
+struct PathLevel {
     directory: InodeId,
     /// The index of the component in `Records::names`. The index after the last component stands for the name
     /// [`ITSELF`].
@@ -147,7 +148,7 @@ pub(crate) struct Records {
     names: Vec<String>,
     view: View,
     /// The stack of the search. Recursion is avoided because a key can have 1,024 components.
-    way: Vec<Step>,
+    way: Vec<PathLevel>,
     /// How many entries were read.
     read: usize,
     /// Whether the search stops before the first history entry. The current object, if any, is always found before
@@ -157,7 +158,7 @@ pub(crate) struct Records {
 
 impl Records {
     pub(crate) fn new(bucket: InodeId, names: Vec<String>, view: View) -> Self {
-        let first = Step {
+        let first = PathLevel {
             directory: bucket,
             depth: 0,
             deleted: None,
@@ -173,7 +174,7 @@ impl Records {
         }
     }
 
-    pub(crate) fn next<T: ReadTables>(&mut self, tables: &T) -> Result<Option<Record>, T::Error> {
+    pub(crate) fn next<T: ReadTables>(&mut self, tables: &T) -> Result<Option<VersionRecord>, T::Error> {
         while let Some(step) = self.way.last_mut() {
             let (directory, depth, deleted) = (step.directory, step.depth, step.deleted);
             let name = self.names.get(depth).map_or(ITSELF, String::as_str);
@@ -202,7 +203,7 @@ impl Records {
             };
             if let Some((entry, deleted)) = below.filter(|_| depth < self.names.len()) {
                 let is_object = self.names[depth + 1..] == [FOLDER] && is_folder(&entry);
-                self.way.push(Step {
+                self.way.push(PathLevel {
                     directory: entry.inode,
                     depth: depth + 1,
                     deleted,
@@ -214,7 +215,7 @@ impl Records {
             }
             if let Some(kind) = kind.filter(|_| is_last) {
                 let name = name.to_owned();
-                return Ok(Some(Record {
+                return Ok(Some(VersionRecord {
                     directory,
                     name,
                     deleted,
@@ -238,7 +239,7 @@ pub struct Version {
     pub is_marker: bool,
     /// Whether this is the newest version of its key.
     pub is_latest: bool,
-    pub(crate) record: Record,
+    pub(crate) record: VersionRecord,
 }
 
 impl Version {
@@ -263,7 +264,7 @@ impl Version {
 pub struct Versions {
     records: Records,
     /// A record whose delete marker has just been returned, and whose version is returned next.
-    waiting: Option<Record>,
+    waiting: Option<VersionRecord>,
     has_latest: bool,
     has_null: bool,
 }
@@ -318,10 +319,10 @@ impl Versions {
     }
 
     /// The record of the present object.
-    pub(crate) fn present<T: ReadTables>(mut self, tables: &T) -> Result<Option<Record>, T::Error> {
+    pub(crate) fn present<T: ReadTables>(mut self, tables: &T) -> Result<Option<VersionRecord>, T::Error> {
         self.records.only_present = tables.counters()?.format >= WITH_VERSION_SEEK;
         let newest = self.next(tables)?.map(|newest| newest.record);
-        Ok(newest.filter(Record::is_present))
+        Ok(newest.filter(VersionRecord::is_present))
     }
 
     /// Jumps directly to the version that was stored at `stored`, and returns it with a reader for the older versions.
@@ -336,7 +337,7 @@ impl Versions {
         let Some(Version { record, .. }) = rest.next(tables)?.filter(|newest| newest.stored > stored) else {
             return Ok(None);
         };
-        let is_there = |step: &&mut Step| step.directory == record.directory;
+        let is_there = |step: &&mut PathLevel| step.directory == record.directory;
         let Some(step) = rest.records.way.last_mut().filter(is_there) else {
             return Ok(None);
         };
@@ -420,7 +421,7 @@ impl Versions {
         Ok(None)
     }
 
-    fn version(&mut self, record: Record) -> Version {
+    fn version(&mut self, record: VersionRecord) -> Version {
         let (entry, has_ids) = (record.entry(), self.records.view.has_ids);
         let stored = entry.stored();
         let id = match (has_ids, entry.origin.has_id) {
@@ -433,7 +434,13 @@ impl Versions {
 
     /// Builds a `Version`. Of the versions without an id, only the newest is called `null`; older ones get an id
     /// derived from their stamp.
-    fn named(&mut self, record: Record, stored: Stamp, id: Option<String>, is_marker: bool) -> Version {
+    fn named(
+        &mut self,
+        record: VersionRecord,
+        stored: Stamp,
+        id: Option<String>,
+        is_marker: bool,
+    ) -> Version {
         let id = id.unwrap_or_else(|| match std::mem::replace(&mut self.has_null, true) {
             false => NULL.to_owned(),
             true => version_id(stored.0),
@@ -464,14 +471,14 @@ pub fn place_at<T: ReadTables>(
     if VERSION_MOMENTS.contains(&at.0) {
         let stored = Stamp(at.0 - VERSION_MOMENTS.start);
         let (last, mut earlier) = behind_links(tables, demand, target)?;
-        let mut found = place_of_version(tables, demand, (target, last), stored)?;
+        let mut found = place_of_version(tables, demand, target, last, stored)?;
         // A symbolic link may have replaced the deleted folder that contains the version. Retry without following that
         // link.
         while found.is_err()
             && tables.counters()?.format >= WITH_SAFE_UNDO
             && let Some(start) = earlier.pop()
         {
-            found = place_of_version(tables, demand, (target, start), stored)?.or(found);
+            found = place_of_version(tables, demand, target, start, stored)?.or(found);
         }
         return Ok(found);
     }
@@ -488,7 +495,8 @@ type Start = (InodeId, usize);
 fn place_of_version<T: ReadTables>(
     tables: &T,
     demand: Demand<'_>,
-    (target, (start, behind)): (&Target, Start),
+    target: &Target,
+    (start, behind): Start,
     stored: Stamp,
 ) -> Result<Result<Dentry, Refusal>, T::Error> {
     let (names, is_behind_link) = (
@@ -502,7 +510,7 @@ fn place_of_version<T: ReadTables>(
     };
     let key = names.join("/");
     if !demand.is_met(tables, start, &key, None)?
-        || is_behind_link && demand.evades_policy(tables, target, (start, &key), None)?
+        || is_behind_link && demand.evades_policy(tables, target, start, &key, None)?
     {
         return Ok(Err(demand.refusal(target)));
     }

@@ -42,7 +42,8 @@ use crate::domain::tree::buckets::versioning_at;
 pub(crate) fn unseen_before<T: ReadTables>(
     tables: &T,
     now_ms: i64,
-    (directory, name): (InodeId, &str),
+    directory: InodeId,
+    name: &str,
     past: &PastEntry,
 ) -> Result<Option<PastEntry>, T::Error> {
     let (entry, ended_by) = (&past.entry, past.ended_by);

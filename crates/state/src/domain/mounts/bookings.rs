@@ -13,7 +13,7 @@ use minfs_proto::ids::InodeId;
 use super::claims::Leases;
 use crate::domain::command::{ClientOp, Outcome, Source};
 use crate::domain::formats::WITH_BOOKINGS;
-use crate::domain::history::past::Cause;
+use crate::domain::history::past::ChangeContext;
 use crate::domain::state::{Directory, Totals};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::{quotas_above, used};
@@ -68,7 +68,11 @@ fn numbers(quotas: &[(InodeId, Directory)]) -> Vec<u64> {
 
 /// Subtracts the growth of a queued change from its session's booking. Returns `false`, and subtracts nothing, if the
 /// booking does not cover the change.
-pub(crate) fn use_room<T: Tables>(tables: &mut T, cause: Cause<'_>, op: &ClientOp) -> Result<bool, T::Error> {
+pub(crate) fn use_room<T: Tables>(
+    tables: &mut T,
+    context: ChangeContext<'_>,
+    op: &ClientOp,
+) -> Result<bool, T::Error> {
     let length = |source: &Source| match *source {
         Source::Content(ref content) => content.len() as u64,
         Source::Staged { length, .. } | Source::Zeros(length) | Source::Shared { length, .. } => length,
@@ -84,7 +88,7 @@ pub(crate) fn use_room<T: Tables>(tables: &mut T, cause: Cause<'_>, op: &ClientO
         }
         _ => return Ok(false),
     };
-    let Some(session) = cause.session.filter(|_| cause.format >= WITH_BOOKINGS) else {
+    let Some(session) = context.session.filter(|_| context.format >= WITH_BOOKINGS) else {
         return Ok(false);
     };
     let (quotas, adds) = (

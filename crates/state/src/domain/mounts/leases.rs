@@ -22,7 +22,7 @@ use super::{bookings, sessions};
 use crate::domain::access::rights::Demand;
 use crate::domain::command::{Applied, ClientOp, LeaseOp, MountOp, NewKind, Outcome, Refusal, Target};
 use crate::domain::formats::WITH_FLUSH_BEFORE_RIGHTS;
-use crate::domain::history::past::Cause;
+use crate::domain::history::past::ChangeContext;
 use crate::domain::state::{Right, SessionId, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;
@@ -59,13 +59,13 @@ pub(crate) fn wants_turn(op: &ClientOp) -> bool {
 
 /// The first lease conflict, if any: the session on whose behalf leases must be recalled, and the blocked directory
 /// with the access that is needed there.
-type Met = Option<(By, (u64, Need))>;
+type LeaseConflict = Option<(By, (u64, Need))>;
 
 pub(crate) fn first_in_the_way<T: Tables>(
     tables: &mut T,
     by: By,
     needs: &BTreeSet<(u64, Need)>,
-) -> Result<Met, T::Error> {
+) -> Result<LeaseConflict, T::Error> {
     for &need in needs {
         if table::in_the_way(&Leases(&*tables), by.session, need)?.is_some() {
             return Ok(Some((by, need)));
@@ -165,20 +165,20 @@ pub(crate) fn revoke<T: Tables>(
 /// creates gets the session's next reserved inode number.
 pub(crate) fn returned<T: Tables>(
     tables: &mut T,
-    mut cause: Cause<'_>,
+    mut context: ChangeContext<'_>,
     op: &ClientOp,
-    perform: impl FnOnce(&mut T, Cause<'_>) -> Result<Applied, T::Error>,
+    perform: impl FnOnce(&mut T, ChangeContext<'_>) -> Result<Applied, T::Error>,
 ) -> Result<Applied, T::Error> {
     let ClientOp::Create { target, kind, .. } = op else {
-        return perform(tables, cause);
+        return perform(tables, context);
     };
-    let by = allowed!(by_of(tables, cause)?);
+    let by = allowed!(by_of(tables, context)?);
     let account = table::account(&Leases(&*tables), by.session)?;
     if account.inodes == 0 || target.path.names().count() != 1 {
         return Ok(Err(refusals::no_lease().into()));
     }
-    cause.inode = Some(InodeId(account.next_inode));
-    let outcome = allowed!(perform(tables, cause)?);
+    context.inode = Some(InodeId(account.next_inode));
+    let outcome = allowed!(perform(tables, context)?);
     let leases = &mut Leases(tables);
     table::change_account(leases, by.session, |it| {
         (it.next_inode, it.inodes) = (it.next_inode + 1, it.inodes - 1)
@@ -189,17 +189,21 @@ pub(crate) fn returned<T: Tables>(
     Ok(Ok(outcome))
 }
 
-fn by_of<T: ReadTables>(tables: &T, cause: Cause<'_>) -> Result<Result<By, Refusal>, T::Error> {
-    let now_ms = cause.now_ms;
-    Ok(session_of(tables, cause)?.map(|it| By {
+fn by_of<T: ReadTables>(tables: &T, context: ChangeContext<'_>) -> Result<Result<By, Refusal>, T::Error> {
+    let now_ms = context.now_ms;
+    Ok(session_of(tables, context)?.map(|it| By {
         session: it.id.0,
         now_ms,
     }))
 }
 
 /// Changes the leases of a session.
-pub(crate) fn change<T: Tables>(tables: &mut T, cause: Cause<'_>, op: &LeaseOp) -> Result<Applied, T::Error> {
-    let by = allowed!(by_of(tables, cause)?);
+pub(crate) fn change<T: Tables>(
+    tables: &mut T,
+    context: ChangeContext<'_>,
+    op: &LeaseOp,
+) -> Result<Applied, T::Error> {
+    let by = allowed!(by_of(tables, context)?);
     match op {
         LeaseOp::Take {
             directory,
@@ -208,13 +212,14 @@ pub(crate) fn change<T: Tables>(tables: &mut T, cause: Cause<'_>, op: &LeaseOp) 
             books,
             manner,
         } => {
-            return take(
-                tables,
-                (cause, by),
-                *directory,
-                (*mode, *manner, *books),
-                *generation,
-            );
+            let request = LeaseRequest {
+                directory: *directory,
+                mode: *mode,
+                manner: *manner,
+                books: *books,
+                generation: *generation,
+            };
+            return take(tables, context, by, request);
         }
         LeaseOp::Reserve { lacks_space } => return reserve(tables, by, *lacks_space),
         LeaseOp::GiveBack {
@@ -227,21 +232,36 @@ pub(crate) fn change<T: Tables>(tables: &mut T, cause: Cause<'_>, op: &LeaseOp) 
         }
         LeaseOp::Describe(description) => {
             table::change_account(&mut Leases(tables), by.session, |account| {
-                (account.caller, account.description) = (cause.caller.to_owned(), description.clone());
+                (account.caller, account.description) = (context.caller.to_owned(), description.clone());
             })?
         }
     }
     Ok(Ok(Outcome::Changed))
 }
 
+/// The fields of [`LeaseOp::Take`], which describes them.
+struct LeaseRequest {
+    directory: InodeId,
+    mode: Mode,
+    manner: Manner,
+    books: bool,
+    generation: u64,
+}
+
 fn take<T: Tables>(
     tables: &mut T,
-    (cause, by): (Cause<'_>, By),
-    directory: InodeId,
-    (mode, manner, books): (Mode, Manner, bool),
-    generation: u64,
+    context: ChangeContext<'_>,
+    by: By,
+    request: LeaseRequest,
 ) -> Result<Applied, T::Error> {
-    let demand = cause.access.to(if mode == Mode::Write {
+    let LeaseRequest {
+        directory,
+        mode,
+        manner,
+        books,
+        generation,
+    } = request;
+    let demand = context.access.to(if mode == Mode::Write {
         Right::Write
     } else {
         Right::Read
@@ -261,8 +281,7 @@ fn take<T: Tables>(
             return Ok(Ok(Outcome::Leased { directory, need }));
         }
         let way = way_from(tables, directory)?;
-        if let Some((_, need)) = table::take(&mut Leases(&mut *tables), by, generation, &way, (mode, manner))?
-        {
+        if let Some((_, need)) = table::take(&mut Leases(&mut *tables), by, generation, &way, mode, manner)? {
             tables.claim(directory, need);
             return match quotas.is_empty() {
                 true => Ok(Ok(Outcome::Changed)),

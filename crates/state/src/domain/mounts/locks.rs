@@ -13,8 +13,8 @@ use crate::domain::access::rights::Access;
 use crate::domain::command::{Applied, Credential, Handle, LockAction, Outcome, Refusal, Subject};
 use crate::domain::formats::WITH_REVOCABLE_LOCKS;
 use crate::domain::history::inode_names::{count_deleted, other_names, unpinned};
-use crate::domain::history::past::Cause;
-use crate::domain::names::inodes::{Found, resolve};
+use crate::domain::history::past::ChangeContext;
+use crate::domain::names::inodes::{ResolvedHandle, resolve};
 use crate::domain::state::{HIDDEN, Hold, Lock, Right, Session, SessionId, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::walk::allowed;
@@ -29,9 +29,9 @@ const MAX_LOCKS: usize = 4096;
 /// closed the session.
 pub(crate) fn session_of<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
 ) -> Result<Result<Session, Refusal>, T::Error> {
-    let Some(id) = cause.session else {
+    let Some(id) = context.session else {
         return Ok(Err(Refusal::invalid_argument("this operation needs a session")));
     };
     let session = tables.session(id)?.filter(|session| !session.has_ended);
@@ -39,11 +39,15 @@ pub(crate) fn session_of<T: ReadTables>(
 }
 
 /// Pins a file, so that it stays reachable by its inode even after it is deleted.
-pub(crate) fn pin<T: Tables>(tables: &mut T, cause: Cause<'_>, file: &Handle) -> Result<Applied, T::Error> {
-    let session = allowed!(session_of(tables, cause)?);
+pub(crate) fn pin<T: Tables>(
+    tables: &mut T,
+    context: ChangeContext<'_>,
+    file: &Handle,
+) -> Result<Applied, T::Error> {
+    let session = allowed!(session_of(tables, context)?);
     let found = allowed!(resolve(
         tables,
-        cause.access.to(Right::Read),
+        context.access.to(Right::Read),
         file,
         Stamp::PRESENT
     )?);
@@ -102,12 +106,12 @@ fn put_hold<T: Tables>(
 /// Takes, tests or releases an advisory lock.
 pub(crate) fn lock<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     file: &Handle,
     lock: Lock,
     action: LockAction,
 ) -> Result<Applied, T::Error> {
-    let session = allowed!(session_of(tables, cause)?);
+    let session = allowed!(session_of(tables, context)?);
     // Releasing a lock needs no checks. It must work even if the file is gone or the user has lost the rights to it.
     if action != LockAction::Release {
         let right = if action == LockAction::Take {
@@ -115,10 +119,10 @@ pub(crate) fn lock<T: Tables>(
         } else {
             Right::Read
         };
-        let found = allowed!(resolve(tables, cause.access.to(right), file, Stamp::PRESENT)?);
-        allowed!(check_not_revoked(tables, cause, file)?);
-        while let Some((holder, met)) = conflict(tables, session.id, file.inode, (&lock, action))? {
-            if holder.id == session.id || may_keep(tables, cause, &holder, &found, &met)? {
+        let found = allowed!(resolve(tables, context.access.to(right), file, Stamp::PRESENT)?);
+        allowed!(check_not_revoked(tables, context, file)?);
+        while let Some((holder, met)) = conflict(tables, session.id, file.inode, &lock, action)? {
+            if holder.id == session.id || may_keep(tables, context, &holder, &found, &met)? {
                 // Do not reveal which owner inside the holding session has the lock.
                 let lock = Lock {
                     owner: 0,
@@ -166,9 +170,9 @@ fn right_for(lock: &Lock) -> Right {
 /// Whether the user of `holder` could take `lock` now, at any name of the file.
 fn may_keep<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     holder: &Session,
-    found: &Found,
+    found: &ResolvedHandle,
     lock: &Lock,
 ) -> Result<bool, T::Error> {
     if holder.user.is_empty() || tables.counters()?.format < WITH_REVOCABLE_LOCKS {
@@ -180,7 +184,7 @@ fn may_keep<T: ReadTables>(
         limits: Vec::new(),
         by_policy: Default::default(),
     });
-    let Ok(access) = Access::of(tables, &user, cause.now_ms)? else {
+    let Ok(access) = Access::of(tables, &user, context.now_ms)? else {
         return Ok(false);
     };
     let others = other_names(tables, found.place(), &found.entry)?;
@@ -199,10 +203,10 @@ fn may_keep<T: ReadTables>(
 /// holds them. The refusals stop when the session releases its pin.
 pub(crate) fn check_not_revoked<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     file: &Handle,
 ) -> Result<Result<(), Refusal>, T::Error> {
-    Ok(match cause.session {
+    Ok(match context.session {
         Some(id)
             if tables.counters()?.format >= WITH_REVOCABLE_LOCKS
                 && tables.hold(file.inode, id)?.is_some_and(|hold| hold.is_revoked) =>
@@ -218,7 +222,8 @@ fn conflict<T: ReadTables>(
     tables: &T,
     id: SessionId,
     inode: InodeId,
-    (wanted, action): (&Lock, LockAction),
+    wanted: &Lock,
+    action: LockAction,
 ) -> Result<Option<(Session, Lock)>, T::Error> {
     for (session, hold) in tables.holds(inode)? {
         let is_in_the_way = |lock: &Lock| {

@@ -11,7 +11,7 @@ use minfs_proto::object_keys::{
 
 use crate::domain::command::AttributeChange;
 use crate::domain::formats::WITH_CARRIED_ATTRIBUTES;
-use crate::domain::history::past::Cause;
+use crate::domain::history::past::ChangeContext;
 use crate::domain::state::{Attributes, Entry};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::object_lock::fields_of;
@@ -36,11 +36,11 @@ pub(crate) enum Operation {
 
 /// Removes what `operation` does not carry over. The owner, tags and the user's own extended attributes always stay, and so do
 /// the permissions, except setuid and setgid.
-pub(crate) fn carry(cause: Cause<'_>, attributes: &mut Attributes, operation: Operation) {
+pub(crate) fn carry(context: ChangeContext<'_>, attributes: &mut Attributes, operation: Operation) {
     if operation == Operation::Copy {
         attributes.access.clear();
     }
-    if cause.format < WITH_CARRIED_ATTRIBUTES {
+    if context.format < WITH_CARRIED_ATTRIBUTES {
         return;
     }
     // `fields` lists the JSON fields to remove from the extended attribute `ATTRIBUTES`. `extended` lists the extended
@@ -65,7 +65,8 @@ pub(crate) fn carry(cause: Cause<'_>, attributes: &mut Attributes, operation: Op
     remove(attributes, fields, extended);
     // Sessions are exempt, because a mount knows which local account writes, and asks explicitly for setuid to be
     // cleared.
-    let is_unprivileged = cause.session.is_none() && cause.access.owner().is_some_and(|(uid, _)| uid != 0);
+    let is_unprivileged =
+        context.session.is_none() && context.access.owner().is_some_and(|(uid, _)| uid != 0);
     if is_unprivileged && matches!(operation, Operation::Overwrite | Operation::Edit) {
         attributes.mode = without_setuid(attributes.mode);
     }
@@ -79,7 +80,8 @@ pub(crate) fn carry(cause: Cause<'_>, attributes: &mut Attributes, operation: Op
 pub(crate) fn acl_applies_at<T: ReadTables>(
     tables: &T,
     attributes: &Attributes,
-    (mut directory, name): (InodeId, &str),
+    mut directory: InodeId,
+    name: &str,
 ) -> Result<bool, T::Error> {
     let fields = fields_of(attributes.extended.get(ATTRIBUTES)).unwrap_or_default();
     let acl = fields
@@ -141,13 +143,13 @@ fn without(json: &Vec<u8>, fields: &[&str]) -> Vec<u8> {
 /// group. Skips changes from mounts, which apply this rule themselves.
 pub(crate) fn inherit_group<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
     new: &mut Entry,
     change: &AttributeChange,
 ) -> Result<(), T::Error> {
-    if cause.format >= WITH_CARRIED_ATTRIBUTES
-        && cause.session.is_none()
+    if context.format >= WITH_CARRIED_ATTRIBUTES
+        && context.session.is_none()
         && change.gid.is_none()
         && let Some(record) = tables.directory(directory)?
         && let Some(above) = tables.entry(record.parent, &record.name)?

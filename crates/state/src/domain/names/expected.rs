@@ -8,14 +8,14 @@ use minfs_proto::refusals;
 
 use super::inodes::resolve;
 use crate::domain::command::{ClientOp, Expected, MountOp, Refusal, Target};
-use crate::domain::history::past::Cause;
+use crate::domain::history::past::ChangeContext;
 use crate::domain::state::Stamp;
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::walk::LastLink;
 
 pub(crate) fn check<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     op: &ClientOp,
     expected: &Expected,
 ) -> Result<Result<(), Refusal>, T::Error> {
@@ -25,7 +25,7 @@ pub(crate) fn check<T: ReadTables>(
             (from, Some(to))
         }
         ClientOp::Mount(MountOp::SetInode { file, attributes, .. }) => {
-            let Ok(found) = resolve(tables, cause.to_write(), file, Stamp::PRESENT)? else {
+            let Ok(found) = resolve(tables, context.to_write(), file, Stamp::PRESENT)? else {
                 return Ok(Ok(()));
             };
             let (mode, uid) = (found.entry.attributes.mode, found.entry.attributes.uid);
@@ -47,7 +47,7 @@ pub(crate) fn check<T: ReadTables>(
         _ => return Ok(Ok(())),
     };
     let entry_at = |target: &Target| -> Result<_, T::Error> {
-        let place = cause.place_to_write(tables, target, LastLink::Keep)?;
+        let place = context.place_to_write(tables, target, LastLink::Keep)?;
         Ok(place.ok().and_then(|place| place.entry))
     };
     let Some(entry) = entry_at(from)? else {

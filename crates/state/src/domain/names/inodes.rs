@@ -18,7 +18,7 @@ use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::{
     Name, count_deleted, other_names, present_other_names, quotas_of_deleted,
 };
-use crate::domain::history::past::{Cause, retire_as};
+use crate::domain::history::past::{ChangeContext, retire_as};
 use crate::domain::history::read_versions::place_at;
 use crate::domain::history::thinning::{is_promised, is_unseen};
 use crate::domain::state::{Change, Entry, EntryKind, HIDDEN, Origin, Role, Stamp, Writer};
@@ -40,7 +40,7 @@ const LONGEST_PAUSE_MS: i64 = 60_000;
 
 /// The entry that a [`Handle`] refers to, together with one of its names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct ResolvedHandle {
     /// The directory. [`HIDDEN`] for a deleted file.
     pub directory: InodeId,
     /// The entry's name in `directory`.
@@ -49,7 +49,11 @@ pub struct Found {
     pub entry: Entry,
 }
 
-impl Found {
+/// An alias of [`ResolvedHandle`], for programs that were written against release 0.5.0 or earlier.
+#[doc(hidden)]
+pub type Found = ResolvedHandle;
+
+impl ResolvedHandle {
     pub(crate) fn place(&self) -> Name<'_> {
         (self.directory, &self.name)
     }
@@ -63,10 +67,10 @@ impl Found {
         }
     }
 
-    fn at(place: Dentry, inode: InodeId) -> Option<Found> {
+    fn at(place: Dentry, inode: InodeId) -> Option<ResolvedHandle> {
         let entry = place.entry.filter(|entry| entry.inode == inode)?;
         let Dentry { directory, name, .. } = place;
-        Some(Found {
+        Some(ResolvedHandle {
             directory,
             name,
             entry,
@@ -74,8 +78,8 @@ impl Found {
     }
 }
 
-impl From<Found> for Dentry {
-    fn from(found: Found) -> Dentry {
+impl From<ResolvedHandle> for Dentry {
+    fn from(found: ResolvedHandle) -> Dentry {
         Dentry {
             directory: found.directory,
             name: found.name,
@@ -95,17 +99,17 @@ pub fn resolve<T: ReadTables>(
     demand: Demand<'_>,
     handle: &Handle,
     at: Stamp,
-) -> Result<Result<Found, Refusal>, T::Error> {
+) -> Result<Result<ResolvedHandle, Refusal>, T::Error> {
     let Handle { target, inode } = handle;
     let stale = || Refusal::from(refusals::stale_handle(inode, target));
     if at != Stamp::PRESENT {
         let place = allowed!(place_at(tables, demand, target, at, LastLink::Keep)?);
-        return Ok(Found::at(place, *inode).ok_or_else(stale));
+        return Ok(ResolvedHandle::at(place, *inode).ok_or_else(stale));
     }
     // Report a missing permission only for the path that the client sent. Reporting it for another name would reveal
     // that the inode exists.
     let denial = match place_of(tables, demand, target, at, LastLink::Keep)? {
-        Ok(place) => match Found::at(place, *inode) {
+        Ok(place) => match ResolvedHandle::at(place, *inode) {
             Some(found) => return Ok(Ok(found)),
             None => None,
         },
@@ -116,7 +120,11 @@ pub fn resolve<T: ReadTables>(
 }
 
 /// Looks for an inode that is not where the client saw it.
-fn follow<T: ReadTables>(tables: &T, demand: Demand<'_>, handle: &Handle) -> Result<Option<Found>, T::Error> {
+fn follow<T: ReadTables>(
+    tables: &T,
+    demand: Demand<'_>,
+    handle: &Handle,
+) -> Result<Option<ResolvedHandle>, T::Error> {
     let inode = handle.inode;
     if tables.directory(inode)?.is_some() {
         let place = place_of(
@@ -126,7 +134,7 @@ fn follow<T: ReadTables>(tables: &T, demand: Demand<'_>, handle: &Handle) -> Res
             Stamp::PRESENT,
             LastLink::Keep,
         )?;
-        return Ok(place.ok().and_then(|place| Found::at(place, inode)));
+        return Ok(place.ok().and_then(|place| ResolvedHandle::at(place, inode)));
     }
     let places = match tables.names(inode)? {
         Some(names) if names.deleted.is_some() => vec![(HIDDEN, inode.to_string())],
@@ -150,7 +158,7 @@ fn follow<T: ReadTables>(tables: &T, demand: Demand<'_>, handle: &Handle) -> Res
             name,
             entry,
         };
-        if let Some(found) = Found::at(place, inode)
+        if let Some(found) = ResolvedHandle::at(place, inode)
             && demand.is_met(tables, directory, &found.name, Some(&found.entry))?
         {
             if directory == HIDDEN || is_in_tree(tables, directory)? {
@@ -186,8 +194,8 @@ impl Revision {
 /// counts and timestamps.
 pub(crate) fn revise<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
-    found: Found,
+    context: ChangeContext<'_>,
+    found: ResolvedHandle,
     mut entry: Entry,
     revision: Revision,
 ) -> Result<Result<(), Refusal>, T::Error> {
@@ -195,22 +203,22 @@ pub(crate) fn revise<T: Tables>(
         // A file without a stored atime reports its mtime as the atime. Store the old value, so that the atime does not
         // change with the mtime.
         entry.attributes.atime.get_or_insert(found.entry.mtime());
-        entry.set_mtime(cause.time);
+        entry.set_mtime(context.time);
     }
     if found.directory == HIDDEN {
         allowed!(count_deleted(tables, &found.entry, entry.size)?);
-        move_references(tables, cause.now_ms, found.entry.pieces(), entry.pieces())?;
-        (entry.since, entry.origin) = (cause.stamp, origin_after(cause, &found.entry, revision));
+        move_references(tables, context.now_ms, found.entry.pieces(), entry.pieces())?;
+        (entry.since, entry.origin) = (context.stamp, origin_after(context, &found.entry, revision));
         return tables.put_entry(HIDDEN, &found.name, &entry).map(Ok);
     }
-    let stays = match allowed_revision(tables, cause, &found.entry, &entry, revision)? {
-        Revision::Content { amends, .. } if !(amends && is_writer(cause, &found.entry)) => {
+    let stays = match allowed_revision(tables, context, &found.entry, &entry, revision)? {
+        Revision::Content { amends, .. } if !(amends && is_writer(context, &found.entry)) => {
             what_stays(tables, found.directory, &found.name, Some(&found.entry))?
         }
         Revision::Content { .. } | Revision::Attributes | Revision::Rewrite => Growth::default(),
     };
     let growth = growth(&found.entry, entry.size).plus(stays);
-    allowed!(check_claim(tables, found.directory, growth, &[], cause.claim)?);
+    allowed!(check_claim(tables, found.directory, growth, &[], context.claim)?);
     allowed!(check_other_names(
         tables,
         found.place(),
@@ -218,15 +226,15 @@ pub(crate) fn revise<T: Tables>(
         entry.size
     )?);
     let place = (found.directory, found.name.as_str());
-    spread(tables, cause, place, &entry, revision)?;
-    revise_name(tables, cause, place, found.entry, entry, revision).map(Ok)
+    spread(tables, context, place, &entry, revision)?;
+    revise_name(tables, context, place, found.entry, entry, revision).map(Ok)
 }
 
 /// Returns the kind of revision that object lock permits. A locked version must keep its bytes and metadata once it is
 /// saved, so a change that might alter them becomes `Revision::NEW`.
 fn allowed_revision<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     old: &Entry,
     new: &Entry,
     revision: Revision,
@@ -234,11 +242,11 @@ fn allowed_revision<T: ReadTables>(
     let is_harmless = || match revision {
         Revision::Attributes => has_same_metadata(&old.attributes, &new.attributes),
         Revision::Content { is_same_save, .. } => {
-            is_same_save && follows_within(cause, old, LONGEST_PAUSE_MS)
+            is_same_save && follows_within(context, old, LONGEST_PAUSE_MS)
         }
         Revision::Rewrite => false,
     };
-    Ok(match is_locked(tables, cause.now_ms, old)? && !is_harmless() {
+    Ok(match is_locked(tables, context.now_ms, old)? && !is_harmless() {
         true => Revision::NEW,
         false => revision,
     })
@@ -246,10 +254,10 @@ fn allowed_revision<T: ReadTables>(
 
 /// Returns whether the session of this change wrote `old` less than `ms` milliseconds ago, according to both the stamps
 /// and the mount's clock.
-fn follows_within(cause: Cause<'_>, old: &Entry, ms: i64) -> bool {
-    is_writer(cause, old)
-        && cause.stamp.ms() - old.since.ms() < ms
-        && cause.time.ms.abs_diff(old.ctime().ms) < ms.unsigned_abs()
+fn follows_within(context: ChangeContext<'_>, old: &Entry, ms: i64) -> bool {
+    is_writer(context, old)
+        && context.stamp.ms() - old.since.ms() < ms
+        && context.time.ms.abs_diff(old.ctime().ms) < ms.unsigned_abs()
 }
 
 fn growth(old: &Entry, size: u64) -> Growth {
@@ -281,52 +289,52 @@ pub(crate) fn check_other_names<T: ReadTables>(
 /// Installs `entry` as the new version under all hard links of the file except `place`.
 pub(crate) fn spread<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: Name<'_>,
     entry: &Entry,
     revision: Revision,
 ) -> Result<(), T::Error> {
-    for (directory, name) in present_other_names(tables, cause.stamp, place, entry)? {
+    for (directory, name) in present_other_names(tables, context.stamp, place, entry)? {
         if let Some(old) = tables.entry(directory, &name)? {
-            revise_name(tables, cause, (directory, &name), old, entry.clone(), revision)?;
+            revise_name(tables, context, (directory, &name), old, entry.clone(), revision)?;
         }
     }
     Ok(())
 }
 
-fn is_writer(cause: Cause<'_>, entry: &Entry) -> bool {
-    (entry.origin.writer).is_some_and(|writer| Some(writer.session) == cause.session)
+fn is_writer(context: ChangeContext<'_>, entry: &Entry) -> bool {
+    (entry.origin.writer).is_some_and(|writer| Some(writer.session) == context.session)
 }
 
 /// Returns whether `entry` is a draft: the session of this change created the file, the history contains no version of
 /// it, and the history is not required to keep this version.
 fn is_draft<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: Name<'_>,
     entry: &Entry,
 ) -> Result<bool, T::Error> {
-    Ok(is_writer(cause, entry)
+    Ok(is_writer(context, entry)
         && entry.origin.writer.is_some_and(|writer| writer.is_new)
-        && is_unseen(tables, cause.now_ms, place, entry, cause.stamp)?)
+        && is_unseen(tables, context.now_ms, place, entry, context.stamp)?)
 }
 
 /// Whether a file that is deleted now needs no past entry.
 pub(crate) fn is_short_lived<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: Name<'_>,
     entry: &Entry,
 ) -> Result<bool, T::Error> {
     Ok(entry.is_file()
-        && cause.stamp.ms() - entry.first().ms() < SHORT_LIFE_MS
+        && context.stamp.ms() - entry.first().ms() < SHORT_LIFE_MS
         // Check the creation time, too, because stamps do not show elapsed time while they are ahead of the clock.
-        && (entry.attributes.created).is_none_or(|created| cause.time.ms.abs_diff(created.ms) < SHORT_LIFE_MS.unsigned_abs())
-        && is_draft(tables, cause, place, entry)?)
+        && (entry.attributes.created).is_none_or(|created| context.time.ms.abs_diff(created.ms) < SHORT_LIFE_MS.unsigned_abs())
+        && is_draft(tables, context, place, entry)?)
 }
 
 /// Returns the `Origin` for the version that follows `old`, assuming that `old` moves to the history.
-fn origin_after(cause: Cause<'_>, old: &Entry, revision: Revision) -> Origin {
+fn origin_after(context: ChangeContext<'_>, old: &Entry, revision: Revision) -> Origin {
     let writer = |session| Writer {
         session,
         is_new: false,
@@ -334,12 +342,12 @@ fn origin_after(cause: Cause<'_>, old: &Entry, revision: Revision) -> Origin {
     let same_writer = old.origin.writer.map(|old| writer(old.session));
     match revision {
         Revision::Content { .. } => Origin {
-            ctime: cause.ctime(),
-            writer: cause.session.map(writer),
+            ctime: context.ctime(),
+            writer: context.session.map(writer),
             ..Origin::default()
         },
         Revision::Attributes => Origin {
-            ctime: cause.ctime(),
+            ctime: context.ctime(),
             writer: same_writer,
             ..old.continued()
         },
@@ -354,35 +362,35 @@ fn origin_after(cause: Cause<'_>, old: &Entry, revision: Revision) -> Origin {
 /// Replaces `old` with `entry` under one name. `old` moves to the history, unless this change only amends it.
 fn revise_name<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: Name<'_>,
     mut old: Entry,
     mut entry: Entry,
     revision: Revision,
 ) -> Result<(), T::Error> {
     let (directory, name) = place;
-    let revision = allowed_revision(tables, cause, &old, &entry, revision)?;
+    let revision = allowed_revision(tables, context, &old, &entry, revision)?;
     // The open writes of old clients belong to one name, so each hard link keeps its own list.
     if let (EntryKind::File { open: from, .. }, EntryKind::File { open: to, .. }) =
         (&mut old.kind, &mut entry.kind)
     {
         *to = std::mem::take(from);
     }
-    (entry.since, entry.origin) = (cause.stamp, origin_after(cause, &old, revision));
+    (entry.since, entry.origin) = (context.stamp, origin_after(context, &old, revision));
     let growth = growth(&old, entry.size);
-    let goes_on = matches!(revision, Revision::Content { amends: true, .. }) && is_writer(cause, &old);
+    let goes_on = matches!(revision, Revision::Content { amends: true, .. }) && is_writer(context, &old);
     let is_amendment = match revision {
-        Revision::Content { .. } if !goes_on => old.size == 0 && is_draft(tables, cause, place, &old)?,
+        Revision::Content { .. } if !goes_on => old.size == 0 && is_draft(tables, context, place, &old)?,
         Revision::Content { .. } | Revision::Rewrite => {
-            !is_promised(tables, cause.now_ms, &old, cause.stamp)?
+            !is_promised(tables, context.now_ms, &old, context.stamp)?
         }
-        Revision::Attributes => is_draft(tables, cause, place, &old)?,
+        Revision::Attributes => is_draft(tables, context, place, &old)?,
     };
     if is_amendment {
         entry.origin.stands_in_from = Some(old.first());
         entry.origin.writer = old.origin.writer;
-        let [lost, gained] = differing(old.pieces(), entry.pieces(), cause.format);
-        move_references(tables, cause.now_ms, &lost, &gained)?;
+        let [lost, gained] = differing(old.pieces(), entry.pieces(), context.format);
+        move_references(tables, context.now_ms, &lost, &gained)?;
     } else {
         let (ended_by, role) = match revision {
             // An intermediate state of a file that is still being written does not count as an S3 object version.
@@ -393,7 +401,8 @@ fn revise_name<T: Tables>(
             }
             Revision::Content { .. } => (Change::Replaced, Role::default()),
             Revision::Attributes
-                if cause.format >= WITH_INTERIM_VERSIONS && follows_within(cause, &old, SHORT_LIFE_MS) =>
+                if context.format >= WITH_INTERIM_VERSIONS
+                    && follows_within(context, &old, SHORT_LIFE_MS) =>
             {
                 (Change::Modified, Role::NONE)
             }
@@ -403,14 +412,21 @@ fn revise_name<T: Tables>(
         add_references(tables, &entry)?;
         retire_as(
             tables,
-            cause.now_ms,
+            context.now_ms,
             directory,
             name,
-            cause.past(old, ended_by, role),
+            context.past(old, ended_by, role),
         )?;
     }
     match revision {
-        Revision::Content { .. } => store(tables, cause, place, &mut entry, &AttributeChange::default())?,
+        Revision::Content { .. } => store(
+            tables,
+            context,
+            directory,
+            name,
+            &mut entry,
+            &AttributeChange::default(),
+        )?,
         Revision::Attributes | Revision::Rewrite => tables.put_entry(directory, name, &entry)?,
     }
     add_totals(tables, directory, growth, None)

@@ -7,7 +7,7 @@ use minfs_proto::limits::MAX_NAMES;
 use minfs_proto::modes::{CAPABILITY, without_setuid};
 use minfs_proto::refusals;
 
-use super::inodes::{Found, Revision, resolve, revise, spread};
+use super::inodes::{ResolvedHandle, Revision, resolve, revise, spread};
 use super::namespace::{check_settings, create, set_attributes_of, unplaced_entry};
 use super::rename::rename;
 use crate::domain::blocks::pieces::add_references;
@@ -17,7 +17,7 @@ use crate::domain::history::change_versions::{note_versioning, store};
 use crate::domain::history::inode_names::{
     Name, forget_deleted, is_linkable, keep_unnamed, linked, moved, present_other_names,
 };
-use crate::domain::history::past::{Cause, keep_as_it_was};
+use crate::domain::history::past::{ChangeContext, keep_as_it_was};
 use crate::domain::state::{Change, Entry, EntryKind, HIDDEN, Origin, Role, Special, Stamp, Time};
 use crate::domain::tables::Tables;
 use crate::domain::tree::buckets::versioning_at;
@@ -28,12 +28,12 @@ use crate::domain::tree::walk::{LastLink, allowed};
 /// Creates a hard link to a file or a symbolic link.
 pub(crate) fn link<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     file: &Handle,
     to: &Target,
 ) -> Result<Applied, T::Error> {
-    let found = allowed!(resolve(tables, cause.to_write(), file, Stamp::PRESENT)?);
-    let place = allowed!(cause.place_to_write(tables, to, LastLink::Keep)?);
+    let found = allowed!(resolve(tables, context.to_write(), file, Stamp::PRESENT)?);
+    let place = allowed!(context.place_to_write(tables, to, LastLink::Keep)?);
     if place.entry.is_some() {
         return Ok(Err(Refusal::already_exists(format!("already exists: {to}"))));
     }
@@ -42,8 +42,8 @@ pub(crate) fn link<T: Tables>(
     }
     let new = (place.directory, place.name.as_str());
     if found.directory == HIDDEN {
-        return match is_linkable(tables, cause, file.inode)? {
-            true => tables.all_or_none(|tables| give_first_name(tables, cause, &found, new)),
+        return match is_linkable(tables, context, file.inode)? {
+            true => tables.all_or_none(|tables| give_first_name(tables, context, &found, new)),
             false => Ok(Err(Refusal::not_found(format!("not found: {}", file.target)))),
         };
     }
@@ -56,24 +56,32 @@ pub(crate) fn link<T: Tables>(
     allowed!(check_quotas(tables, place.directory, growth, &[])?);
     // `present_other_names` can write, but if the file still has the maximum number of names, it has detached none. So
     // this refusal leaves the state unchanged.
-    if present_other_names(tables, cause.stamp, found.place(), &found.entry)?.len() + 1 >= MAX_NAMES {
+    if present_other_names(tables, context.stamp, found.place(), &found.entry)?.len() + 1 >= MAX_NAMES {
         return Ok(Err(refusals::too_many_names(MAX_NAMES, &file.target).into()));
     }
     let mut entry = Entry {
         origin: Origin::default(),
         ..found.entry.clone().without_open_writes()
     };
-    let has_ended_acl = cause.format >= WITH_RENAME_STAMPS && acl_applies_at(tables, &entry.attributes, new)?;
+    let has_ended_acl = context.format >= WITH_RENAME_STAMPS
+        && acl_applies_at(tables, &entry.attributes, place.directory, place.name.as_str())?;
     if has_ended_acl {
-        carry(cause, &mut entry.attributes, Operation::Rename);
+        carry(context, &mut entry.attributes, Operation::Rename);
     }
     add_references(tables, &entry)?;
-    store(tables, cause, new, &mut entry, &AttributeChange::default())?;
-    linked(tables, cause, found.place(), new, &entry)?;
+    store(
+        tables,
+        context,
+        place.directory,
+        place.name.as_str(),
+        &mut entry,
+        &AttributeChange::default(),
+    )?;
+    linked(tables, context, found.place(), new, &entry)?;
     if has_ended_acl {
-        spread(tables, cause, new, &entry, Revision::Attributes)?;
+        spread(tables, context, new, &entry, Revision::Attributes)?;
     }
-    add_totals(tables, place.directory, growth, Some(cause.time))?;
+    add_totals(tables, place.directory, growth, Some(context.time))?;
     Ok(Ok(Outcome::Changed))
 }
 
@@ -81,26 +89,27 @@ pub(crate) fn link<T: Tables>(
 /// name.
 pub(crate) fn create_unnamed<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     attributes: &AttributeChange,
 ) -> Result<Applied, T::Error> {
-    let place = allowed!(cause.place_to_write(tables, target, LastLink::Keep)?);
+    let place = allowed!(context.place_to_write(tables, target, LastLink::Keep)?);
     let mut entry = allowed!(unplaced_entry(
         tables,
-        cause,
-        (EntryKind::empty_file(), None),
+        context,
+        EntryKind::empty_file(),
+        None,
         attributes
     )?);
-    entry.origin.ctime = cause.ctime();
-    keep_unnamed(tables, cause, (place.directory, &place.name), &entry)?;
+    entry.origin.ctime = context.ctime();
+    keep_unnamed(tables, context, (place.directory, &place.name), &entry)?;
     Ok(Ok(Outcome::Created { inode: entry.inode }))
 }
 
 fn give_first_name<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
-    found: &Found,
+    context: ChangeContext<'_>,
+    found: &ResolvedHandle,
     new: Name<'_>,
 ) -> Result<Applied, T::Error> {
     let mut entry = Entry {
@@ -109,29 +118,38 @@ fn give_first_name<T: Tables>(
     };
     add_references(tables, &entry)?;
     // This also releases the quota that the unnamed file has reserved, so the file is not counted twice.
-    forget_deleted(tables, cause.now_ms, &entry)?;
+    forget_deleted(tables, context.now_ms, &entry)?;
     let growth = weight(tables, &entry)?;
-    allowed!(check_quotas(tables, new.0, growth, &[])?);
-    store(tables, cause, new, &mut entry, &AttributeChange::default())?;
-    moved(tables, cause, found.place(), new, &entry)?;
-    add_totals(tables, new.0, growth, Some(cause.time))?;
+    let (directory, name) = new;
+    allowed!(check_quotas(tables, directory, growth, &[])?);
+    store(
+        tables,
+        context,
+        directory,
+        name,
+        &mut entry,
+        &AttributeChange::default(),
+    )?;
+    moved(tables, context, found.place(), new, &entry)?;
+    add_totals(tables, new.0, growth, Some(context.time))?;
     Ok(Ok(Outcome::Changed))
 }
 
 /// Renames, and marks the old name as deleted for overlayfs.
 pub(crate) fn rename_whiteout<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
-    (from, to): (&Target, &Target),
+    context: ChangeContext<'_>,
+    from: &Target,
+    to: &Target,
     replaces: bool,
     attributes: &AttributeChange,
 ) -> Result<Applied, T::Error> {
     tables.all_or_none(|tables| {
         let replace = if replaces { Replace::Yes } else { Replace::No };
-        allowed!(rename(tables, cause, from, to, replace)?);
+        allowed!(rename(tables, context, from, to, replace)?);
         create(
             tables,
-            cause,
+            context,
             from,
             &NewKind::Special(Special::CharacterDevice(0)),
             attributes,
@@ -142,12 +160,13 @@ pub(crate) fn rename_whiteout<T: Tables>(
 /// Changes the attributes and the times of a file, link or directory.
 pub(crate) fn set_inode<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     file: &Handle,
     change: &AttributeChange,
-    (mtime, atime): (Option<Time>, Option<Time>),
+    mtime: Option<Time>,
+    atime: Option<Time>,
 ) -> Result<Applied, T::Error> {
-    let found = allowed!(resolve(tables, cause.to_write(), file, Stamp::PRESENT)?);
+    let found = allowed!(resolve(tables, context.to_write(), file, Stamp::PRESENT)?);
     let (old, record) = (&found.entry, tables.directory(found.entry.inode)?);
     let mut entry = old.clone();
     allowed!(set_attributes_of(&mut entry, change));
@@ -162,21 +181,22 @@ pub(crate) fn set_inode<T: Tables>(
     let Some(mut record) = record else {
         // As on Linux, a change of owner clears setuid and the file capabilities. The client's kernel clears them only
         // if it knew that they were set.
-        if cause.format >= WITH_SETUID_CLEARING
+        if context.format >= WITH_SETUID_CLEARING
             && change.mode.is_none()
             && change.uid.or(change.gid).is_some()
         {
             entry.attributes.mode = without_setuid(entry.attributes.mode);
             entry.attributes.extended.remove(CAPABILITY);
         }
-        let revised = revise(tables, cause, found, entry, Revision::Attributes)?;
+        let revised = revise(tables, context, found, entry, Revision::Attributes)?;
         return Ok(revised.map(|()| Outcome::Changed));
     };
     let place = found.place();
     allowed!(check_settings(
         tables,
-        cause,
-        (&file.target, place),
+        context,
+        &file.target,
+        place,
         &old.attributes,
         change
     )?);
@@ -184,10 +204,10 @@ pub(crate) fn set_inode<T: Tables>(
         (record.mtime_ms, record.mtime_ns, record.mtime_is_set) = (mtime.ms, mtime.ns, true);
         tables.put_directory(entry.inode, &record)?;
     }
-    keep_as_it_was(tables, cause, place, old, (Change::Modified, Role::default()))?;
-    entry.since = cause.stamp;
+    keep_as_it_was(tables, context, place, old, Change::Modified, Role::default())?;
+    entry.since = context.stamp;
     entry.origin = Origin {
-        ctime: cause.ctime(),
+        ctime: context.ctime(),
         ..old.continued()
     };
     note_versioning(tables, &entry)?;

@@ -19,7 +19,7 @@ use crate::domain::formats::{
 use crate::domain::history::change_versions::{deleted, note_versioning, store};
 use crate::domain::history::expiry::{Forgotten, forget_name};
 use crate::domain::history::inode_names::{forget_deleted, unlinked};
-use crate::domain::history::past::{Cause, keep_as_it_was, retire};
+use crate::domain::history::past::{ChangeContext, keep_as_it_was, retire};
 use crate::domain::state::{
     Attributes, Change, Directory, Entry, EntryKind, Origin, Quota, Right, Role, Special, Stamp, Time, Writer,
 };
@@ -79,32 +79,33 @@ pub(crate) fn set_attributes_of(entry: &mut Entry, change: &AttributeChange) -> 
 /// Builds a new entry and assigns its inode, but does not put it into a directory.
 pub(super) fn unplaced_entry<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
-    (kind, special): (EntryKind, Option<Special>),
+    context: ChangeContext<'_>,
+    kind: EntryKind,
+    special: Option<Special>,
     attributes: &AttributeChange,
 ) -> Result<Result<Entry, Refusal>, T::Error> {
     let mut entry = Entry {
         inode: InodeId::NONE,
-        since: cause.stamp,
+        since: context.stamp,
         mtime_ms: 0,
         size: 0,
         attributes: Attributes {
-            atime: cause.ctime(),
+            atime: context.ctime(),
             special,
-            ..cause.new_attributes(&kind)
+            ..context.new_attributes(&kind)
         },
         kind,
         origin: Origin {
-            writer: cause.session.map(|session| Writer {
+            writer: context.session.map(|session| Writer {
                 session,
                 is_new: true,
             }),
             ..Origin::default()
         },
     };
-    entry.set_mtime(attributes.mtime_ms.map_or(cause.time, Time::of_ms));
+    entry.set_mtime(attributes.mtime_ms.map_or(context.time, Time::of_ms));
     allowed!(set_attributes_of(&mut entry, attributes));
-    entry.inode = match cause.inode {
+    entry.inode = match context.inode {
         Some(reserved) => reserved,
         None => allowed!(assign_inode(tables)?),
     };
@@ -114,38 +115,39 @@ pub(super) fn unplaced_entry<T: Tables>(
 /// Creates an entry called `name` in `directory`. The caller has checked that the name is free.
 pub(crate) fn new_entry<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
     name: &str,
-    (kind, special): (EntryKind, Option<Special>),
+    kind: EntryKind,
+    special: Option<Special>,
     attributes: &AttributeChange,
 ) -> Result<Result<Entry, Refusal>, T::Error> {
     let growth = match kind {
         EntryKind::Directory => Growth::NEW_DIRECTORY,
         EntryKind::File { .. } | EntryKind::Symlink { .. } => Growth::new(0, 1),
     };
-    allowed!(check_claim(tables, directory, growth, &[], cause.claim)?);
+    allowed!(check_claim(tables, directory, growth, &[], context.claim)?);
     if kind == EntryKind::Directory {
         allowed!(check_new(tables, directory, 1)?);
     }
-    let mut entry = allowed!(unplaced_entry(tables, cause, (kind, special), attributes)?);
-    inherit_group(tables, cause, directory, &mut entry, attributes)?;
+    let mut entry = allowed!(unplaced_entry(tables, context, kind, special, attributes)?);
+    inherit_group(tables, context, directory, &mut entry, attributes)?;
     if entry.is_directory() {
-        place_new_directory(tables, entry.inode, (directory, name), entry.mtime())?;
+        place_new_directory(tables, entry.inode, directory, name, entry.mtime())?;
     }
-    store(tables, cause, (directory, name), &mut entry, attributes)?;
-    add_totals(tables, directory, growth, Some(cause.time))?;
+    store(tables, context, directory, name, &mut entry, attributes)?;
+    add_totals(tables, directory, growth, Some(context.time))?;
     Ok(Ok(entry))
 }
 
 pub(crate) fn create<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     kind: &NewKind,
     attributes: &AttributeChange,
 ) -> Result<Applied, T::Error> {
-    let place = allowed!(cause.place_to_write(tables, target, LastLink::Keep)?);
+    let place = allowed!(context.place_to_write(tables, target, LastLink::Keep)?);
     if place.entry.is_some() {
         return Ok(Err(already_exists(target)));
     }
@@ -157,14 +159,15 @@ pub(crate) fn create<T: Tables>(
     };
     if kind == EntryKind::Directory {
         let (place, new) = ((place.directory, place.name.as_str()), Attributes::new_for(&kind));
-        allowed!(check_settings(tables, cause, (target, place), &new, attributes)?);
+        allowed!(check_settings(tables, context, target, place, &new, attributes)?);
     }
     let entry = new_entry(
         tables,
-        cause,
+        context,
         place.directory,
         &place.name,
-        (kind, special),
+        kind,
+        special,
         attributes,
     )?;
     Ok(entry.map(|entry| Outcome::Created { inode: entry.inode }))
@@ -174,12 +177,13 @@ pub(crate) fn create<T: Tables>(
 /// administer, and the versioning of a bucket with object lock cannot be changed.
 pub(crate) fn check_settings<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
-    (target, (directory, name)): (&Target, (InodeId, &str)),
+    context: ChangeContext<'_>,
+    target: &Target,
+    (directory, name): (InodeId, &str),
     old: &Attributes,
     change: &AttributeChange,
 ) -> Result<Result<(), Refusal>, T::Error> {
-    let demand = cause.access.to(Right::Administer);
+    let demand = context.access.to(Right::Administer);
     for (attribute, new) in &change.extended {
         let old = old.extended.get(attribute).map(Vec::as_slice);
         if changes_setting(attribute, old, new.as_deref())
@@ -229,11 +233,11 @@ pub(super) fn existing<T: Tables>(
 /// Refuses unless the current entry at `target` has the stamp `version`.
 pub(crate) fn require<T: Tables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     version: Stamp,
 ) -> Result<Applied, T::Error> {
-    let demand = cause.access.to(Right::Read);
+    let demand = context.access.to(Right::Read);
     let (_, _, entry) = allowed!(existing(tables, demand, target, LastLink::Follow)?);
     Ok(match entry.since == version {
         true => Ok(Outcome::Changed),
@@ -245,12 +249,12 @@ pub(crate) fn require<T: Tables>(
 /// from its path, the caller needs the right to administer.
 pub(super) fn check_may_take<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     entry: &Entry,
     target: &Target,
 ) -> Result<Result<(), Refusal>, T::Error> {
-    let demand = cause.access.to(Right::Administer);
-    if cause.format >= WITH_GUARDED_BUCKETS
+    let demand = context.access.to(Right::Administer);
+    if context.format >= WITH_GUARDED_BUCKETS
         && !entry.attributes.access.is_empty()
         && let Some(record) = tables.directory(entry.inode)?
         && !demand.is_met(tables, record.parent, &record.name, Some(entry))?
@@ -260,76 +264,78 @@ pub(super) fn check_may_take<T: ReadTables>(
             demand.refusal(&format!("{target}, which has a policy or an ACL"))
         ));
     }
-    check_may_end(tables, cause.access, entry, target)
+    check_may_end(tables, context.access, entry, target)
 }
 
 pub(crate) fn delete<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     recursive: bool,
 ) -> Result<Applied, T::Error> {
-    let (directory, name, entry) = allowed!(existing(tables, cause.to_write(), target, LastLink::Keep)?);
+    let (directory, name, entry) = allowed!(existing(tables, context.to_write(), target, LastLink::Keep)?);
     if directory == InodeId::NONE {
         return Ok(Err(Refusal::invalid_argument("the root cannot be deleted: /")));
     }
     if entry.is_directory() && !recursive && !is_empty(tables, entry.inode)? {
         return Ok(Err(refusals::not_empty(target).into()));
     }
-    allowed!(check_may_take(tables, cause, &entry, target)?);
+    allowed!(check_may_take(tables, context, &entry, target)?);
     allowed!(check_may_delete(
         tables,
-        cause.now_ms,
-        (directory, &name),
+        context.now_ms,
+        directory,
+        &name,
         &entry,
         target
     )?);
     let weight = weight(tables, &entry)?;
     tables.remove_entry(directory, &name)?;
-    mark_deleted(tables, cause, (directory, &name), &entry)?;
-    match is_short_lived(tables, cause, (directory, &name), &entry)? {
-        true => remove_references(tables, cause.now_ms, &entry)?,
-        false => retire(tables, cause, directory, &name, entry, Change::Deleted)?,
+    mark_deleted(tables, context, (directory, &name), &entry)?;
+    match is_short_lived(tables, context, (directory, &name), &entry)? {
+        true => remove_references(tables, context.now_ms, &entry)?,
+        false => retire(tables, context, directory, &name, entry, Change::Deleted)?,
     }
-    add_totals(tables, directory, weight.reversed(), Some(cause.time))?;
-    deleted(tables, cause, directory, &name)?;
+    add_totals(tables, directory, weight.reversed(), Some(context.time))?;
+    deleted(tables, context, directory, &name)?;
     Ok(Ok(Outcome::Deleted))
 }
 
 /// Permanently deletes the entry at `target` together with its whole history.
 pub(crate) fn delete_forever<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     recursive: bool,
 ) -> Result<Applied, T::Error> {
-    let demand = cause.access.to(Right::Administer);
+    let demand = context.access.to(Right::Administer);
     let place = place_of(tables, demand, target, Stamp::PRESENT, LastLink::Keep)?;
     let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
     allowed!(check_may_forget(
         tables,
-        cause.now_ms,
-        (place.directory, &place.name),
+        context.now_ms,
+        place.directory,
+        &place.name,
         target
     )?);
     let exists = place.entry.is_some();
     if let Some(entry) = &place.entry {
-        if cause.format >= WITH_DELETES_IN_LOCKED_BUCKETS {
-            allowed!(check_none_below(tables, cause.now_ms, entry, target)?);
+        if context.format >= WITH_DELETES_IN_LOCKED_BUCKETS {
+            allowed!(check_none_below(tables, context.now_ms, entry, target)?);
         }
-        allowed!(delete(tables, cause, target, recursive)?);
-        forget_deleted(tables, cause.now_ms, entry)?;
+        allowed!(delete(tables, context, target, recursive)?);
+        forget_deleted(tables, context.now_ms, entry)?;
     }
-    let outcome = match forget_name(tables, cause.now_ms, place.directory, &place.name)? {
+    let outcome = match forget_name(tables, context.now_ms, place.directory, &place.name)? {
         Forgotten::Part => Outcome::Unfinished,
         Forgotten::Nothing if !exists => return Ok(Err(not_found(target))),
         Forgotten::Nothing | Forgotten::All => Outcome::Deleted,
     };
     // Every multipart upload ends by permanently deleting its parts. Parts are not objects, so that does not update
     // `last_erased`.
-    if cause.format >= WITH_ERASURE_STAMP && !target.path.names().any(|name| name == UPLOADS) {
+    if context.format >= WITH_ERASURE_STAMP && !target.path.names().any(|name| name == UPLOADS) {
         let mut counters = tables.counters()?;
-        counters.last_erased = cause.stamp;
+        counters.last_erased = context.stamp;
         tables.put_counters(counters)?;
     }
     Ok(Ok(outcome))
@@ -343,16 +349,16 @@ pub(super) fn is_empty<T: ReadTables>(tables: &T, directory: InodeId) -> Result<
 /// a directory as deleted.
 pub(super) fn mark_deleted<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     place: (InodeId, &str),
     entry: &Entry,
 ) -> Result<(), T::Error> {
-    unlinked(tables, cause, place, entry)?;
-    discard_open_writes(tables, cause.now_ms, entry)?;
+    unlinked(tables, context, place, entry)?;
+    discard_open_writes(tables, context.now_ms, entry)?;
     if entry.is_directory()
         && let Some(mut record) = tables.directory(entry.inode)?
     {
-        record.deleted = Some(cause.stamp);
+        record.deleted = Some(context.stamp);
         tables.put_directory(entry.inode, &record)?;
     }
     Ok(())
@@ -360,28 +366,29 @@ pub(super) fn mark_deleted<T: Tables>(
 
 pub(crate) fn set_attributes<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     change: &AttributeChange,
 ) -> Result<Applied, T::Error> {
-    let (directory, name, old) = allowed!(existing(tables, cause.to_write(), target, LastLink::Follow)?);
+    let (directory, name, old) = allowed!(existing(tables, context.to_write(), target, LastLink::Follow)?);
     if old.is_directory() {
         allowed!(check_settings(
             tables,
-            cause,
-            (target, (directory, &name)),
+            context,
+            target,
+            (directory, &name),
             &old.attributes,
             change
         )?);
     }
     let mut entry = Entry {
-        since: cause.stamp,
+        since: context.stamp,
         origin: continued(tables, &old)?,
         ..old.clone()
     };
     entry.set_mtime(change.mtime_ms.map_or(old.mtime(), Time::of_ms));
     allowed!(set_attributes_of(&mut entry, change));
-    if is_locked(tables, cause.now_ms, &old)? && !has_same_metadata(&old.attributes, &entry.attributes) {
+    if is_locked(tables, context.now_ms, &old)? && !has_same_metadata(&old.attributes, &entry.attributes) {
         return Ok(Err(refusals::locked(target).into()));
     }
     if let Some(mtime_ms) = change.mtime_ms
@@ -398,16 +405,17 @@ pub(crate) fn set_attributes<T: Tables>(
     }
     keep_as_it_was(
         tables,
-        cause,
+        context,
         (directory, &name),
         &old,
-        (Change::Modified, Role::default()),
+        Change::Modified,
+        Role::default(),
     )?;
-    spread(tables, cause, (directory, &name), &entry, Revision::Attributes)?;
+    spread(tables, context, (directory, &name), &entry, Revision::Attributes)?;
     // Removing the attribute `IMPLICIT` is how an S3 gateway turns an existing directory into an object, so this counts
     // as a new version.
     if entry.is_directory() && change.extended.get(IMPLICIT) == Some(&None) {
-        store(tables, cause, (directory, &name), &mut entry, change)?;
+        store(tables, context, directory, &name, &mut entry, change)?;
     } else {
         note_versioning(tables, &entry)?;
         tables.put_entry(directory, &name, &entry)?;
@@ -417,12 +425,12 @@ pub(crate) fn set_attributes<T: Tables>(
 
 pub(crate) fn set_rules<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
     quota: Option<Quota>,
     keeps_versions: Option<bool>,
 ) -> Result<Applied, T::Error> {
-    let demand = cause.access.to(Right::Administer);
+    let demand = context.access.to(Right::Administer);
     let (_, _, entry) = allowed!(existing(tables, demand, target, LastLink::Follow)?);
     let Some(mut record) = tables.directory(entry.inode)? else {
         return Ok(Err(refusals::not_a_directory(target).into()));

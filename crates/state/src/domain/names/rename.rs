@@ -15,7 +15,7 @@ use crate::domain::formats::WITH_CARRIED_ATTRIBUTES;
 use crate::domain::formats::WITH_RENAME_STAMPS;
 use crate::domain::history::change_versions::{deleted, store, what_stays};
 use crate::domain::history::inode_names::{is_linked, moved};
-use crate::domain::history::past::{Cause, keep_as_it_was, replace};
+use crate::domain::history::past::{ChangeContext, keep_as_it_was, replace};
 use crate::domain::state::{Change, Entry, EntryKind, Origin, Role};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::depth::{check_move, put_in};
@@ -26,13 +26,13 @@ use crate::domain::tree::walk::{Dentry, LastLink, allowed, with_those_above};
 
 pub(crate) fn rename<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     from: &Target,
     to: &Target,
     mode: Replace,
 ) -> Result<Applied, T::Error> {
-    let (directory, name, source) = allowed!(existing(tables, cause.to_write(), from, LastLink::Keep)?);
-    let place = allowed!(cause.place_to_write(tables, to, LastLink::Keep)?);
+    let (directory, name, source) = allowed!(existing(tables, context.to_write(), from, LastLink::Keep)?);
+    let place = allowed!(context.place_to_write(tables, to, LastLink::Keep)?);
     if directory == InodeId::NONE || place.directory == InodeId::NONE {
         return Ok(Err(Refusal::invalid_argument("the root cannot be renamed: /")));
     }
@@ -49,24 +49,26 @@ pub(crate) fn rename<T: Tables>(
     }
     let replacement = check_replacement(tables, &source, &place, &above_source, to, mode)?;
     allowed!(replacement);
-    allowed!(check_may_leave(tables, cause, &source, from)?);
+    allowed!(check_may_leave(tables, context, &source, from)?);
     allowed!(check_move(tables, &source, place.directory)?);
     allowed!(check_may_enter(
         tables,
         &source,
         Some(directory),
-        (place.directory, &place.name),
+        place.directory,
+        &place.name,
         to
     )?);
     if let Some(old) = &place.entry {
-        allowed!(check_may_leave(tables, cause, old, to)?);
+        allowed!(check_may_leave(tables, context, old, to)?);
         if mode == Replace::Exchange {
             allowed!(check_move(tables, old, directory)?);
             allowed!(check_may_enter(
                 tables,
                 old,
                 Some(place.directory),
-                (directory, &name),
+                directory,
+                &name,
                 from
             )?);
         }
@@ -108,43 +110,51 @@ pub(crate) fn rename<T: Tables>(
         no_marker: mode == Replace::Exchange,
         ..Role::default()
     };
-    leave(tables, cause, (directory, &name), &source, weight_moved, role)?;
+    leave(tables, context, directory, &name, &source, weight_moved, role)?;
     match place.entry {
         Some(old) if mode == Replace::Exchange => {
             leave(
                 tables,
-                cause,
-                (place.directory, &place.name),
+                context,
+                place.directory,
+                &place.name,
                 &old,
                 replaced,
                 role,
             )?;
             moved(
                 tables,
-                cause,
+                context,
                 (place.directory, &place.name),
                 (directory, &name),
                 &old,
             )?;
-            move_to(tables, cause, directory, &name, old, replaced)?;
+            move_to(tables, context, directory, &name, old, replaced)?;
         }
         Some(old) => {
-            mark_deleted(tables, cause, (place.directory, &place.name), &old)?;
-            replace(tables, cause, place.directory, &place.name, old)?;
+            mark_deleted(tables, context, (place.directory, &place.name), &old)?;
+            replace(tables, context, place.directory, &place.name, old)?;
             add_totals(tables, place.directory, replaced.reversed(), None)?;
         }
         None => {}
     }
     moved(
         tables,
-        cause,
+        context,
         (directory, &name),
         (place.directory, &place.name),
         &source,
     )?;
-    move_to(tables, cause, place.directory, &place.name, source, weight_moved)?;
+    move_to(
+        tables,
+        context,
+        place.directory,
+        &place.name,
+        source,
+        weight_moved,
+    )?;
     if mode != Replace::Exchange {
-        deleted(tables, cause, directory, &name)?;
+        deleted(tables, context, directory, &name)?;
     }
     Ok(Ok(Outcome::Changed))
 }
@@ -152,12 +162,12 @@ pub(crate) fn rename<T: Tables>(
 /// Checks that `entry` may be replaced or moved, with all that is below it.
 fn check_may_leave<T: ReadTables>(
     tables: &T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     entry: &Entry,
     target: &Target,
 ) -> Result<Result<(), Refusal>, T::Error> {
-    allowed!(check_may_take(tables, cause, entry, target)?);
-    check_none_below(tables, cause.now_ms, entry, target)
+    allowed!(check_may_take(tables, context, entry, target)?);
+    check_none_below(tables, context.now_ms, entry, target)
 }
 
 /// Checks that `mode` and the file types allow `source` to be renamed to `place`, which may already contain an entry.
@@ -190,22 +200,23 @@ fn check_replacement<T: ReadTables>(
 /// Removes a renamed entry from its old name, and records that name in the history.
 fn leave<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
-    (directory, name): (InodeId, &str),
+    context: ChangeContext<'_>,
+    directory: InodeId,
+    name: &str,
     entry: &Entry,
     weight: Growth,
     role: Role,
 ) -> Result<(), T::Error> {
     tables.remove_entry(directory, name)?;
-    keep_as_it_was(tables, cause, (directory, name), entry, (Change::Renamed, role))?;
-    add_totals(tables, directory, weight.reversed(), Some(cause.time))
+    keep_as_it_was(tables, context, (directory, name), entry, Change::Renamed, role)?;
+    add_totals(tables, directory, weight.reversed(), Some(context.time))
 }
 
 /// Stores a renamed entry under its new name, and updates its open writes. For S3, a renamed file is a new object under
 /// the new key.
 fn move_to<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
     name: &str,
     mut entry: Entry,
@@ -220,30 +231,31 @@ fn move_to<T: Tables>(
         }
     }
     if entry.is_directory() {
-        if cause.format >= WITH_RENAME_STAMPS {
+        if context.format >= WITH_RENAME_STAMPS {
             drop_limited_acl(&mut entry.attributes);
         }
-        put_in(tables, (cause.stamp, cause.ctime()), directory, name, entry)?;
+        put_in(tables, context.stamp, context.ctime(), directory, name, entry)?;
     } else {
         entry.origin = Origin::default();
-        if cause.format >= WITH_CARRIED_ATTRIBUTES && entry.attributes.extended.contains_key(ATTRIBUTES) {
+        if context.format >= WITH_CARRIED_ATTRIBUTES && entry.attributes.extended.contains_key(ATTRIBUTES) {
             if !is_linked(tables, &entry)? {
-                carry(cause, &mut entry.attributes, Operation::Rename);
-            } else if cause.format >= WITH_RENAME_STAMPS
-                && acl_applies_at(tables, &entry.attributes, (directory, name))?
+                carry(context, &mut entry.attributes, Operation::Rename);
+            } else if context.format >= WITH_RENAME_STAMPS
+                && acl_applies_at(tables, &entry.attributes, directory, name)?
             {
                 // All hard links of a file share their attributes, so the ACL must be removed under every name.
-                carry(cause, &mut entry.attributes, Operation::Rename);
-                spread(tables, cause, (directory, name), &entry, Revision::Attributes)?;
+                carry(context, &mut entry.attributes, Operation::Rename);
+                spread(tables, context, (directory, name), &entry, Revision::Attributes)?;
             }
         }
         store(
             tables,
-            cause,
-            (directory, name),
+            context,
+            directory,
+            name,
             &mut entry,
             &AttributeChange::default(),
         )?;
     }
-    add_totals(tables, directory, weight, Some(cause.time))
+    add_totals(tables, directory, weight, Some(context.time))
 }

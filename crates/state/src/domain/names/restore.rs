@@ -47,7 +47,7 @@ use crate::domain::formats::{WITH_GUARDED_SETTINGS, WITH_INTERIM_VERSIONS, WITH_
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::unlinked;
 use crate::domain::history::past::{
-    Cause, check_readable, last_that_stood, release, replace, retire, retire_as,
+    ChangeContext, check_readable, last_that_stood, release, replace, retire, retire_as,
 };
 use crate::domain::history::read_versions::place_at;
 use crate::domain::state::{Attributes, Change, Directory, Entry, Origin, Right, Role, Stamp};
@@ -68,15 +68,16 @@ const MAX_SEARCHED: usize = 5000;
 /// a deleted directory is brought back itself where possible.
 pub(crate) fn copy<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
-    (from, at): (&Target, Stamp),
+    context: ChangeContext<'_>,
+    from: &Target,
+    at: Stamp,
     to: &Target,
     may_replace: bool,
     purpose: Purpose,
 ) -> Result<Applied, T::Error> {
-    let to_read = cause.access.to(Right::Read);
+    let to_read = context.access.to(Right::Read);
     let source = allowed!(
-        match VERSION_MOMENTS.contains(&at.0) && cause.format < WITH_SAFE_UNDO {
+        match VERSION_MOMENTS.contains(&at.0) && context.format < WITH_SAFE_UNDO {
             true => place_of(tables, to_read, from, at, LastLink::Keep)?.map_err(|it| it.or_not_found(from)),
             false => place_at(tables, to_read, from, at, LastLink::Keep)?,
         }
@@ -84,15 +85,15 @@ pub(crate) fn copy<T: Tables>(
     let Some(mut source) = source.entry else {
         return Ok(Err(Refusal::not_found(format!("not found: {from}"))));
     };
-    let place = allowed!(cause.place_to_write(tables, to, LastLink::Keep)?);
+    let place = allowed!(context.place_to_write(tables, to, LastLink::Keep)?);
     if let Some(old) = &place.entry
         && (!may_replace || old.is_directory() || source.is_directory())
     {
         return Ok(Err(Refusal::already_exists(format!("already exists: {to}"))));
     }
-    let demand = cause.access.to(Right::Administer);
+    let demand = context.access.to(Right::Administer);
     let administers = !source.is_directory()
-        || cause.format < WITH_GUARDED_SETTINGS
+        || context.format < WITH_GUARDED_SETTINGS
         || demand.is_met(tables, place.directory, &place.name, None)?;
     if purpose != Purpose::Copy && !administers && !source.attributes.access.is_empty() {
         return Ok(Err(demand.refusal(&format!("{to}, which had a policy or an ACL"))));
@@ -110,10 +111,10 @@ pub(crate) fn copy<T: Tables>(
         && let Some(attributes) = as_it_was(
             &last.entry.attributes,
             &source.attributes,
-            (administers, has_versions, is_of_moment),
+            administers, has_versions, is_of_moment,
         )
         && let (at, complete) = (last.deletion.at.before(), attributes.access != RESTORING)
-        && put_back(tables, cause, last, attributes, place.clone())?.is_ok()
+        && put_back(tables, context, last, attributes, place.clone())?.is_ok()
     {
         return Ok(Ok(Outcome::Restored { at, complete }));
     }
@@ -122,8 +123,10 @@ pub(crate) fn copy<T: Tables>(
         let extended = &mut source.attributes.extended;
         extended.retain(|name, value| !changes_setting(name, None, Some(value)));
     }
-    Ok(put_copy(tables, cause, &source, place, purpose != Purpose::Copy)?
-        .map(|inode| Outcome::Created { inode }))
+    Ok(
+        put_copy(tables, context, &source, place, purpose != Purpose::Copy)?
+            .map(|inode| Outcome::Created { inode }),
+    )
 }
 
 fn has_policy_above<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<bool, T::Error> {
@@ -145,7 +148,9 @@ fn has_policy_above<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result
 fn as_it_was(
     last: &Attributes,
     then: &Attributes,
-    (administers, has_versions, is_of_moment): (bool, bool, bool),
+    administers: bool,
+    has_versions: bool,
+    is_of_moment: bool,
 ) -> Option<Attributes> {
     let mut new = then.clone();
     // The directory may still contain files from after the requested moment, and neither policy is safe for the files
@@ -170,7 +175,7 @@ fn as_it_was(
 /// Puts a copy of `source` at `place`. A file there is replaced.
 fn put_copy<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     source: &Entry,
     place: Dentry,
     restores: bool,
@@ -196,22 +201,22 @@ fn put_copy<T: Tables>(
     let inode = allowed!(assign_inode(tables)?);
     add_references(tables, source)?;
     if let Some(old) = old {
-        unlinked(tables, cause, (directory, &name), &old)?;
+        unlinked(tables, context, (directory, &name), &old)?;
         if restores {
-            discard_open_writes(tables, cause.now_ms, &old)?;
+            discard_open_writes(tables, context.now_ms, &old)?;
             let role = Role {
                 by_restore: true,
                 ..Role::default()
             };
             retire_as(
                 tables,
-                cause.now_ms,
+                context.now_ms,
                 directory,
                 &name,
-                cause.past(old, Change::Replaced, role),
+                context.past(old, Change::Replaced, role),
             )?;
         } else {
-            replace(tables, cause, directory, &name, old)?;
+            replace(tables, context, directory, &name, old)?;
         }
     }
     let mut copy = Entry {
@@ -220,7 +225,7 @@ fn put_copy<T: Tables>(
         ..source.clone().without_open_writes()
     };
     carry(
-        cause,
+        context,
         &mut copy.attributes,
         if restores {
             Operation::Restore
@@ -228,18 +233,19 @@ fn put_copy<T: Tables>(
             Operation::Copy
         },
     );
-    copy.attributes.created = cause.created();
+    copy.attributes.created = context.created();
     if copy.is_directory() {
-        place_new_directory(tables, inode, (directory, &name), cause.time)?;
+        place_new_directory(tables, inode, directory, &name, context.time)?;
     }
     store(
         tables,
-        cause,
-        (directory, &name),
+        context,
+        directory,
+        &name,
         &mut copy,
         &AttributeChange::default(),
     )?;
-    add_totals(tables, directory, growth, Some(cause.time))?;
+    add_totals(tables, directory, growth, Some(context.time))?;
     Ok(Ok(inode))
 }
 
@@ -333,12 +339,12 @@ fn find_lost<T: ReadTables>(
 /// Restores the entry that was last deleted at `from`, or the previous version of an existing file, to the path `to`.
 pub(crate) fn restore<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     from: &Target,
     to: &Target,
 ) -> Result<Applied, T::Error> {
     let names: Vec<&str> = from.path.names().collect();
-    let demand = cause.access.to(Right::Administer);
+    let demand = context.access.to(Right::Administer);
     // Check the right before searching, so that an unauthorized caller cannot learn what was deleted.
     let asked = real_path(tables, from.directory, &names.join("/"))?;
     allowed!(demand.check_path(asked.as_deref(), from));
@@ -361,8 +367,8 @@ pub(crate) fn restore<T: Tables>(
         return Ok(Err(Refusal::already_exists(format!("already exists: {to}"))));
     }
     let is_in_place =
-        cause.format >= WITH_SAFE_UNDO && asked == real_path(tables, place.directory, &place.name)?;
-    if cause.format >= WITH_SAFE_UNDO && from == to && !is_in_place {
+        context.format >= WITH_SAFE_UNDO && asked == real_path(tables, place.directory, &place.name)?;
+    if context.format >= WITH_SAFE_UNDO && from == to && !is_in_place {
         return Ok(Err(refusals::not_a_directory(format_args!(
             "a link is on the way to {to}"
         ))
@@ -376,20 +382,20 @@ pub(crate) fn restore<T: Tables>(
     // original path, and is copied otherwise.
     if let Some(deletion) = deletion
         && (is_in_place
-            || cause.format < WITH_SAFE_UNDO
+            || context.format < WITH_SAFE_UNDO
             || !tables.directory(deletion.top)?.is_some_and(|top| top.retained))
     {
         let (at, complete) = (deletion.at.before(), true);
         let last = allowed!(deleted(tables, entry.inode, deletion)?);
         let mut attributes = last.entry.attributes.clone();
         if !is_in_place {
-            carry(cause, &mut attributes, Operation::Rescue);
+            carry(context, &mut attributes, Operation::Rescue);
         }
-        let back = put_back(tables, cause, last, attributes, place)?;
+        let back = put_back(tables, context, last, attributes, place)?;
         return Ok(back.map(|()| Outcome::Restored { at, complete }));
     }
     let complete = !entry.is_directory();
-    let copied = put_copy(tables, cause, &entry, place, is_in_place)?;
+    let copied = put_copy(tables, context, &entry, place, is_in_place)?;
     Ok(copied.map(|_| Outcome::Restored { at, complete }))
 }
 
@@ -447,7 +453,7 @@ fn deleted<T: ReadTables>(
 /// Puts a deleted directory into the tree again, with everything that was below it. A refusal changes nothing.
 fn put_back<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     Deleted {
         deletion,
         record,
@@ -460,7 +466,7 @@ fn put_back<T: Tables>(
     if (record.parent, &record.name) != (place.directory, &place.name) {
         allowed!(check_none_below(
             tables,
-            cause.now_ms,
+            context.now_ms,
             &entry,
             &Target::from(inode)
         )?);
@@ -469,8 +475,14 @@ fn put_back<T: Tables>(
     // not under the lock when it was deleted, so it is checked as if it came from outside the bucket.
     let is_retained = tables.directory(deletion.top)?.is_some_and(|top| top.retained);
     let from = is_retained.then_some(record.parent);
-    let to = (place.directory, place.name.as_str());
-    allowed!(check_may_enter(tables, &entry, from, to, &place.name)?);
+    allowed!(check_may_enter(
+        tables,
+        &entry,
+        from,
+        place.directory,
+        place.name.as_str(),
+        &place.name
+    )?);
     let growth = weight(tables, &entry)?;
     // A retained directory already counts against the quotas above its old path, so those quotas are skipped.
     let counted = match is_retained {
@@ -484,9 +496,9 @@ fn put_back<T: Tables>(
         // Only an ancestor was deleted. Detach this directory from its old parent, as if it had been renamed at the
         // time of that deletion. If the ancestor is restored later, it comes back without this directory.
         tables.remove_entry(record.parent, &record.name)?;
-        let then = Cause {
+        let then = ChangeContext {
             stamp: deletion.at,
-            ..cause
+            ..context
         };
         retire(
             tables,
@@ -500,11 +512,12 @@ fn put_back<T: Tables>(
     }
     put_in(
         tables,
-        (cause.stamp, cause.ctime()),
+        context.stamp,
+        context.ctime(),
         place.directory,
         &place.name,
         Entry { attributes, ..entry },
     )?;
-    add_totals(tables, place.directory, growth, Some(cause.time))?;
+    add_totals(tables, place.directory, growth, Some(context.time))?;
     Ok(Ok(()))
 }

@@ -11,8 +11,8 @@ use serde_json::value::RawValue;
 use super::keys::Key;
 use crate::domain::command::{Applied, AttributeChange, Outcome, Refusal, Target, VersionChange};
 use crate::domain::formats::WITH_INTERIM_VERSIONS;
-use crate::domain::history::past::{Cause, keep_as_it_was};
-use crate::domain::history::read_versions::{Record, RecordKind, has_roles};
+use crate::domain::history::past::{ChangeContext, keep_as_it_was};
+use crate::domain::history::read_versions::{RecordKind, VersionRecord, has_roles};
 use crate::domain::names::namespace::set_attributes_of;
 use crate::domain::state::{
     BucketLock, Change, Entry, LockTime, ObjectLock, PastEntry, Period, RetentionMode, Right, Role, Stamp,
@@ -27,12 +27,13 @@ use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
 /// clock for object locks.
 pub(crate) fn configure<T: Tables>(
     tables: &mut T,
-    (cause, tenure): (Cause<'_>, Option<Tenure>),
+    context: ChangeContext<'_>,
+    tenure: Option<Tenure>,
     bucket: &Target,
     access: Option<&[u8]>,
     object_lock: Option<BucketLock>,
 ) -> Result<Applied, T::Error> {
-    let demand = cause.access.to(Right::Administer);
+    let demand = context.access.to(Right::Administer);
     let place = place_of(tables, demand, bucket, Stamp::PRESENT, LastLink::Follow)?;
     let Dentry {
         directory,
@@ -56,13 +57,19 @@ pub(crate) fn configure<T: Tables>(
     }
     if let Some(access) = access.filter(|access| *access != old.attributes.access) {
         let mut entry = Entry {
-            since: cause.stamp,
+            since: context.stamp,
             origin: old.continued(),
             ..old.clone()
         };
         entry.attributes.access = access.to_vec();
-        let ended = (Change::Modified, Role::default());
-        keep_as_it_was(tables, cause, (directory, &name), &old, ended)?;
+        keep_as_it_was(
+            tables,
+            context,
+            (directory, &name),
+            &old,
+            Change::Modified,
+            Role::default(),
+        )?;
         tables.put_entry(directory, &name, &entry)?;
     }
     Ok(Ok(Outcome::Changed))
@@ -71,10 +78,15 @@ pub(crate) fn configure<T: Tables>(
 /// Changes the object lock of a version, or a metadata field of a noncurrent version.
 pub(crate) fn change_version<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     change: &VersionChange,
 ) -> Result<Applied, T::Error> {
-    let key = allowed!(Key::find(tables, cause.to_write(), &change.bucket, &change.key)?);
+    let key = allowed!(Key::find(
+        tables,
+        context.to_write(),
+        &change.bucket,
+        &change.key
+    )?);
     let (target, id) = (&key.target, change.id.as_str());
     let version = match id {
         "" => key.versions().next(tables)?,
@@ -101,13 +113,13 @@ pub(crate) fn change_version<T: Tables>(
         }
         // If this same command has stored the version, nobody has seen its default retention yet. So the request may
         // replace that retention freely.
-        let now = now(tables, cause.now_ms)?;
-        let old = match version.stored > cause.began {
+        let now = now(tables, context.now_ms)?;
+        let old = match version.stored > context.began {
             true => ObjectLock::default(),
             false => entry.origin.lock.at(now),
         };
         if allowed!(change_lock(&mut entry.origin.lock, old, change, now, target)) {
-            let demand = cause.access.to(Right::Administer);
+            let demand = context.access.to(Right::Administer);
             allowed!(Key::find(tables, demand, &change.bucket, &change.key)?);
         }
         // With the attribute `MARKED`, the entry would not count as a version after it is replaced or deleted.
@@ -117,9 +129,9 @@ pub(crate) fn change_version<T: Tables>(
         entry
             .origin
             .writer
-            .take_if(|_| cause.format >= WITH_INTERIM_VERSIONS);
+            .take_if(|_| context.format >= WITH_INTERIM_VERSIONS);
     }
-    let Record {
+    let VersionRecord {
         directory,
         name,
         kind,

@@ -14,7 +14,7 @@ use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Refus
 use crate::domain::content::finalize::check_condition;
 use crate::domain::history::change_versions::{deleted, erase, file_of_folder, make_implicit, unlist};
 use crate::domain::history::inode_names;
-use crate::domain::history::past::{Cause, file_past, retire};
+use crate::domain::history::past::{ChangeContext, file_past, retire};
 use crate::domain::history::read_versions::{RecordKind, Version, Versions, View, has_roles, names_of_key};
 use crate::domain::names::carry::inherit_group;
 use crate::domain::state::{Change, Entry, EntryKind, Origin, RetentionMode, Right, Role, Stamp};
@@ -85,7 +85,11 @@ struct Way {
 
 impl Way {
     /// Follows the path of `key` as far as it exists, and checks that the missing directories may be created.
-    fn to<T: ReadTables>(tables: &T, cause: Cause<'_>, key: &Key) -> Result<Result<Way, Refusal>, T::Error> {
+    fn to<T: ReadTables>(
+        tables: &T,
+        context: ChangeContext<'_>,
+        key: &Key,
+    ) -> Result<Result<Way, Refusal>, T::Error> {
         let mut directory = key.bucket.inode;
         let mut names = key.names.clone();
         names.push(ITSELF.to_owned());
@@ -98,8 +102,11 @@ impl Way {
                 Some(link) if !link.is_file() => break,
                 file => file,
             };
-            if !cause.to_write().is_met(tables, directory, &names[depth], None)? {
-                return Ok(Err(cause.to_write().refusal(&key.target)));
+            if !context
+                .to_write()
+                .is_met(tables, directory, &names[depth], None)?
+            {
+                return Ok(Err(context.to_write().refusal(&key.target)));
             }
             // Check for enough inode numbers here, because a rule must not refuse after it has begun to change the
             // state.
@@ -120,10 +127,10 @@ impl Way {
     }
 
     /// Creates the missing directories. Returns the place of the key's file.
-    fn make<T: Tables>(mut self, tables: &mut T, cause: Cause<'_>) -> Result<Dentry, T::Error> {
+    fn make<T: Tables>(mut self, tables: &mut T, context: ChangeContext<'_>) -> Result<Dentry, T::Error> {
         let name = self.names.pop().unwrap_or_default();
         for above in &self.names {
-            self.directory = new_directory(tables, cause, self.directory, above, self.file.take())?;
+            self.directory = new_directory(tables, context, self.directory, above, self.file.take())?;
         }
         Ok(Dentry {
             directory: self.directory,
@@ -145,24 +152,24 @@ fn next_inode<T: Tables>(tables: &mut T) -> Result<InodeId, T::Error> {
 /// moves into the new directory and keeps its S3 version.
 fn new_directory<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     parent: InodeId,
     name: &str,
     file: Option<Entry>,
 ) -> Result<InodeId, T::Error> {
-    let mut attributes = cause.new_attributes(&EntryKind::Directory);
+    let mut attributes = context.new_attributes(&EntryKind::Directory);
     attributes.extended.insert(IMPLICIT.to_owned(), Vec::new());
     let mut entry = Entry {
         inode: next_inode(tables)?,
-        since: cause.stamp,
-        mtime_ms: cause.now_ms,
+        since: context.stamp,
+        mtime_ms: context.now_ms,
         size: 0,
         attributes,
         kind: EntryKind::Directory,
         origin: Origin::default(),
     };
-    inherit_group(tables, cause, parent, &mut entry, &AttributeChange::default())?;
-    place_new_directory(tables, entry.inode, (parent, name), cause.time)?;
+    inherit_group(tables, context, parent, &mut entry, &AttributeChange::default())?;
+    place_new_directory(tables, entry.inode, parent, name, context.time)?;
     tables.put_entry(parent, name, &entry)?;
     let moved = file
         .as_ref()
@@ -171,14 +178,21 @@ fn new_directory<T: Tables>(
         tables,
         parent,
         Growth::NEW_DIRECTORY.minus(moved),
-        Some(cause.time),
+        Some(context.time),
     )?;
     if let Some(file) = file {
-        discard_open_writes(tables, cause.now_ms, &file)?;
-        inode_names::moved(tables, cause, (parent, name), (entry.inode, ITSELF), &file)?;
-        let past = cause.past(file, Change::Renamed, Role::NONE);
+        discard_open_writes(tables, context.now_ms, &file)?;
+        inode_names::moved(tables, context, (parent, name), (entry.inode, ITSELF), &file)?;
+        let past = context.past(file, Change::Renamed, Role::NONE);
         file_past(tables, parent, name, None, &past)?;
-        put_same_version(tables, cause, entry.inode, ITSELF, &past.entry, past.entry.inode)?;
+        put_same_version(
+            tables,
+            context,
+            entry.inode,
+            ITSELF,
+            &past.entry,
+            past.entry.inode,
+        )?;
     }
     Ok(entry.inode)
 }
@@ -186,7 +200,7 @@ fn new_directory<T: Tables>(
 /// Stores a copy of `old` under an unused name. For S3 it remains the same version, with the same id and lock.
 fn put_same_version<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
     name: &str,
     old: &Entry,
@@ -194,7 +208,7 @@ fn put_same_version<T: Tables>(
 ) -> Result<(), T::Error> {
     let entry = Entry {
         inode,
-        since: cause.stamp,
+        since: context.stamp,
         origin: old.continued(),
         ..old.clone().without_open_writes()
     };
@@ -205,7 +219,7 @@ fn put_same_version<T: Tables>(
         tables,
         directory,
         Growth::new(entry.size as i64, 1),
-        Some(cause.time),
+        Some(context.time),
     )
 }
 
@@ -213,10 +227,10 @@ fn put_same_version<T: Tables>(
 /// below `a/` can exist. A directory `a` that is an object gets the file `a/%`, which can have content and versions.
 pub(crate) fn move_inside<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     target: &Target,
 ) -> Result<Applied, T::Error> {
-    let place = cause.place_to_write(tables, target, LastLink::Keep)?;
+    let place = context.place_to_write(tables, target, LastLink::Keep)?;
     let place = allowed!(place.map_err(|missing| missing.or_not_found(target)));
     let is_object = |entry: &Entry| entry.inode != InodeId::ROOT && (entry.is_file() || is_folder(entry));
     let Some(entry) = place.entry.filter(is_object) else {
@@ -228,10 +242,10 @@ pub(crate) fn move_inside<T: Tables>(
     }
     if entry.is_file() {
         allowed!(check_new(tables, place.directory, 1)?);
-        new_directory(tables, cause, place.directory, &place.name, Some(entry))?;
+        new_directory(tables, context, place.directory, &place.name, Some(entry))?;
         return Ok(Ok(Outcome::Changed));
     }
-    make_implicit(tables, cause, entry.inode)?;
+    make_implicit(tables, context, entry.inode)?;
     let (mut directory, mut name) = (entry.inode, FOLDER);
     if let Some(inner) = tables.entry(directory, name)?.filter(Entry::is_directory) {
         (directory, name) = (inner.inode, ITSELF);
@@ -241,10 +255,10 @@ pub(crate) fn move_inside<T: Tables>(
         let inode = next_inode(tables)?;
         put_same_version(
             tables,
-            cause,
+            context,
             directory,
             name,
-            &file_of_folder(&entry, cause.stamp),
+            &file_of_folder(&entry, context.stamp),
             inode,
         )?;
     }
@@ -255,12 +269,13 @@ pub(crate) fn move_inside<T: Tables>(
 /// marker, and the stamp in the answer is the marker's version id.
 pub(crate) fn delete_object<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
-    (bucket, key): (&Target, &str),
+    context: ChangeContext<'_>,
+    bucket: &Target,
+    key: &str,
     condition: Condition,
 ) -> Result<Applied, T::Error> {
-    let key = allowed!(Key::find(tables, cause.to_write(), bucket, key)?);
-    let way = allowed!(Way::to(tables, cause, &key)?);
+    let key = allowed!(Key::find(tables, context.to_write(), bucket, key)?);
+    let way = allowed!(Way::to(tables, context, &key)?);
     let present = key.versions().present(tables)?;
     let found = Dentry {
         directory: way.directory,
@@ -268,7 +283,7 @@ pub(crate) fn delete_object<T: Tables>(
         entry: present.as_ref().map(|record| record.entry().clone()),
     };
     allowed!(check_condition(&key.target, &found, condition));
-    let done = Ok(Ok(Outcome::Finalized { since: cause.stamp }));
+    let done = Ok(Ok(Outcome::Finalized { since: context.stamp }));
     if present.is_none() {
         if Versioning::of(&key.bucket).is_none() {
             return done;
@@ -281,39 +296,39 @@ pub(crate) fn delete_object<T: Tables>(
         )?);
     }
     if let Some(folder) = folder_of(tables, &key)? {
-        make_implicit(tables, cause, folder)?;
+        make_implicit(tables, context, folder)?;
     }
     let Dentry {
         directory,
         name,
         entry,
-    } = way.make(tables, cause)?;
+    } = way.make(tables, context)?;
     match (entry, present.map(|record| record.kind)) {
         (Some(file), _) => {
-            discard_open_writes(tables, cause.now_ms, &file)?;
-            inode_names::unlinked(tables, cause, (directory, &name), &file)?;
+            discard_open_writes(tables, context.now_ms, &file)?;
+            inode_names::unlinked(tables, context, (directory, &name), &file)?;
             tables.remove_entry(directory, &name)?;
             add_totals(
                 tables,
                 directory,
                 Growth::new(-(file.size as i64), -1),
-                Some(cause.time),
+                Some(context.time),
             )?;
-            retire(tables, cause, directory, &name, file, Change::Deleted)?;
+            retire(tables, context, directory, &name, file, Change::Deleted)?;
         }
         (None, Some(RecordKind::Folder(folder))) => {
             retire(
                 tables,
-                cause,
+                context,
                 directory,
                 &name,
-                file_of_folder(&folder, cause.stamp),
+                file_of_folder(&folder, context.stamp),
                 Change::Deleted,
             )?;
         }
-        (None, _) => mark_deleted(tables, cause, &key, directory, &name)?,
+        (None, _) => mark_deleted(tables, context, &key, directory, &name)?,
     }
-    deleted(tables, cause, directory, &name)?;
+    deleted(tables, context, directory, &name)?;
     done
 }
 
@@ -339,7 +354,7 @@ fn folder_of<T: ReadTables>(tables: &T, key: &Key) -> Result<Option<InodeId>, T:
 /// Creates a delete marker for a key that has no current object. The marker is a history entry with an empty lifetime.
 fn mark_deleted<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     key: &Key,
     directory: InodeId,
     name: &str,
@@ -350,7 +365,7 @@ fn mark_deleted<T: Tables>(
         null_marker: Versioning::of(&key.bucket) == Some(Versioning::Suspended),
         ..Role::default()
     };
-    let marker = cause.past(Entry::nothing(cause.stamp), Change::Deleted, role);
+    let marker = context.past(Entry::nothing(context.stamp), Change::Deleted, role);
     file_past(tables, directory, name, None, &marker)
 }
 
@@ -360,14 +375,16 @@ fn mark_deleted<T: Tables>(
 /// content stays in the ordinary history until it expires. Otherwise the content is removed permanently.
 pub(crate) fn delete_version<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
-    (bucket, key): (&Target, &str),
+    context: ChangeContext<'_>,
+    bucket: &Target,
+    key: &str,
     id: &str,
-    (expired, bypass_governance): (bool, bool),
+    expired: bool,
+    bypass_governance: bool,
 ) -> Result<Applied, T::Error> {
     let key = allowed!(Key::find(
         tables,
-        cause.access.to(Right::Administer),
+        context.access.to(Right::Administer),
         bucket,
         key
     )?);
@@ -384,7 +401,7 @@ pub(crate) fn delete_version<T: Tables>(
     if let Some(mut lock) = version.entry().map(|entry| entry.origin.lock) {
         lock.retention
             .take_if(|(mode, _)| bypass_governance && *mode == RetentionMode::Governance);
-        if lock.holds(now(tables, cause.now_ms)?) {
+        if lock.holds(now(tables, context.now_ms)?) {
             return Ok(Err(refusals::locked(&key.target).into()));
         }
     }
@@ -393,14 +410,20 @@ pub(crate) fn delete_version<T: Tables>(
         return Ok(Err(refusals::other_version_required(&key.target).into()));
     }
     if before.is_some_and(|before| !before.is_marker) {
-        allowed!(Way::to(tables, cause, &key)?);
+        allowed!(Way::to(tables, context, &key)?);
     }
-    unlist(tables, cause, key.view, &version)?;
+    unlist(tables, context, key.view, &version)?;
     if !expired && !version.is_marker {
-        erase(tables, cause, key.bucket.inode, key.names.clone(), version.stored)?;
+        erase(
+            tables,
+            context,
+            key.bucket.inode,
+            key.names.clone(),
+            version.stored,
+        )?;
     }
     if let Some(newest) = key.versions().next(tables)?.filter(|_| version.is_latest) {
-        bring_forward(tables, cause, &key, &newest)?;
+        bring_forward(tables, context, &key, &newest)?;
     }
     Ok(Ok(Outcome::Deleted))
 }
@@ -409,19 +432,19 @@ pub(crate) fn delete_version<T: Tables>(
 /// them, and any other version is allowed to exceed them.
 fn bring_forward<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     key: &Key,
     newest: &Version,
 ) -> Result<(), T::Error> {
     let Some(entry) = newest.entry().filter(|_| !newest.record.is_present()) else {
         return Ok(());
     };
-    let Ok(way) = Way::to(tables, cause, key)? else {
+    let Ok(way) = Way::to(tables, context, key)? else {
         return Ok(());
     };
-    let Dentry { directory, name, .. } = way.make(tables, cause)?;
+    let Dentry { directory, name, .. } = way.make(tables, context)?;
     // Use a new inode, because the version's original inode may still exist under another name.
     let inode = next_inode(tables)?;
-    put_same_version(tables, cause, directory, &name, entry, inode)?;
-    unlist(tables, cause, key.view, newest)
+    put_same_version(tables, context, directory, &name, entry, inode)?;
+    unlist(tables, context, key.view, newest)
 }

@@ -94,7 +94,8 @@ fn has_levels<T: ReadTables>(tables: &T, top: InodeId, levels: u64) -> Result<bo
 pub(crate) fn place_new_directory<T: Tables>(
     tables: &mut T,
     inode: InodeId,
-    (parent, name): (InodeId, &str),
+    parent: InodeId,
+    name: &str,
     mtime: Time,
 ) -> Result<(), T::Error> {
     let record = Directory {
@@ -126,7 +127,8 @@ fn place_directory<T: Tables>(tables: &mut T, inode: InodeId, record: &Directory
 /// The caller updates the totals.
 pub(crate) fn put_in<T: Tables>(
     tables: &mut T,
-    (stamp, ctime): (Stamp, Option<Time>),
+    stamp: Stamp,
+    ctime: Option<Time>,
     directory: InodeId,
     name: &str,
     entry: Entry,

@@ -142,7 +142,8 @@ pub(crate) fn check_may_enter<T: ReadTables>(
     tables: &T,
     entry: &Entry,
     from: Option<InodeId>,
-    (directory, name): (InodeId, &str),
+    directory: InodeId,
+    name: &str,
     target: &impl std::fmt::Display,
 ) -> Result<Result<(), Refusal>, T::Error> {
     let counters = tables.counters()?;
@@ -170,7 +171,8 @@ pub(crate) fn check_may_enter<T: ReadTables>(
 pub(crate) fn check_may_delete<T: ReadTables>(
     tables: &T,
     date_ms: i64,
-    (directory, name): (InodeId, &str),
+    directory: InodeId,
+    name: &str,
     entry: &Entry,
     target: &Target,
 ) -> Result<Result<(), Refusal>, T::Error> {
@@ -208,7 +210,8 @@ pub(crate) fn check_may_delete<T: ReadTables>(
 pub(crate) fn check_may_forget<T: ReadTables>(
     tables: &T,
     date_ms: i64,
-    (directory, name): (InodeId, &str),
+    directory: InodeId,
+    name: &str,
     target: &Target,
 ) -> Result<Result<(), Refusal>, T::Error> {
     let now = now(tables, date_ms)?;

@@ -145,7 +145,7 @@ pub fn place_of<T: ReadTables>(
         }) => {
             demand.is_met(tables, *directory, name, entry.as_ref())?
                 && !(walk.links > 0
-                    && demand.evades_policy(tables, target, (*directory, name), entry.as_ref())?)
+                    && demand.evades_policy(tables, target, *directory, name, entry.as_ref())?)
         }
         // Reveal that a component is missing only to a caller who would be allowed to see it.
         Err(_) => demand

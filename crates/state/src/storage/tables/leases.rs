@@ -13,7 +13,7 @@ use crate::domain::state::{Entry, SessionId};
 use crate::storage::StorageError;
 
 /// The reader's own session, and the write-leased directories that it has touched so far. `None` while tracking is off.
-pub(super) type Met = RefCell<Option<(SessionId, BTreeSet<InodeId>)>>;
+pub(super) type VisitedDirectories = RefCell<Option<(SessionId, BTreeSet<InodeId>)>>;
 
 impl StateView<'_> {
     /// Starts tracking the directories that reads touch and on which a session other than `session` holds a write

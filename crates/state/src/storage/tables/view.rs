@@ -23,7 +23,7 @@ pub struct StateView<'e> {
     pub(super) layout: Layout,
     pub(super) txn: RoTxn<'e, WithoutTls>,
     pub(super) meter: Meter,
-    pub(super) met: super::leases::Met,
+    pub(super) met: super::leases::VisitedDirectories,
 }
 
 impl<'e> StateView<'e> {

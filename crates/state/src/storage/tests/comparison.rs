@@ -54,7 +54,7 @@ impl Comparison<'_> {
             if entry.since <= self.at {
                 self.assert_entry(entry, child, path.as_str());
             } else {
-                self.assert_stands_in(entry, (node.inode, name), child);
+                self.assert_stands_in(entry, node.inode, name, child);
             }
             self.assert_children(child, &path);
         }
@@ -128,7 +128,7 @@ impl Comparison<'_> {
     }
 
     /// Between two whole minutes, a later version of a file may stand in for the one that stood. It is what it says it is.
-    fn assert_stands_in(&self, entry: &Entry, (directory, name): (u64, &str), stood: &Node) {
+    fn assert_stands_in(&self, entry: &Entry, directory: u64, name: &str, stood: &Node) {
         assert!(
             !self.model.is_exact(directory, self.at),
             "{name} at {:?}: {entry:?}",

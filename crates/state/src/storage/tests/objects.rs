@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::domain::access::rights::Access;
-use crate::domain::objects::listing::{Position, Question, What, list};
+use crate::domain::objects::listing::{ListItemKind, Position, Question, list};
 
 /// The directory `/b`.
 fn bucket(view: &StateView<'_>) -> Result<Entry, StorageError> {
@@ -82,8 +82,8 @@ fn listed(storage: &Storage, mut question: Question) -> Vec<String> {
         let page = page.unwrap();
         assert!(page.found.len() <= question.limit);
         let named = page.found.into_iter().map(|found| match found.what {
-            What::Stood(_) | What::Listed(_) => found.key,
-            What::Prefix => found.key + "*",
+            ListItemKind::Stood(_) | ListItemKind::Listed(_) => found.key,
+            ListItemKind::Prefix => found.key + "*",
         });
         all.extend(named);
         match page.next {
@@ -220,7 +220,7 @@ fn versions_are_those_of_the_past() {
         });
         let page = page.unwrap();
         all.extend(page.found.into_iter().map(|found| {
-            let What::Stood(version) = found.what else {
+            let ListItemKind::Stood(version) = found.what else {
                 panic!("{found:?}")
             };
             let minute = |at: Stamp| {

@@ -11,7 +11,7 @@ use super::*;
 use crate::domain::access::rights::Access;
 use crate::domain::formats::WITH_VERSIONS;
 use crate::domain::history::read_versions::{View, place_at};
-use crate::domain::objects::listing::{Position, Question, What, list};
+use crate::domain::objects::listing::{ListItemKind, Position, Question, list};
 use crate::domain::state::Quota;
 
 mod aging;
@@ -152,7 +152,7 @@ impl Bucket {
     }
 
     /// All that a list shows, page by page.
-    fn list(&self, with_versions: bool, limit: usize) -> Vec<(String, What)> {
+    fn list(&self, with_versions: bool, limit: usize) -> Vec<(String, ListItemKind)> {
         let bucket = find(&self.storage, "/b").unwrap();
         let (mut all, mut next) = (Vec::new(), Some(Position::default()));
         while let Some(after) = next {
@@ -181,7 +181,7 @@ impl Bucket {
     fn versions(&self, limit: usize) -> BTreeMap<String, Vec<Listed>> {
         let mut all: BTreeMap<String, Vec<Listed>> = BTreeMap::new();
         for (key, what) in self.list(true, limit) {
-            let What::Listed(version) = what else {
+            let ListItemKind::Listed(version) = what else {
                 panic!("{what:?}")
             };
             let (file, at) = (

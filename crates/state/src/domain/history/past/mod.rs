@@ -58,7 +58,7 @@ mod older_formats;
 
 /// The context of one change: its stamp and time, and the identity and rights of its caller.
 #[derive(Clone, Copy)]
-pub(crate) struct Cause<'c> {
+pub(crate) struct ChangeContext<'c> {
     /// The position of this change in the order of all changes.
     pub(crate) stamp: Stamp,
     /// The last stamp that was assigned before the current command began.
@@ -80,7 +80,7 @@ pub(crate) struct Cause<'c> {
     pub(crate) access: &'c Access,
 }
 
-impl<'c> Cause<'c> {
+impl<'c> ChangeContext<'c> {
     /// Returns a check that the caller has the right to write.
     pub(crate) fn to_write(self) -> Demand<'c> {
         self.access.to(Right::Write)
@@ -131,7 +131,7 @@ impl<'c> Cause<'c> {
 /// replaces the current entry.
 pub(crate) fn retire<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
     name: &str,
     entry: Entry,
@@ -139,10 +139,10 @@ pub(crate) fn retire<T: Tables>(
 ) -> Result<(), T::Error> {
     retire_as(
         tables,
-        cause.now_ms,
+        context.now_ms,
         directory,
         name,
-        cause.past(entry, ended_by, Role::default()),
+        context.past(entry, ended_by, Role::default()),
     )
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn retire_as<T: Tables>(
         // At most two predecessors can be thinned out: the same content with older attributes, and the content before
         // that.
         for _ in 0..2 {
-            let Some(before) = unseen_before(tables, now, (directory, name), &past)? else {
+            let Some(before) = unseen_before(tables, now, directory, name, &past)? else {
                 break;
             };
             remove_past(tables, now, directory, name, &before)?;
@@ -181,15 +181,15 @@ pub(crate) fn has_versions<T: ReadTables>(tables: &T) -> Result<bool, T::Error> 
 /// Moves an entry that is being replaced to the history, and abandons its open writes.
 pub(crate) fn replace<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
     name: &str,
     entry: Entry,
 ) -> Result<(), T::Error> {
-    discard_open_writes(tables, cause.now_ms, &entry)?;
+    discard_open_writes(tables, context.now_ms, &entry)?;
     match has_versions(tables)? {
-        true => retire(tables, cause, directory, name, entry, Change::Replaced),
-        false => older_formats::replace(tables, cause, directory, name, entry),
+        true => retire(tables, context, directory, name, entry, Change::Replaced),
+        false => older_formats::replace(tables, context, directory, name, entry),
     }
 }
 
@@ -197,21 +197,22 @@ pub(crate) fn replace<T: Tables>(
 /// copy takes its own references to the blocks.
 pub(crate) fn keep_as_it_was<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     (directory, name): (InodeId, &str),
     entry: &Entry,
-    (ended_by, role): (Change, Role),
+    ended_by: Change,
+    role: Role,
 ) -> Result<(), T::Error> {
     if !has_versions(tables)? {
-        return older_formats::keep_as_it_was(tables, cause, directory, name, entry, ended_by);
+        return older_formats::keep_as_it_was(tables, context, directory, name, entry, ended_by);
     }
     add_references(tables, entry)?;
     retire_as(
         tables,
-        cause.now_ms,
+        context.now_ms,
         directory,
         name,
-        cause.past(entry.clone(), ended_by, role),
+        context.past(entry.clone(), ended_by, role),
     )
 }
 

@@ -5,7 +5,7 @@
 
 use minfs_proto::ids::InodeId;
 
-use super::{Cause, retire};
+use super::{ChangeContext, retire};
 use crate::domain::blocks::pieces::{add_references, remove_references};
 use crate::domain::history::thinning::is_unseen;
 use crate::domain::state::{Change, Entry, EntryKind, PastEntry, Stamp};
@@ -15,47 +15,47 @@ use crate::domain::tables::{ReadTables, Tables};
 /// keep that version.
 pub(super) fn replace<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
     name: &str,
     mut entry: Entry,
 ) -> Result<(), T::Error> {
     // Old clients create a file before they write it.
     let is_new_file = matches!(&entry.kind, EntryKind::File { pieces, .. } if pieces.is_empty());
-    if is_new_file && is_unseen(tables, cause.now_ms, (directory, name), &entry, cause.stamp)? {
-        return close_gap(tables, cause, directory, name, entry.since, Change::Replaced);
+    if is_new_file && is_unseen(tables, context.now_ms, (directory, name), &entry, context.stamp)? {
+        return close_gap(tables, context, directory, name, entry.since, Change::Replaced);
     }
     if let Some(before) = version_before(tables, directory, name, entry.since)?
         && is_unseen(
             tables,
-            cause.now_ms,
+            context.now_ms,
             (directory, name),
             &before.entry,
             before.until,
         )?
     {
         tables.remove_past(directory, name, before.until)?;
-        remove_references(tables, cause.now_ms, &before.entry)?;
+        remove_references(tables, context.now_ms, &before.entry)?;
         entry.since = before.entry.since;
     }
-    retire(tables, cause, directory, name, entry, Change::Replaced)
+    retire(tables, context, directory, name, entry, Change::Replaced)
 }
 
 /// Copies an entry to the history before it is renamed or gets other attributes, unless the entry was short-lived
 /// enough to be thinned out.
 pub(super) fn keep_as_it_was<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
     name: &str,
     entry: &Entry,
     ended_by: Change,
 ) -> Result<(), T::Error> {
-    if is_unseen(tables, cause.now_ms, (directory, name), entry, cause.stamp)? {
-        return close_gap(tables, cause, directory, name, entry.since, ended_by);
+    if is_unseen(tables, context.now_ms, (directory, name), entry, context.stamp)? {
+        return close_gap(tables, context, directory, name, entry.since, ended_by);
     }
     add_references(tables, entry)?;
-    retire(tables, cause, directory, name, entry.clone(), ended_by)
+    retire(tables, context, directory, name, entry.clone(), ended_by)
 }
 
 /// Returns the history entry that ended exactly at `since`. Ignores a deleted or moved directory, because the end stamp
@@ -76,7 +76,7 @@ fn version_before<T: ReadTables>(
 /// file that existed all the time is found at every moment. `ended_by` is the change that ended the dropped version.
 fn close_gap<T: Tables>(
     tables: &mut T,
-    cause: Cause<'_>,
+    context: ChangeContext<'_>,
     directory: InodeId,
     name: &str,
     since: Stamp,
@@ -86,11 +86,11 @@ fn close_gap<T: Tables>(
         return Ok(());
     };
     tables.remove_past(directory, name, since)?;
-    before.until = cause.stamp;
+    before.until = context.stamp;
     if before.ended_by == Change::Modified {
         // The two versions differed only in their attributes, so the change that ended the dropped version also ends
         // this one.
-        (before.ended_by, before.caller) = (ended_by, cause.caller.to_owned());
+        (before.ended_by, before.caller) = (ended_by, context.caller.to_owned());
     }
     tables.put_past(directory, name, &before)
 }

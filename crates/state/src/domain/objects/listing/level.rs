@@ -43,7 +43,7 @@ pub(super) enum Next {
 }
 
 /// An item that was set aside, because its key sorts at a different position than its stored name.
-pub(super) enum Waiting {
+pub(super) enum DeferredItem {
     Object(Vec<Version>),
     Directory(Vec<Version>),
     /// A file's name that deleted directories may have had, too. Finding out requires reading all versions of the name,
@@ -66,7 +66,7 @@ pub(super) struct Level {
     /// How many names are read in the next step.
     step: usize,
     /// The items that were set aside, sorted by the rest of their key after the prefix `key`.
-    pub(super) waiting: BTreeMap<String, Waiting>,
+    pub(super) waiting: BTreeMap<String, DeferredItem>,
 }
 
 /// Truncates `text` to the maximum length of a name, at a character boundary.
@@ -161,7 +161,7 @@ impl Level {
     fn put_aside(&mut self, name: &str, directories: Vec<Version>) {
         if !directories.is_empty() {
             self.waiting
-                .insert(format!("{name}/"), Waiting::Directory(directories));
+                .insert(format!("{name}/"), DeferredItem::Directory(directories));
         }
     }
 
@@ -172,7 +172,7 @@ impl Level {
         question: &Question,
         records: &mut usize,
     ) -> Result<(), T::Error> {
-        let (first, _) = names_from(tables, question, &self.places, ("%", "%", 1), false)?;
+        let (first, _) = names_from(tables, question, &self.places, "%", "%", 1, false)?;
         if first.first().is_none_or(|(name, _)| !name.starts_with('%')) {
             return Ok(());
         }
@@ -190,7 +190,7 @@ impl Level {
         while let Some((places, begin, beginning)) = all.pop() {
             let mut from = Some(begin.to_owned());
             while let Some(name) = from.take() {
-                let (names, next) = names_from(tables, question, &places, (begin, &name, NAMES.1), true)?;
+                let (names, next) = names_from(tables, question, &places, begin, &name, NAMES.1, true)?;
                 *records += names.len();
                 from = next.filter(|next| next.starts_with(begin));
                 for (name, versions) in names.into_iter().filter(|(name, _)| name.starts_with(begin)) {
@@ -236,14 +236,14 @@ impl Level {
         let (objects, directories) = split(tables, question, versions)?;
         self.put_aside(&part, directories);
         if !objects.is_empty() {
-            self.waiting.insert(part, Waiting::Object(objects));
+            self.waiting.insert(part, DeferredItem::Object(objects));
         }
         while self.waiting.len() > MAX_SORTED {
             if let Some((part, _)) = self.waiting.pop_last()
                 && let Some(mut last) = self.waiting.last_entry()
                 && part > *last.key()
             {
-                last.insert(Waiting::Unsorted);
+                last.insert(DeferredItem::Unsorted);
             }
         }
         Ok(())
@@ -260,8 +260,15 @@ impl Level {
             if self.names.is_empty()
                 && let Some(from) = self.from.take()
             {
-                let wanted = (behind(&question.prefix, &self.key), from.as_str(), self.step);
-                let (names, next) = names_from(tables, question, &self.places, wanted, false)?;
+                let (names, next) = names_from(
+                    tables,
+                    question,
+                    &self.places,
+                    behind(&question.prefix, &self.key),
+                    from.as_str(),
+                    self.step,
+                    false,
+                )?;
                 *records += names.len();
                 self.step = (self.step * 4).min(NAMES.1);
                 self.names.extend(names);
@@ -276,16 +283,16 @@ impl Level {
             if is_first && let Some((part, waiting)) = self.waiting.pop_first() {
                 let key = format!("{}{part}", self.key);
                 return Ok(match waiting {
-                    Waiting::Object(versions) => Next::Object(key, versions),
-                    Waiting::Directory(versions) => Next::Directory(key, versions),
-                    Waiting::Unread => {
+                    DeferredItem::Object(versions) => Next::Object(key, versions),
+                    DeferredItem::Directory(versions) => Next::Directory(key, versions),
+                    DeferredItem::Unread => {
                         let name = part.trim_end_matches('/');
                         match directories_of(versions_of(tables, question, &self.places, name)?) {
                             none if none.is_empty() => continue,
                             versions => Next::Directory(key, versions),
                         }
                     }
-                    Waiting::Unsorted => Next::Unsorted,
+                    DeferredItem::Unsorted => Next::Unsorted,
                 });
             }
             let Some((name, versions)) = self.names.pop_front() else {
@@ -307,7 +314,7 @@ impl Level {
             let is_unread = question.view.is_some() && versions.iter().any(|it| it.entry.is_file());
             let (objects, directories) = split(tables, question, versions)?;
             match is_unread {
-                true => drop(self.waiting.insert(format!("{name}/"), Waiting::Unread)),
+                true => drop(self.waiting.insert(format!("{name}/"), DeferredItem::Unread)),
                 false => self.put_aside(&name, directories),
             }
             if !objects.is_empty() {
@@ -372,7 +379,9 @@ fn names_from<T: ReadTables>(
     tables: &T,
     question: &Question,
     places: &[DirectorySpan],
-    (prefix, from, most): (&str, &str, usize),
+    prefix: &str,
+    from: &str,
+    most: usize,
     needs_all: bool,
 ) -> Result<Names, T::Error> {
     if let (Some(at), [place]) = (question.at, places) {
@@ -410,7 +419,7 @@ fn names_from<T: ReadTables>(
         if name == UPLOADS {
             continue;
         }
-        let versions = some_versions_of(tables, question, (places, &name), needs_all)?;
+        let versions = some_versions_of(tables, question, places, &name, needs_all)?;
         read += versions.len();
         if !versions.is_empty() {
             names.push((name, versions));
@@ -427,13 +436,14 @@ pub(super) fn versions_of<T: ReadTables>(
     places: &[DirectorySpan],
     name: &str,
 ) -> Result<Vec<Version>, T::Error> {
-    some_versions_of(tables, question, (places, name), true)
+    some_versions_of(tables, question, places, name, true)
 }
 
 fn some_versions_of<T: ReadTables>(
     tables: &T,
     question: &Question,
-    (places, name): (&[DirectorySpan], &str),
+    places: &[DirectorySpan],
+    name: &str,
     needs_all: bool,
 ) -> Result<Vec<Version>, T::Error> {
     let mut versions = Vec::new();
@@ -450,7 +460,7 @@ fn some_versions_of<T: ReadTables>(
             continue;
         }
         if let Some(view) = question.view {
-            let entries = view.leads(tables, (directory, name), needs_all)?.into_iter();
+            let entries = view.leads(tables, directory, name, needs_all)?.into_iter();
             let (since, until) = (Stamp::default(), Stamp::PRESENT);
             versions.extend(entries.map(|entry| Version {
                 entry,

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{MAX_KEY_BYTES, names_of};
 
-use self::level::{DirectorySpan, Level, Next, Waiting, places_of, versions_of};
+use self::level::{DeferredItem, DirectorySpan, Level, Next, places_of, versions_of};
 use crate::domain::access::rights::Access;
 use crate::domain::history::read_versions::{self, Versions, View};
 use crate::domain::state::{Entry, Stamp};
@@ -61,16 +61,20 @@ pub struct Position {
 
 /// An object, or a common prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct ListItem {
     /// The key or the prefix.
     pub key: String,
     /// The kind of the item, with its details.
-    pub what: What,
+    pub what: ListItemKind,
 }
+
+/// An alias of [`ListItem`], for programs that were written against release 0.5.0 or earlier.
+#[doc(hidden)]
+pub type Found = ListItem;
 
 /// The kinds of items in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum ListItemKind {
     /// A common prefix.
     Prefix,
     /// A current or earlier entry of the key.
@@ -79,13 +83,17 @@ pub enum What {
     Listed(Box<read_versions::Version>),
 }
 
-impl What {
+/// An alias of [`ListItemKind`], for programs that were written against release 0.5.0 or earlier.
+#[doc(hidden)]
+pub use self::ListItemKind as What;
+
+impl ListItemKind {
     /// Returns the stamp that orders this item among the versions of its key, and its entry if it has one.
     fn parts(&self) -> (Stamp, Option<&Entry>) {
         match self {
-            What::Prefix => (Stamp::default(), None),
-            What::Stood(version) => (version.since, Some(&version.entry)),
-            What::Listed(version) => (version.stored, version.entry()),
+            ListItemKind::Prefix => (Stamp::default(), None),
+            ListItemKind::Stood(version) => (version.since, Some(&version.entry)),
+            ListItemKind::Listed(version) => (version.stored, version.entry()),
         }
     }
 }
@@ -107,7 +115,7 @@ pub struct Version {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     /// The items in key order. The versions of one key are listed newest first.
-    pub found: Vec<Found>,
+    pub found: Vec<ListItem>,
     /// The position at which the next page starts, or `None` if this is the last page.
     pub next: Option<Position>,
 }
@@ -228,9 +236,9 @@ impl<T: ReadTables> Walk<'_, T> {
             // If the object with the directory's key has content, a file inside the directory represents it.
             let is_history = self.question.at.is_none() && self.question.view.is_none();
             match level.waiting.get_mut("") {
-                Some(Waiting::Object(files)) if is_history => add_between(files, &marked),
+                Some(DeferredItem::Object(files)) if is_history => add_between(files, &marked),
                 Some(_) => (),
-                None => drop(level.waiting.insert(String::new(), Waiting::Object(marked))),
+                None => drop(level.waiting.insert(String::new(), DeferredItem::Object(marked))),
             }
         }
         self.levels.push(level);
@@ -273,17 +281,21 @@ impl<T: ReadTables> Walk<'_, T> {
         if !key.starts_with(prefix.as_str()) || key.len() > MAX_KEY_BYTES || is_passed {
             return Ok(ControlFlow::Continue(()));
         }
-        let all: Vec<What> = match self.question.view {
+        let all: Vec<ListItemKind> = match self.question.view {
             Some(view) => {
                 // Ask for one more version than fits, to find out whether another page is needed.
                 let most = self.question.limit - self.page.found.len() + 1;
                 let page = Versions::of_key(self.bucket, &key, view).page(self.tables, seen, most)?;
                 self.records += page.len();
-                page.into_iter().map(Box::new).map(What::Listed).collect()
+                page.into_iter().map(Box::new).map(ListItemKind::Listed).collect()
             }
             None => {
                 versions.retain(|version| seen.is_none_or(|seen| version.since < seen));
-                versions.into_iter().map(Box::new).map(What::Stood).collect()
+                versions
+                    .into_iter()
+                    .map(Box::new)
+                    .map(ListItemKind::Stood)
+                    .collect()
             }
         };
         Ok(match all.is_empty() {
@@ -293,7 +305,7 @@ impl<T: ReadTables> Walk<'_, T> {
     }
 
     /// Adds an object, or its common prefix. Ends the page if that is full.
-    fn found(&mut self, key: String, all: Vec<What>) -> ControlFlow<()> {
+    fn found(&mut self, key: String, all: Vec<ListItemKind>) -> ControlFlow<()> {
         let Question {
             prefix,
             delimiter,
@@ -317,9 +329,9 @@ impl<T: ReadTables> Walk<'_, T> {
                 whole_prefix: true,
                 version: None,
             };
-            self.page.found.push(Found {
+            self.page.found.push(ListItem {
                 key: common,
-                what: What::Prefix,
+                what: ListItemKind::Prefix,
             });
             return ControlFlow::Continue(());
         }
@@ -335,7 +347,7 @@ impl<T: ReadTables> Walk<'_, T> {
                 whole_prefix: false,
                 version: self.question.at.is_none().then_some(since),
             };
-            self.page.found.push(Found {
+            self.page.found.push(ListItem {
                 key: key.clone(),
                 what,
             });

@@ -41,7 +41,7 @@ pub type Read<'r, E> = &'r mut dyn FnMut(Range<u64>, SliceBounds) -> Result<RunS
 #[derive(Default)]
 pub struct Ledger {
     /// The regions that have runs.
-    regions: BTreeMap<Region, Found>,
+    regions: BTreeMap<Region, RegionFindings>,
     outdated: BTreeSet<Region>,
     /// The regions that rebalancing still has to examine.
     unbalanced: BTreeSet<Region>,
@@ -63,7 +63,7 @@ type Rules = (BlockId, Option<Erasure>);
 
 /// What the last check of a region found.
 #[derive(Default)]
-struct Found {
+struct RegionFindings {
     counts: FsckCounts,
     bytes: u64,
     /// The statistics of those DataServers that hold, or should hold, blocks of this region.
@@ -98,7 +98,7 @@ pub struct Checked {
 
 impl Totals {
     /// Adds the results of one region to the totals, or subtracts them, depending on the operator `with`.
-    fn change(&mut self, found: &Found, with: fn(u64, u64) -> u64) {
+    fn change(&mut self, found: &RegionFindings, with: fn(u64, u64) -> u64) {
         let change = |sum: &mut u64, part: u64| *sum = with(*sum, part);
         let (sums, counts) = (&mut self.counts, &found.counts);
         change(&mut sums.blocks, counts.blocks);
@@ -125,7 +125,7 @@ impl Totals {
     }
 }
 
-impl Found {
+impl RegionFindings {
     /// Returns whether the region's result depends on which DataServers accept new copies.
     fn needs_targets(&self) -> bool {
         self.unfinished.copy.is_some() || self.counts.unplaceable > 0 || self.counts.coding.waiting > 0
@@ -205,8 +205,10 @@ impl Ledger {
     /// Fails if `read` returns an error.
     pub fn check<E>(
         &mut self,
-        (replica_map, records): (&ReplicaMap, ChangedRecords),
-        (settings, relocations): (FsckSettings, &Relocations),
+        replica_map: &ReplicaMap,
+        records: ChangedRecords,
+        settings: FsckSettings,
+        relocations: &Relocations,
         now: Instant,
         read: Read<'_, E>,
     ) -> Result<Checked, E> {
@@ -267,7 +269,8 @@ impl Ledger {
     pub fn balance<E>(
         &mut self,
         replica_map: &ReplicaMap,
-        (plan, most): (&mut FsckPlan, usize),
+        plan: &mut FsckPlan,
+        most: usize,
         read: Read<'_, E>,
     ) -> Result<(), E> {
         let pending = std::mem::take(&mut plan.relocations);
@@ -417,7 +420,7 @@ impl Ledger {
         if has_runs {
             let servers = fsck.replica_map.servers().iter().zip(&mut fsck.plan.servers);
             let servers = servers.map(|(reported, used)| (reported.server, std::mem::take(used)));
-            let found = Found {
+            let found = RegionFindings {
                 servers: servers
                     .filter(|(_, used)| *used != ServerUse::default())
                     .collect(),

@@ -20,6 +20,16 @@ use crate::domain::upkeep::slices::NamedSlice;
 /// Reads a slice of the records in a range of blocks: with the runs of files, or only garbage.
 pub type Read<'r, E> = &'r mut dyn FnMut((Range<u64>, bool)) -> Result<NamedSlice, E>;
 
+/// The view of the cluster on which one garbage collection pass works.
+pub struct GcInput<'a> {
+    /// The blocks that the DataServers report.
+    pub replica_map: &'a ReplicaMap,
+    /// The regions whose block records have changed since the previous pass.
+    pub records: ChangedRecords,
+    /// The next block number that the cluster will allocate.
+    pub next_block: u64,
+}
+
 /// The state that garbage collection keeps between passes. Drop it when the node stops being leader, and after any
 /// error.
 #[derive(Default)]
@@ -52,11 +62,17 @@ impl Collector {
     /// Fails if `read` returns an error.
     pub fn check<E>(
         &mut self,
-        (replica_map, records, next_block): (&ReplicaMap, ChangedRecords, u64),
-        (settings, allowed): (GcSettings, &BTreeSet<BlockId>),
+        input: GcInput<'_>,
+        settings: GcSettings,
+        allowed: &BTreeSet<BlockId>,
         now: Now,
         read: Read<'_, E>,
     ) -> Result<GcPlan, E> {
+        let GcInput {
+            replica_map,
+            records,
+            next_block,
+        } = input;
         let last = self
             .seen
             .replace((replica_map.clone(), next_block, records.number));

@@ -36,7 +36,7 @@ mod collector;
 #[cfg(test)]
 mod tests;
 
-pub use self::collector::Collector;
+pub use self::collector::{Collector, GcInput};
 
 /// A DataServer with at most this many orphans never triggers the protection against mass deletion.
 pub const MASS_DELETE_MIN: u64 = 64;
@@ -144,7 +144,7 @@ pub struct GcPlan {
 /// The orphans that this leader has found, and when.
 #[derive(Debug, Default)]
 pub struct KnownOrphans {
-    found: BTreeMap<BlockId, Found>,
+    found: BTreeMap<BlockId, OrphanAge>,
     /// The regions in which the last pass found orphans.
     regions: BTreeSet<Region>,
     /// The number of the present pass.
@@ -152,7 +152,7 @@ pub struct KnownOrphans {
 }
 
 #[derive(Debug)]
-struct Found {
+struct OrphanAge {
     first: Instant,
     last_pass: u64,
 }
@@ -173,7 +173,7 @@ impl KnownOrphans {
             }
             None => {
                 if self.found.len() < MAX_TRACKED {
-                    let found = Found {
+                    let found = OrphanAge {
                         first: now,
                         last_pass: pass,
                     };

@@ -44,7 +44,7 @@ impl Level {
 
 /// The reason why a block would not survive the loss of one failure domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Cause {
+enum ColocationReason {
     Placement,
     /// No placement would help, because the cluster has too few failure domains for this erasure coding scheme.
     Scheme(Scheme),
@@ -58,7 +58,7 @@ struct Loss {
     files: u64,
     /// A DataServer in the domain.
     server: ServerId,
-    cause: Cause,
+    cause: ColocationReason,
 }
 
 /// How files depend on failure domains.
@@ -82,12 +82,12 @@ impl Exposure {
             return;
         }
         let cause = match block.view.wanted {
-            _ if block.health == Health::UnderReplicated => Cause::MissingReplicas,
+            _ if block.health == Health::UnderReplicated => ColocationReason::MissingReplicas,
             _ if let Some(scheme) = block.view.scheme.filter(|it| !replica_map.can_spread(*it)) => {
-                Cause::Scheme(scheme)
+                ColocationReason::Scheme(scheme)
             }
-            1 => Cause::ReplicationOfOne,
-            _ => Cause::Placement,
+            1 => ColocationReason::ReplicationOfOne,
+            _ => ColocationReason::Placement,
         };
         for (level, fewest) in LEVELS.into_iter().zip(&mut self.fewest) {
             let domains = sources

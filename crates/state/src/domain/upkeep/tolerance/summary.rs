@@ -1,6 +1,6 @@
 //! A [`Tolerance`] in words: what the cluster survives, what it does not, and what to do.
 
-use super::{Backup, Cause, Defect, Disk, Exposure, Level, Obstacle, Site, Tolerance};
+use super::{Backup, ColocationReason, Defect, Disk, Exposure, Level, Obstacle, Site, Tolerance};
 use crate::domain::blocks::failure_domains::DISK_ZONE;
 
 /// The advice for bringing back the servers on a missing disk of `minfs server`.
@@ -118,24 +118,24 @@ fn files_at_risk(site: &Site, files: &Exposure) -> Option<String> {
         (_, None) if site.has_disks_as_zones() => "add a directory on another disk".to_owned(),
         (_, None) if level == Level::Disk => "add DataServers".to_owned(),
         (_, None) => "add DataServers on another host".to_owned(),
-        (Cause::ReplicationOfOne, _) => {
+        (ColocationReason::ReplicationOfOne, _) => {
             let replicas = site.data_servers.len().min(3);
             format!("raise the replication factor with `minfs replicas --set {replicas} /`")
         }
         (_, Some(other)) if !others.any(|other| other.runs && other.obstacle.is_none()) => {
             remedy(site, other)
         }
-        (Cause::Scheme(scheme), _) => format!(
+        (ColocationReason::Scheme(scheme), _) => format!(
             "erasure coding with {scheme} does not fit these hosts and zones, so add some, or choose a scheme that \
              `minfs erasure` lists"
         ),
-        (Cause::MissingReplicas, _) if site.recovers => {
+        (ColocationReason::MissingReplicas, _) if site.recovers => {
             "bring back the disks that `minfs cluster` shows as not used, or wait for the repair".to_owned()
         }
-        (Cause::MissingReplicas, _) => {
+        (ColocationReason::MissingReplicas, _) => {
             "start the DataServers that are down, or wait for the repair".to_owned()
         }
-        (Cause::Placement, _) => {
+        (ColocationReason::Placement, _) => {
             "wait for rebalancing, which needs a `scheduler.balance_rate` above 0".to_owned()
         }
     };

@@ -58,7 +58,7 @@ impl Model {
     }
 
     /// Changes names, in the state and in the model.
-    fn change_names(&mut self, rig: &mut Rig, session: SessionId, kind: u8, (from, to): (String, String)) {
+    fn change_names(&mut self, rig: &mut Rig, session: SessionId, kind: u8, from: String, to: String) {
         let (source, old) = (self.names.get(&from).copied(), self.names.get(&to).copied());
         match (kind, source) {
             (0, None) => {
@@ -217,7 +217,7 @@ proptest! {
         }
         for (kind, from, to) in steps {
             match kind {
-                ..10 => model.change_names(&mut rig, session, kind, (name(from), name(to))),
+                ..10 => model.change_names(&mut rig, session, kind, name(from), name(to)),
                 _ => model.change_more(&mut rig, session, kind, from),
             }
             model.compare(&rig);

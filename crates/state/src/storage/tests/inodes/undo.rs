@@ -56,7 +56,7 @@ fn bring(raw: &str, at: Stamp, purpose: Purpose) -> Op {
 }
 
 /// `content` at the offset 0. `None` truncates the file.
-fn write(file: &Handle, content: Option<&'static str>, (amends, is_same_save): (bool, bool)) -> Op {
+fn write(file: &Handle, content: Option<&'static str>, amends: bool, is_same_save: bool) -> Op {
     let range = |content: &'static str| WriteRange {
         offset: Some(0),
         source: Source::Content(content.into()),
@@ -156,9 +156,9 @@ fn each_operation_carries_what_the_table_says() {
                 .into_iter()
                 .flat_map(|raw| [text(raw, "old"), set(raw, ATTRIBUTES, ALL)]),
         );
-        rig.step(session, write(&rig.handle("/truncated"), None, (false, false)))
+        rig.step(session, write(&rig.handle("/truncated"), None, false, false))
             .unwrap();
-        rig.step(session, write(&rig.handle("/edited"), Some("n"), (false, false)))
+        rig.step(session, write(&rig.handle("/edited"), Some("n"), false, false))
             .unwrap();
         rig.all([
             text("/put", "new"),
@@ -429,10 +429,10 @@ fn one_save_is_one_locked_version() {
         rig.lock("/b");
         rig.all([text("/b/k", "good")]);
         let file = rig.handle("/b/k");
-        rig.step(session, write(&file, None, (false, false))).unwrap();
+        rig.step(session, write(&file, None, false, false)).unwrap();
         rig.all(between);
         rig.now += pause;
-        rig.step(session, write(&file, Some("22"), (true, is_same_save)))
+        rig.step(session, write(&file, Some("22"), true, is_same_save))
             .unwrap();
         assert_eq!(
             Vec::from_iter(rig.versions("k").into_iter().flatten()),
@@ -448,9 +448,9 @@ fn a_restore_skips_what_a_mount_was_still_writing() {
     let session = rig.open_session();
     rig.all([text("/f", "good")]);
     let file = rig.handle("/f");
-    rig.step(session, write(&file, None, (false, false))).unwrap();
+    rig.step(session, write(&file, None, false, false)).unwrap();
     rig.now += 60_000;
-    rig.step(session, write(&file, Some("22"), (true, true))).unwrap();
+    rig.step(session, write(&file, Some("22"), true, true)).unwrap();
     let half = Stamp(VERSION_MOMENTS.start + rig.entry("/f").since.0 - 1);
     rig.step(session, set_mode(&file, 0o600)).unwrap();
     assert_eq!(rig.size_at("/f", half), Ok(0), "it can be read by its last stamp");
@@ -546,7 +546,7 @@ fn the_new_fields_keep_their_bytes_and_reach_no_older_member() {
     for (op, subject) in [
         (bring("/f", Stamp(5), Purpose::Restore), Subject::Anyone),
         (bring("/f", Stamp(5), Purpose::Undelete), Subject::Anyone),
-        (write(&file, None, (true, true)), Subject::Anyone),
+        (write(&file, None, true, true), Subject::Anyone),
         (mkdir("/d"), user("anna", vec![Limit::ByKey(path("/"))])),
     ] {
         let mut command = at(1, op);

@@ -36,7 +36,9 @@ fn work_with(count: usize) -> [u64; 4] {
         };
         work(&|view| {
             let found = list(view, inode, &question).unwrap().found;
-            assert!(found.len() == 5 && matches!(&found[0].what, What::Listed(it) if it.stored == first));
+            assert!(
+                found.len() == 5 && matches!(&found[0].what, ListItemKind::Listed(it) if it.stored == first)
+            );
         })
     };
     let behind = Position {

@@ -141,7 +141,9 @@ impl World {
     /// All versions with content, by key and id, each with when it was stored.
     fn versions(&self) -> BTreeMap<(String, String), (Stamp, Substance)> {
         let versions = self.bucket.list(true, 50).into_iter().filter_map(|(key, what)| {
-            let What::Listed(version) = what else { return None };
+            let ListItemKind::Listed(version) = what else {
+                return None;
+            };
             let entry = version
                 .entry()
                 .filter(|entry| entry.is_file() && entry.size > 0)?;

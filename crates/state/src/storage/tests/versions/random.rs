@@ -155,7 +155,7 @@ impl Model {
             .list(false, limit)
             .into_iter()
             .map(|(key, what)| match what {
-                What::Stood(version) => (key, version.entry.size),
+                ListItemKind::Stood(version) => (key, version.entry.size),
                 other => panic!("{other:?}"),
             });
         let present = self

@@ -21,7 +21,7 @@ use crate::handlers::facts::Facts;
 use crate::handlers::fields::text_of;
 use crate::policy::access::Verdict;
 use crate::policy::actions::Action;
-use crate::policy::conditions::{Fact, Key};
+use crate::policy::conditions::{ConditionKey, Fact};
 use crate::policy::document::Question;
 use crate::store::error::StoreError;
 use crate::store::objects::{Find, Object};
@@ -30,7 +30,7 @@ use crate::store::settings::{BucketSettings, Versioning};
 use crate::store::versions;
 
 /// The caller of a request that has not been authorized yet.
-pub(crate) struct Asker {
+pub(crate) struct Authorizer {
     /// The handler's context with only the user's own rights, before a policy adds any.
     call: Call,
     pub(crate) facts: Facts,
@@ -57,14 +57,14 @@ pub(crate) async fn settings_of(store: &Arc<Store>, bucket: &str) -> S3Result<Ar
 
 /// A request together with the settings of the bucket against which it is authorized.
 pub(crate) struct InBucket<'a> {
-    asker: &'a Asker,
+    authorizer: &'a Authorizer,
     name: &'a str,
     settings: Arc<BucketSettings>,
     /// The header that names the owner whom the client expects.
     expected_owner: &'static str,
 }
 
-impl Asker {
+impl Authorizer {
     pub(crate) fn new(call: Call, facts: Facts) -> Self {
         Self { call, facts }
     }
@@ -77,7 +77,7 @@ impl Asker {
 
     pub(crate) async fn in_bucket<'a>(&'a self, name: &'a str) -> S3Result<InBucket<'a>> {
         Ok(InBucket {
-            asker: self,
+            authorizer: self,
             name,
             settings: settings_of(&self.call.session.store, name).await?,
             expected_owner: "x-amz-expected-bucket-owner",
@@ -115,7 +115,7 @@ impl Asker {
 
 impl InBucket<'_> {
     fn user(&self) -> Option<&str> {
-        self.asker.call.user()
+        self.authorizer.call.user()
     }
 
     /// Evaluates the policy and the ACLs for one action. `object` is the object at `key`, if it has been looked up and
@@ -129,7 +129,7 @@ impl InBucket<'_> {
             action,
             resource: resource.as_deref().unwrap_or(self.name),
             facts: &|key| {
-                self.asker
+                self.authorizer
                     .facts
                     .of(key, user, attributes.map(|attributes| &attributes.tags))
             },
@@ -176,7 +176,9 @@ impl InBucket<'_> {
         let call = match self.call_for(&verdicts) {
             // An administrator of the bucket may always read and change its policy. Otherwise a wrong policy could
             // never be corrected.
-            Err(_) if is_about_policy(actions) && self.is_administered().await? => self.asker.as_user()?,
+            Err(_) if is_about_policy(actions) && self.is_administered().await? => {
+                self.authorizer.as_user()?
+            }
             call => call?,
         };
         self.check_owner(&call).await?;
@@ -185,7 +187,7 @@ impl InBucket<'_> {
 
     /// Returns whether the user's own rights include administering the bucket. The bucket policy is ignored.
     pub(crate) async fn is_administered(&self) -> S3Result<bool> {
-        let Ok(call) = self.asker.as_user() else {
+        let Ok(call) = self.authorizer.as_user() else {
             return Ok(false);
         };
         match call.session.check_administers(self.name).await {
@@ -203,12 +205,12 @@ impl InBucket<'_> {
                 AccessDenied,
                 "the policy of the bucket denies s3:{action:?}"
             )),
-            Some(_) | None => self.asker.as_user(),
+            Some(_) | None => self.authorizer.as_user(),
         }
     }
 
     fn with_right_for(&self, actions: impl Iterator<Item = Action>) -> Call {
-        let own = &self.asker.call;
+        let own = &self.authorizer.call;
         let grant = actions
             .map(Action::right)
             .max()
@@ -221,7 +223,7 @@ impl InBucket<'_> {
 
     /// Fails if the request names an expected bucket owner who is not the actual owner.
     pub(crate) async fn check_owner(&self, call: &Call) -> S3Result<()> {
-        match text_of(&self.asker.facts.headers, self.expected_owner) {
+        match text_of(&self.authorizer.facts.headers, self.expected_owner) {
             Some(name) if name != ANY_OWNER && name != call.owners(self.name).await?.of_bucket() => {
                 Err(s3_error!(AccessDenied, "{name} is not the owner of the bucket"))
             }
@@ -248,7 +250,7 @@ impl InBucket<'_> {
         let actions = || actions.iter().map(|action| action.of_version(version));
         let looks_at_tags = actions().any(|action| access.looks_at_tags(action));
         let first = match looks_at_tags {
-            true => self.asker.as_user(),
+            true => self.authorizer.as_user(),
             false => call_for(None),
         };
         let refusal = match first {
@@ -292,8 +294,8 @@ impl InBucket<'_> {
             action: Action::ListBucket,
             resource: self.name,
             facts: &|name| match name {
-                Key::Parameter("prefix") => Fact::of(Some(key)),
-                name => self.asker.facts.of(name, self.user(), None),
+                ConditionKey::Parameter("prefix") => Fact::of(Some(key)),
+                name => self.authorizer.facts.of(name, self.user(), None),
             },
         };
         self.settings.access.decide(&question, None) == Verdict::Allow

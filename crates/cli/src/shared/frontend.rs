@@ -23,10 +23,10 @@ use super::failure::{Failure, local_failure, wait_for_signal};
 use super::output::Output;
 
 /// Returns the access keys that the server accepts: the keys of the cluster's users, and a key from the environment if
-/// one is set. `door` is the server's name in error messages.
+/// one is set. `frontend` is the server's name in error messages.
 pub(crate) fn keys(
     client: &Client,
-    door: &str,
+    frontend: &str,
     sign_on: Option<&SignOn>,
 ) -> Result<Arc<ClusterKeys>, Failure> {
     let security = client.options().tls.mode();
@@ -47,7 +47,7 @@ pub(crate) fn keys(
     if key.is_none() && security == Mode::Off {
         let [access_key, secret] = VARIABLES;
         return Err(Failure::Usage(format!(
-            "the {door} of an open cluster needs a key: set {access_key} and {secret} in the environment"
+            "the {frontend} of an open cluster needs a key: set {access_key} and {secret} in the environment"
         )));
     }
     let lifetimes = sign_on.map(SignOn::lifetimes).unwrap_or_default();

@@ -39,7 +39,7 @@ pub(super) struct Backend<'a> {
 }
 
 /// The user-facing interfaces before they start serving. The ports for S3 and the relay are already bound.
-pub(super) struct Doors<'a> {
+pub(super) struct Frontends<'a> {
     arguments: &'a ServerArguments,
     startup: Startup,
     credentials: Credentials,
@@ -50,15 +50,16 @@ pub(super) struct Doors<'a> {
     monitoring_port: Option<u16>,
 }
 
-impl<'a> Doors<'a> {
+impl<'a> Frontends<'a> {
     /// Binds the ports of S3 and of the relay, so that the start fails early if they are in use.
     pub async fn listen(
-        (arguments, startup): (&'a ServerArguments, Startup),
+        arguments: &'a ServerArguments,
+        startup: Startup,
         settings: &NodeSettings,
         credentials: Credentials,
     ) -> Result<Self> {
         let s3 = ports::listen_for_http("--s3", &arguments.on_network(&arguments.s3), addresses::S3).await?;
-        Ok(Doors {
+        Ok(Frontends {
             network: Network::open(arguments, settings, s3.listener.local_addr()?, &startup.https).await?,
             arguments,
             startup,
@@ -79,7 +80,7 @@ impl<'a> Doors<'a> {
         is_ready: &AtomicBool,
         until: impl Future<Output = Result<()>>,
     ) -> Result<Result<()>> {
-        let Doors {
+        let Frontends {
             arguments,
             mut startup,
             credentials,
@@ -147,7 +148,8 @@ impl<'a> Doors<'a> {
         let start = |port| {
             console::start(
                 port,
-                (client, keys.clone()),
+                client,
+                keys.clone(),
                 of_console,
                 credentials.id(),
                 stopped.clone().boxed(),
