@@ -164,7 +164,7 @@ impl Monitor {
             seconds(
                 registry,
                 "history_start_timestamp",
-                "The past is readable from this moment on",
+                "Unix time from which the whole history is readable",
                 counters.horizon.ms() as f64 / 1000.0,
             );
         }
@@ -229,7 +229,7 @@ fn disk(registry: &mut Registry, status: &NodeStatus) {
         ),
         (
             "disk_required",
-            "With less free space this node takes no writes",
+            "Free space that this node needs in order to accept writes",
             space.required,
         ),
         ("state", "Size of the state of this node", space.measured.state),
@@ -347,7 +347,7 @@ fn fault_tolerance(registry: &mut Registry, tolerance: &Tolerance) {
     ];
     let losses =
         losses.map(|(domain, most)| (vec![("domain", domain.to_owned())], ConstGauge::new(most as u64)));
-    let help = "The cluster survives the loss of any so many zones, hosts, disks or MetaServers";
+    let help = "Number of zones, hosts, disks or MetaServers that can fail together without harm";
     registry.register("fault_tolerance", help, Labeled::from_iter(losses));
     let help = "1 if a single failure would lose files or stop the cluster; minfs cluster says what to do";
     gauge(registry, "at_risk", help, tolerance.at_risk.into());

@@ -117,10 +117,10 @@ fn check_fields<'m>(operations: impl Iterator<Item = &'m [u8]>) -> Result<(), St
 /// `Operation`.
 fn attributes_in(operation: u32) -> Option<u32> {
     match operation {
-        1 | 12 | 24 => Some(4), // create, compose, create_special
-        4 | 26 => Some(2),      // set_attributes, set_inode
-        11 => Some(6),          // finalize
-        16 => Some(5),          // put
+        1 | 12 | 24 | 36 => Some(4), // create, compose, create_special, rename_whiteout
+        4 | 26 | 35 => Some(2),      // set_attributes, set_inode, create_unnamed
+        11 => Some(6),               // finalize
+        16 => Some(5),               // put
         _ => None,
     }
 }
@@ -219,7 +219,9 @@ mod tests {
                 remove_extended: vec![String::new(); names],
                 ..Default::default()
             });
-            for operation in with!(attributes: Create SetAttributes Finalize Compose Put) {
+            let of_mounts = with!(attributes: CreateSpecial SetInode CreateUnnamed RenameWhiteout);
+            let others = with!(attributes: Create SetAttributes Finalize Compose Put);
+            for operation in others.into_iter().chain(of_mounts) {
                 assert_eq!(passes(change(operation, 1)), expected);
             }
         }

@@ -80,7 +80,7 @@ impl Restore {
         };
         let Some(from) = &arguments.restore else {
             return match marker.exists() {
-                true => Err(unfinished(begun.as_deref().unwrap_or("PLACE")).into()),
+                true => Err(unfinished(begun.as_deref().unwrap_or("LOCATION")).into()),
                 false => Ok(None),
             };
         };

@@ -347,7 +347,7 @@ async fn a_large_state_is_verified_while_it_is_served_unless_its_node_was_killed
     );
     assert!(log.contains("serves clients on"), "{log}");
     assert!(
-        why.contains(&found) && why.contains("the next start makes it anew"),
+        why.contains(&found) && why.contains("the next start rebuilds it"),
         "{why}"
     );
     let before = cluster.log(n).len();

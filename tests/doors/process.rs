@@ -273,5 +273,17 @@ fn a_shell_reads_commands_from_a_pipe() {
     let output = shell("ls a\nstat nothing\nmkdir never\n");
     assert_eq!((code(&output), stdout(&output)), (3, "b c\n"));
     assert_eq!(stderr(&output), "minfs: not found: /nothing\n");
+    // No command may take the rest of the script for its input.
+    for script in [
+        "append - '/a/b c'\nmkdir never\n",
+        "sync --exclude-from - minfs:/a minfs:/copy\nmkdir never\n",
+    ] {
+        let output = shell(script);
+        assert_ne!(code(&output), 0, "{script}");
+        assert!(
+            stderr(&output).contains("the shell reads its commands"),
+            "{output:?}"
+        );
+    }
     assert_eq!(server.paths(), ["/a", "/a/b c"]);
 }

@@ -90,8 +90,13 @@ def waits_for_a_page(process):
 def a_mount_ends_while_the_kernel_waits_for_it(a, b):
     """A read holds a page, and the mount waits in the kernel to drop that page. No signal ends this wait."""
     need_root()
-    write_durably(a / "file", os.urandom(MIB))
-    read = "import os, sys; file = os.open(sys.argv[1], os.O_RDWR); print(flush=True); input(); os.pread(file, 1, 900_000)"
+    write_durably(a / "file", os.urandom(5 * MIB))
+    # A mount drops only the pages of files from which it has served a read, and the signal can overtake the read that
+    # waits. So the reader first reads a byte of another block.
+    read = (
+        f"import os, sys; file = os.open(sys.argv[1], os.O_RDWR); os.pread(file, 1, {5 * MIB - 1}); "
+        "print(flush=True); input(); os.pread(file, 1, 900_000)"
+    )
     for last in (signal.SIGKILL, signal.SIGTERM):
         mount = Mount()
         reader = python(read, mount.path / a.name / "file")

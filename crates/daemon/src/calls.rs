@@ -149,7 +149,7 @@ impl Calls {
             .map(|method| (method.labels(), method.durations.clone()));
         registry.register_with_unit(
             "request_duration",
-            "Time from the headers of a request to the begin of its answer",
+            "Time from the headers of a request until its response begins",
             Unit::Seconds,
             durations.collect::<Labeled<_>>(),
         );

@@ -38,7 +38,7 @@ pub fn certificates(registry: &mut Registry, own: Option<SystemTime>, authority:
             let seconds = end?.duration_since(UNIX_EPOCH).ok()?.as_secs();
             Some((vec![("certificate", kind.to_owned())], ConstGauge::new(seconds)))
         });
-    let help = "When this server's certificate expires, and when the first certificate of a CA does";
+    let help = "Unix time at which this server's certificate, or the earliest CA certificate, expires";
     registry.register_with_unit(
         "certificate_expiry_timestamp",
         help,

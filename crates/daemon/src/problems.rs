@@ -30,7 +30,7 @@ impl Problems {
 
     /// Adds the metric with the number of problems to `registry`.
     pub fn register(&self, registry: &mut Registry) {
-        let help = "What this server could not do, and tries again; `minfs cluster` and its log name each";
+        let help = "Number of failed tasks that this server retries; `minfs cluster` and the log name them";
         registry.register("problems", help, ConstGauge::new(self.all().len() as u64));
     }
 }

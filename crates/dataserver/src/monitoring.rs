@@ -69,7 +69,7 @@ impl Monitored for Monitor {
             } else {
                 self.scrub.borrow().oldest_unchecked()
             };
-            let help = "Time for which a block may not have been checked: since the last whole scrub began";
+            let help = "Time since the start of the last completed scrub. No block is unchecked for longer";
             registry.register_with_unit(
                 "scrub_oldest_unchecked_age",
                 help,
@@ -79,7 +79,7 @@ impl Monitored for Monitor {
             let (size, live) = self.store.packed_bytes();
             let help = "Size of all packs, the files with small blocks";
             registry.register_with_unit("pack_size", help, Unit::Bytes, ConstGauge::new(size));
-            let help = "What the blocks that exist need in packs";
+            let help = "Bytes in packs that belong to blocks which are not deleted";
             registry.register_with_unit("pack_live", help, Unit::Bytes, ConstGauge::new(live));
             match self.store.space() {
                 Ok(space) => {

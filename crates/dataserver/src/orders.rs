@@ -237,7 +237,11 @@ impl Orders {
             (labels, count.clone())
         });
         let counts: Labeled<_> = counts.into_iter().collect();
-        registry.register("orders", "Orders of the leader that were carried out", counts);
+        registry.register(
+            "orders",
+            "Block copies and deletes that the leader ordered, by their result",
+            counts,
+        );
     }
 
     /// Returns the blocks whose deletion is queued or running. Reports must omit them. Otherwise the leader could

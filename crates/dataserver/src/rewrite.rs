@@ -32,7 +32,7 @@ impl Rewriter {
         let (larger, large) = mpsc::channel(MAX_WAITING);
         tasks.spawn(work(all, SMALL, move |order| drop(larger.try_send(order))));
         tasks.spawn(work(large, LARGEST, |(_, path)| {
-            log::info!("did not write {path} anew: it has more than {LARGEST} bytes");
+            log::info!("did not defragment {path}: it has more than {LARGEST} bytes");
         }));
         Rewriter { orders }
     }
@@ -53,7 +53,7 @@ async fn work(mut orders: mpsc::Receiver<Order>, most: u64, too_large: impl Fn(O
         match files.open_paged(path.as_str()).await.map(|file| file.node().size) {
             Ok(size) if size > most => too_large((client, path)),
             Ok(_) => rewrite(client, path).await,
-            Err(error) => log::info!("did not write {path} anew: {error}"),
+            Err(error) => log::info!("did not defragment {path}: {error}"),
         }
     }
 }
@@ -66,9 +66,9 @@ async fn rewrite(client: Client, path: String) {
     let (files, runtime) = (Files::new(client, options), Handle::current());
     // The future of a transfer must stay on one thread.
     let rewritten = spawn_blocking(move || match runtime.block_on(files.rewrite(&path)) {
-        Ok(true) => log::info!("wrote {path} anew, in one piece"),
+        Ok(true) => log::info!("defragmented {path}"),
         Ok(false) => (),
-        Err(error) => log::info!("did not write {path} anew: {error}"),
+        Err(error) => log::info!("did not defragment {path}: {error}"),
     });
     if let Err(ended) = rewritten.await {
         log::error!("a rewrite has failed: {ended}");

@@ -66,7 +66,7 @@ impl Metrics {
         registry.register_with_unit("written", help, Unit::Bytes, self.written.clone());
         let help = "How often buffered writes were refused, or lost with their session";
         registry.register("lost_writes", help, self.lost_writes.clone());
-        let help = "Changes that have returned under a write lease, before they were committed";
+        let help = "Changes that the mount confirmed to programs before the cluster committed them";
         registry.register("queued_changes", help, self.queued.clone());
         let help = "Sessions that were opened. Each one after the first means that one was lost";
         registry.register("sessions", help, self.sessions.clone());
@@ -98,10 +98,14 @@ impl Monitored for Monitor {
         let help = "Bytes that were written and are not committed yet";
         registry.register_with_unit("buffered", help, Unit::Bytes, buffered);
         let (leases, write_leases) = fs.leases.counts();
-        registry.register("leases", "Directories that are cached", gauge(leases));
+        registry.register(
+            "leases",
+            "Directories that the mount caches under a lease",
+            gauge(leases),
+        );
         registry.register(
             "write_leases",
-            "Those of them where changes are queued",
+            "Directories in which the mount holds a write lease, and may queue changes",
             gauge(write_leases),
         );
         let has_session = gauge(fs.sessions.current().is_some().into());

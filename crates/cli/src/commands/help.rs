@@ -39,8 +39,8 @@ Operate
   cluster      show all servers           node         add, drain or remove one
   fsck         check the files            replicas     show or set replication
   leader       show the leader            ready        health check of a server
-  mounts       list mounts, or end one    erasure      files in half the space
-  replace-disk a new disk for a server    csi          volumes for Kubernetes
+  mounts       list mounts, or end one    erasure      set up erasure coding
+  replace-disk replace a server's disk    csi          volumes for Kubernetes
 Control access
   user         users, rights and keys     token        narrow a token
   security     make certificates          quota        limit a directory
@@ -48,7 +48,7 @@ Control access
 Automate, and type less
   apply        users, buckets from a file watch        print changes as they come
   profile      save options by name       shell        run commands in turn
-  connect      take an invitation         completions  for bash, zsh and fish
+  connect      use an invitation          completions  for bash, zsh and fish
   help         help for a command
 
 Options:

@@ -50,7 +50,8 @@ pub(crate) fn is_output(path: &Path) -> bool {
 /// Opens an upload source that the user gave as an argument: a file, a pipe, a device, or `-` for stdin.
 pub(crate) async fn open_named(local: &Path) -> Result<Content, Failure> {
     if local.as_os_str() == "-" {
-        return Ok(Content::new(Box::new(io::stdin()), None, "the input"));
+        let input = super::stdin::for_data().map_err(|error| local_failure(local, error))?;
+        return Ok(Content::new(Box::new(input), None, "the input"));
     }
     match is_stream(local).await {
         true => open_stream(local).await,

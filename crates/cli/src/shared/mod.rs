@@ -24,5 +24,6 @@ pub(crate) mod profiles;
 pub(crate) mod progress;
 pub(crate) mod size_change;
 pub(crate) mod stand_ins;
+pub(crate) mod stdin;
 pub(crate) mod tree;
 pub(crate) mod walk;

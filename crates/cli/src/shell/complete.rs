@@ -41,14 +41,14 @@ enum ArgumentKind {
 /// The type of argument `number` (from 0, without options) of a command.
 fn argument_kind(command: &str, number: usize) -> ArgumentKind {
     match (command, number) {
-        ("put" | "mirror" | "diff", 0) | ("get", 1) => ArgumentKind::Local,
-        ("put" | "mirror" | "diff", 1) | ("get", 0) => ArgumentKind::Remote,
+        ("put" | "append" | "mirror" | "diff", 0) | ("get", 1) => ArgumentKind::Local,
+        ("put" | "append" | "mirror" | "diff", 1) | ("get", 0) => ArgumentKind::Remote,
         (
             "stat" | "migrate" | "replicas" | "fsck" | "cd" | "log" | "restore" | "quota" | "find" | "share"
-            | "public",
+            | "public" | "truncate" | "watch",
             0,
         ) => ArgumentKind::Remote,
-        ("mkdir" | "touch" | "rm" | "cat" | "ls" | "mv" | "ln" | "du", _) => ArgumentKind::Remote,
+        ("mkdir" | "touch" | "rm" | "cat" | "ls" | "mv" | "ln" | "du" | "join", _) => ArgumentKind::Remote,
         ("chmod" | "chown", 1..) => ArgumentKind::Remote,
         ("cp" | "sync", _) => ArgumentKind::Either,
         _ => ArgumentKind::Neither,
@@ -290,6 +290,9 @@ mod tests {
         assert_eq!(complete("put ", "/"), (4, texts(&["mine", "sub/"])));
         assert_eq!(complete("put -n sub/", "/"), (7, texts(&["sub/x"])));
         assert_eq!(complete("put mine d", "/").1, texts(&["docs/", r"dot\ file"]));
+        for line in ["append mine d", "join x d", "truncate d", "watch d"] {
+            assert_eq!(complete(line, "/").1, texts(&["docs/", r"dot\ file"]));
+        }
         assert_eq!(complete("get /docs/a s", "/").1, texts(&["sub/"]));
         assert_eq!(complete("get d", "/").1, texts(&["docs/", r"dot\ file"]));
         assert_eq!(complete("cp mi", "/").1, texts(&["mine", "minfs:"]));

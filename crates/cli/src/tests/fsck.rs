@@ -127,7 +127,7 @@ DATA MISSING: 1 file cannot be read completely
     ... and 1 more blocks
 ... and 1 more files (see --max-problems)
 
-If the replicas are lost for good, `minfs backup repair PLACE` brings the blocks back from a backup with content.
+If the replicas are lost for good, `minfs backup repair LOCATION` brings the blocks back from a backup with content.
 
 DATASERVER  ADDRESS   STATUS   HEARTBEAT        BLOCKS  CORRUPT  UNKNOWN  HELD BACK  FREE MB  TOTAL MB
 ds1         ds1:8001  healthy  1.5 s ago        24      1        40       40         5120     10240

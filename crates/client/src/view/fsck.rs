@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::{Client, Error, Result};
 
 /// What to do after [`Verdict::Missing`], if no DataServer comes back with the blocks.
-pub const IF_BLOCKS_ARE_LOST: &str = "If the replicas are lost for good, `minfs backup repair PLACE` brings the blocks back from a backup with content.";
+pub const IF_BLOCKS_ARE_LOST: &str = "If the replicas are lost for good, `minfs backup repair LOCATION` brings the blocks back from a backup with content.";
 
 /// The result of [`check_files`].
 #[derive(Debug, Clone, Default, Serialize)]

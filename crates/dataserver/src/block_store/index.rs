@@ -2,7 +2,8 @@
 //! `heartbeat.rs` explains.
 //!
 //! Invariant: only the thread that writes the packs (the committer) changes the entry of a packed block. Other code
-//! calls [`Index::set_file`], which leaves such entries alone.
+//! calls [`Index::set_file`], which leaves such entries alone. There are two exceptions, both after a disk fault: a
+//! quarantine that cannot be stored, and a rescan that has to forget a whole pack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;

@@ -25,10 +25,11 @@ pub(super) enum Kind {
 const FOR_FORMER_RELEASES: &str = "this-DataServer-has-packs-and-needs-a-newer-release";
 
 /// The names of the files and subdirectories that belong in a data directory.
-pub(super) const ENTRIES: [&str; 13] = [
+pub(super) const ENTRIES: [&str; 14] = [
     "lock",
     "id",
     "cluster",
+    "former-epochs",
     "address",
     minfs_daemon::copies::MARK,
     "metaservers",

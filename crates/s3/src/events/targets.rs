@@ -168,7 +168,7 @@ impl Webhooks {
         };
         registry.register(
             "s3_events_sent",
-            "Events that a webhook has taken",
+            "Events that a webhook has accepted",
             counters(|it| &it.sent),
         );
         registry.register(
@@ -186,7 +186,7 @@ impl Webhooks {
             let unread = it.stuck().map(|since| since.elapsed()).unwrap_or_default();
             unread.max(it.outbox.failures().1).as_secs_f64()
         });
-        let help = "For how long an event for a webhook has not got through; 0 if all do";
+        let help = "How long the delivery of an event to a webhook has been failing; 0 if none fails";
         registry.register_with_unit("s3_events_stuck", help, Unit::Seconds, stuck);
         let lost = gauges(|it| it.lost.load(Ordering::Relaxed) as f64);
         let help = "When events for a webhook were last lost, as a Unix time; 0 if none were";

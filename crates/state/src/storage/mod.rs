@@ -368,7 +368,7 @@ impl UnverifiedState {
                 Err(StorageError::Damaged {
                     path: self.generation.data_file(),
                     what: format!(
-                        "{}; the next start makes it anew from the newest snapshot and the log",
+                        "{}; the next start rebuilds it from the newest snapshot and the log",
                         error.damage()
                     ),
                 })

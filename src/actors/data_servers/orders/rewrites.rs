@@ -253,7 +253,7 @@ impl DataServersActor {
         server: ServerId,
         now: Instant,
     ) -> Option<DataServerCommand> {
-        let failed = |error: &StorageError| log::error!("cannot read which files to write anew: {error}");
+        let failed = |error: &StorageError| log::error!("cannot read which files to defragment: {error}");
         let first = self
             .state
             .read(|state| state.next_rewrite(&(InodeId::NONE, String::new())));

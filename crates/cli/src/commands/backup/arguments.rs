@@ -44,11 +44,13 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         bandwidth: Bandwidth,
         /// The backup location: a directory or s3://bucket/path [default: backup.to of the cluster]
+        #[arg(value_name = "LOCATION")]
         place: Option<String>,
     },
     /// List the backups, the oldest first
     List {
         /// The backup location: a directory or s3://bucket/path [default: backup.to of the cluster]
+        #[arg(value_name = "LOCATION")]
         place: Option<String>,
     },
     /// Check a backup, and list the files affected by any damage
@@ -103,6 +105,7 @@ pub(crate) enum BackupCommand {
         #[arg(short = 'n', long)]
         dry_run: bool,
         /// The backup location: a directory or s3://bucket/path [default: backup.to of the cluster]
+        #[arg(value_name = "LOCATION")]
         place: Option<String>,
     },
     /// Delete a backup, and free the data that no other backup needs

@@ -34,7 +34,11 @@ const OPTIONS: [(&str, &str, &str); 4] = [
         "FILE",
         "A file with patterns to exclude, one in each line; - is the standard input",
     ),
-    ("include-from", "FILE", "The same for patterns to include"),
+    (
+        "include-from",
+        "FILE",
+        "A file with patterns to include, one in each line; - is the standard input",
+    ),
 ];
 
 /// The options with their values, in the order of the command line.
@@ -111,7 +115,7 @@ impl Patterns {
 fn read(file: &OsString) -> io::Result<String> {
     let mut bytes = Vec::new();
     match file == "-" {
-        true => drop(io::stdin().read_to_end(&mut bytes)?),
+        true => drop(crate::shared::stdin::for_data()?.read_to_end(&mut bytes)?),
         false => bytes = std::fs::read(home::expand(file))?,
     }
     match bytes.as_slice() {

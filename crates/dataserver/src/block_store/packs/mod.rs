@@ -18,7 +18,7 @@
 //! data. The price is that A and the old C occupy space until pack 1 is compacted.
 //!
 //! - `format` defines the on-disk format, and `file` reads one pack.
-//! - `committer` is the only writer of packs, and of the index entries of packed blocks.
+//! - `committer` is the only writer of packs. It also updates the index entries of packed blocks.
 //! - `compaction` reclaims the space of deleted blocks.
 //! - `unpack` converts all packed blocks into files, for a downgrade to a release without packs.
 //!
