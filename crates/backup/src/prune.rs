@@ -106,7 +106,7 @@ impl BackupLocation {
                         break;
                     }
                     reasons.push(format!(
-                        "{} stays: no newer backup that holds as much is sound",
+                        "{} stays: each newer backup that could replace it is damaged, or needs a key that is not given",
                         last.name
                     ));
                     outdated.retain(|other| *other != last);
@@ -141,9 +141,10 @@ impl BackupLocation {
                 continue;
             }
             match self.verify_against(candidate, doomed).await {
-                // A missing key can be accepted here, because `delete_all` deletes no content without the key.
-                Ok(()) | Err(Error::Key(_)) => return Ok(true),
-                Err(Error::Damaged { .. } | Error::NotFound(_) | Error::Place { .. }) => {
+                Ok(()) => return Ok(true),
+                // `delete_all` refuses to run without the key of a backup with content, so only a dry run uses this result.
+                Err(Error::Key(_)) if candidate.content.is_some() => return Ok(true),
+                Err(Error::Key(_) | Error::Damaged { .. } | Error::NotFound(_) | Error::Place { .. }) => {
                     damaged.push(candidate)
                 }
                 Err(error) => return Err(error),

@@ -1,4 +1,4 @@
-//! The file content in backups. This module adds the methods of `Place` that copy, verify, extract and restore blocks.
+//! The file content in backups. This module adds the methods of `BackupLocation` that copy, verify, extract and restore blocks.
 //! Begin with `create`.
 //!
 //! # How an incremental backup works

@@ -278,3 +278,22 @@ fn no_change_of_a_bundle_gives_wrong_content() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_backup_that_cannot_be_verified_without_its_key_replaces_none() {
+    let (_dir, place) = place();
+    for number in 1..=2 {
+        let encrypted = Manifest {
+            key_id: Some("key".to_owned()),
+            ..manifest(1000 * number as i64, "a", number)
+        };
+        place.put_manifest(encrypted).await.unwrap();
+    }
+    let keep = crate::Keep {
+        last: 1,
+        ..Default::default()
+    };
+    let outdated = place.outdated(&keep).await.unwrap();
+    assert_eq!(outdated.names, Vec::<String>::new());
+    assert!(outdated.reasons.iter().any(|why| why.contains("needs a key")));
+}
