@@ -1,8 +1,9 @@
-# A configuration of Prometheus for one MinFS cluster. Put your servers under `targets`. The monitoring port of a server is
-# 3,000 above its port for clients. Prometheus itself listens on 9090, as a MetaServer does: on the same machine, start it
-# with --web.listen-address=:9099.
+# An example Prometheus configuration for one MinFS cluster. List your servers under `targets`. A server's monitoring
+# port is its client port plus 3,000. Prometheus and a MetaServer both use port 9090 by default, so if they share a
+# machine, start Prometheus with --web.listen-address=:9099.
 #
-# The alerts use the names of the jobs. For several clusters, give each one its own jobs and the label `cluster`.
+# The alert rules refer to the job names below. To monitor several clusters, give each cluster its own jobs and its own
+# value of the label `cluster`.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -1,6 +1,8 @@
-# A cluster on one machine, to try MinFS and its failures: three MetaServers, four DataServers and an S3 gateway.
+# Runs three MetaServers, four DataServers and an S3 gateway on one machine, so that you can try a cluster and see how
+# it handles failures. Start it with:
 #   MINFS_ACCESS_KEY=… MINFS_SECRET_KEY=… docker compose --file ops/compose/cluster.yaml up --wait
-# The servers use no TLS: every container in this network, and every account of this machine, can read and change all files.
+# The servers do not use TLS. Every container in this network, and every account on this machine, can therefore read and
+# change all files.
 name: minfs-cluster
 
 x-server: &server
@@ -62,7 +64,7 @@ services:
       MINFS_ACCESS_KEY: ${MINFS_ACCESS_KEY:?choose the name of the key for S3}
       MINFS_SECRET_KEY: ${MINFS_SECRET_KEY:?choose the secret of the key for S3}
       MINFS_BUCKETS: ${MINFS_BUCKETS:-}
-    # S3 has no TLS here. MINFS_PUBLISH=9000 opens it to other machines.
+    # S3 runs without TLS, and is published only on localhost. Set MINFS_PUBLISH=9000 to let other machines reach it.
     ports: ["${MINFS_PUBLISH:-127.0.0.1:9000}:9000"]
     healthcheck: { <<: *health, test: [CMD, minfs, ready, "12000"] }
     depends_on:

@@ -1,4 +1,4 @@
-# MinFS on one node. docs/guides/install.md says how to make the image.
+# Runs a single MinFS server. Build the image as described in docs/guides/install.md, and then start the server with:
 #   MINFS_ACCESS_KEY=… MINFS_SECRET_KEY=… docker compose --file ops/compose/compose.yaml up --wait
 name: minfs
 
@@ -9,11 +9,12 @@ services:
       MINFS_ACCESS_KEY: ${MINFS_ACCESS_KEY:?choose the name of the key for S3}
       MINFS_SECRET_KEY: ${MINFS_SECRET_KEY:?choose the secret of the key for S3}
       MINFS_BUCKETS: ${MINFS_BUCKETS:-}
-    # S3 and the console have no TLS here. MINFS_PUBLISH=9000 opens S3 to other machines.
+    # S3 and the console run without TLS, and are published only on localhost. Set MINFS_PUBLISH=9000 to let other
+    # machines reach S3.
     ports: ["${MINFS_PUBLISH:-127.0.0.1:9000}:9000", "127.0.0.1:13000:13000"]
     volumes: [data:/data]
     restart: unless-stopped
-    # Podman 4.3 kills at once without it.
+    # Without this setting, Podman 4.3 kills the server immediately instead of letting it shut down.
     stop_grace_period: 15s
     read_only: true
     cap_drop: [ALL]

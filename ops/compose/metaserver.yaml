@@ -1,4 +1,4 @@
-# The settings of the MetaServers in cluster.yaml. The config.yaml of the checkout shows all others.
+# Settings for the MetaServers in cluster.yaml. For all available settings, see config.yaml in the repository's root.
 raft:
   peers:
     - { id: m1, raft_addr: "m1:10090", grpc_addr: "m1:9090" }

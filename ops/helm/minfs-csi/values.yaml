@@ -1,49 +1,57 @@
-# The MetaServers: host:port,host:port,… Empty: those of the release `minfs` of the chart minfs, in the namespace `default`.
+# The MetaServers' addresses, as host:port,host:port,… If empty, the driver connects to the MetaServers of a Helm
+# release named `minfs` (of the chart minfs) in the namespace `default`.
 server: ""
-# The directory in the cluster whose directories are the volumes. It is fixed at the installation.
+# The MinFS directory that contains one subdirectory per volume. You cannot change it after installation.
 root: /volumes
-# Each cluster of MinFS needs a release with its own name here. It is fixed at the installation.
+# To use several MinFS clusters, install this chart once per cluster, each time with a different driver name. You cannot
+# change the name after installation.
 driverName: csi.minfs
 
 image:
   repository: minfs
-  # Empty: the version of the chart.
+  # If the tag is empty, the chart's appVersion is used.
   tag: ""
   pullSecrets: []
 
-# How the driver proves who it is: none, token or certificate. docs/guides/kubernetes-volumes.md makes the two secrets.
+# How the driver authenticates to MinFS: none, token or certificate. docs/guides/kubernetes-volumes.md shows how to
+# create the Secrets for `controller.secret` and `node.secret`.
 credentials: none
 
 controller:
-  # It has ca.pem, and either `token` or node.pem and node.key. Its user administers /.
+  # The Secret with the controller's credentials. It must contain ca.pem, and either `token` or both node.pem and
+  # node.key. The MinFS user of these credentials needs the right `administer` on /.
   secret: minfs-csi-controller
   resources: { requests: { cpu: 10m, memory: 32Mi } }
   nodeSelector: {}
   tolerations: []
 
 node:
-  # The same for a user who writes the volumes.
+  # The Secret with the credentials for mounting volumes. It has the same entries as `controller.secret`, for a MinFS
+  # user who may write to the volumes.
   secret: minfs-csi-node
   kubeletDir: /var/lib/kubelet
-  # For the mounter, which runs all mounts of a node. It has no limit of memory, or one busy volume could end them all.
+  # Resource requests for the mounter pod, which runs all mounts on a node. The pod has no memory limit, because one
+  # busy volume could otherwise get all these mounts killed.
   requests: { cpu: 100m, memory: 256Mi }
   nodeSelector: {}
   tolerations: [{ operator: Exists }]
-  # How an upgrade replaces the drivers. Empty: RollingUpdate, or OnDelete while Helm sees a driver of the release 0.5.0.
+  # How an upgrade replaces the driver pods. If empty, the chart uses RollingUpdate, or OnDelete as long as Helm finds a
+  # driver of release 0.5.0.
   updateStrategy: ""
-  # The tag of the image for new mounters. Empty: that of the install, which an upgrade keeps.
+  # The image tag for newly created mounter pods. If empty, upgrades keep the tag that the mounters already use.
   mounterTag: ""
 
 storageClass:
-  # Empty: the chart makes none.
+  # The name of the StorageClass to create. If empty, the chart creates no StorageClass.
   name: minfs
   isDefault: false
   reclaimPolicy: Delete
-  # Such as noexec or cache_size=512M.
+  # Mount options for the volumes of this class, such as noexec or cache_size=512M.
   mountOptions: []
 
 snapshotClass:
-  # Empty: there are no snapshots. They need the CRDs and the controller of Kubernetes for volume snapshots.
+  # The name of the VolumeSnapshotClass to create. If empty, volume snapshots are disabled. Snapshots require the
+  # Kubernetes volume snapshot CRDs and snapshot controller.
   name: ""
 
 sidecars:

@@ -1,98 +1,113 @@
-# standalone: one pod with `minfs server`. cluster: MetaServers, DataServers and gateways. It is fixed at the installation.
+# `standalone` runs `minfs server` in one pod. `cluster` runs MetaServers, DataServers and S3 gateways in separate pods.
+# You cannot change the mode after installation.
 mode: standalone
 
 image:
   repository: minfs
-  # Empty: the version of the chart.
+  # If the tag is empty, the chart's appVersion is used.
   tag: ""
   pullSecrets: []
 
 s3:
-  # A secret with the keys accessKey and secretKey. Empty: the chart makes one, and keeps it over upgrades.
-  # With TLS, accessKey is the name of the user whose rights the key has, such as admin.
+  # The name of a Secret that contains the S3 key in the entries accessKey and secretKey. If empty, the chart generates
+  # a Secret, and keeps it across upgrades. With TLS, accessKey must be the name of a MinFS user, such as admin, and the
+  # key has that user's rights.
   existingSecret: ""
-  # They are made at the start.
+  # Buckets to create at startup.
   buckets: []
-  # For virtual-hosted-style requests: s3.example.com for photos.s3.example.com.
+  # Domains for virtual-hosted-style requests. With s3.example.com, clients can reach the bucket `photos` at
+  # photos.s3.example.com.
   domains: []
   serviceType: ClusterIP
-  # Accept SSE-C in each bucket that does not block it. It needs TLS.
+  # Allows encryption with client-provided keys (SSE-C) in every bucket that does not block it. SSE-C requires TLS.
   allowSseC: false
-  # A secret of the type kubernetes.io/tls, as cert-manager makes it. S3 and the console serve HTTPS with it, and follow its renewals.
+  # The name of a Secret of type kubernetes.io/tls, for example from cert-manager. S3 and the console use its
+  # certificate for HTTPS, and reload the certificate when it is renewed.
   certificateSecret: ""
 
-# Users, keys and buckets, as in the file of `minfs apply`: docs/guides/apply.md. The pods that serve S3 apply it when they start.
+# Users, keys and buckets to create, in the file format of `minfs apply` (see docs/guides/apply.md). The pods that serve
+# S3 apply this configuration when they start.
 setup: {}
-# true: what `setup` does not name is removed. Files and buckets never are.
+# If true, users, keys and settings that `setup` does not list are removed, as by `minfs apply --prune`. Files and
+# buckets are never removed.
 prune: false
-# The file of docs/guides/single-sign-on.md. A cluster needs `tls` for it.
+# The single sign-on configuration, as described in docs/guides/single-sign-on.md. In cluster mode, it requires `tls`.
 signOn: {}
-# The file of docs/guides/notifications.md.
+# The webhooks that receive event notifications, as described in docs/guides/notifications.md.
 webhooks: {}
-# Secrets that these three name. The entry KEY of the secret NAME is the file /etc/minfs/secrets/NAME/KEY.
+# The names of the Secrets that `setup`, `signOn` and `webhooks` refer to. The entry KEY of the Secret NAME is mounted
+# as the file /etc/minfs/secrets/NAME/KEY.
 secrets: []
 
 console:
-  # Gives the web console a service, RELEASE-console. In a cluster it also starts its pods.
+  # Creates the Service RELEASE-console for the web console. In cluster mode, this also starts the console's pods.
   enabled: false
   replicas: 1
   serviceType: ClusterIP
   resources: { requests: { cpu: 50m, memory: 64Mi } }
 
 encryption:
-  # A secret whose entry `key` encrypts all volumes: docs/guides/encryption.md. The chart never makes one.
+  # The name of a Secret whose entry `key` is the encryption key for all volumes (see docs/guides/encryption.md). You
+  # must create this Secret yourself.
   existingSecret: ""
-  # true: the storage class encrypts its volumes.
+  # Set this to true to declare that the storage class already encrypts its volumes.
   encryptedVolumes: false
 
-# Of all volumes. Empty: the default class. Kubernetes lets no upgrade change it, or a `storage` below.
+# The storage class for all volumes. If empty, the default class is used. Kubernetes does not allow an upgrade to change
+# the class, or any of the `storage` sizes below.
 storageClass: ""
 nodeSelector: {}
 tolerations: []
 
 standalone:
-  # So many volumes of this size. With 3 or more, the server goes on when one is lost. It is fixed at the installation.
+  # The number of volumes, each of the size `storage`. With 3 or more, the server keeps working if one volume is lost.
+  # You cannot change the number after installation.
   disks: 1
-  # Opens the server to mounts, `minfs` and the chart minfs-csi, with TLS on all ports: docs/guides/network.md. These are the hosts at
-  # which clients reach its service, such as [minfs.default.svc]. The service gets the port 9443.
+  # The host names under which clients reach the server's Service, such as [minfs.default.svc]. Setting them makes the
+  # server available to mounts, the `minfs` command and the chart minfs-csi. It also turns on TLS for all ports, and
+  # adds port 9443 to the Service. See docs/guides/network.md.
   network: []
   storage: 10Gi
   resources: { requests: { cpu: 100m, memory: 256Mi } }
 
-# The rest is for mode: cluster.
+# The remaining values apply only to `mode: cluster`.
 
 metaservers:
-  # 3 or 5. It is fixed at the installation.
+  # Use 3 or 5 MetaServers. You cannot change the number after installation.
   replicas: 3
   storage: 10Gi
   resources: { requests: { cpu: 100m, memory: 256Mi } }
-  # More settings for config.yaml, such as { history: { keep: 30d } }.
+  # Additional settings for the MetaServers' config.yaml, such as { history: { keep: 30d } }.
   config: {}
-  # More variables, as in a pod: the AWS_* of backups, for example.
+  # Additional environment variables, in the format of a container's `env`. For example, set AWS_* for backups to S3.
   env: []
 
 dataservers:
-  # Before you lower it, run `minfs node drain` for the pods with the highest numbers.
+  # Before you lower this number, run `minfs node drain` for the pods that will be removed. Kubernetes removes the pods
+  # with the highest numbers.
   replicas: 3
   storage: 100Gi
   resources: { requests: { cpu: 100m, memory: 256Mi } }
-  # More options, such as [--scrub-rate=32MiB].
+  # Additional command-line options for the DataServers, such as [--scrub-rate=32MiB].
   args: []
 
 gateways:
   replicas: 2
   resources: { requests: { cpu: 100m, memory: 256Mi } }
 
-# "off", optional or required. The certificates are secrets: docs/guides/install.md makes them.
+# Whether the cluster uses TLS: "off", optional or required. docs/guides/install.md shows how to create the Secrets that
+# contain the certificates.
 tls: "off"
 
 spread:
-  # No two MetaServers, and no two DataServers, run where this label of the nodes is the same.
+  # The node label by which servers are spread. Nodes that share a value of this label together run at most one
+  # MetaServer and at most one DataServer.
   topologyKey: kubernetes.io/hostname
-  # false: they may, if there is no other place. The loss of one node can then lose files.
+  # If false, servers of the same kind may run together when no other node is available. Losing one node can then lose
+  # files.
   required: true
 
 clusterDomain: cluster.local
-# How long the DNS of Kubernetes may give the former address of a pod. A new pod is not ready before, so that a rolling
-# update does not stop the next one while this one cannot be reached.
+# How long the Kubernetes DNS may keep returning a pod's old address. A new pod waits this long before it becomes ready,
+# so that a rolling update does not stop the next pod while the new pod is still unreachable.
 dnsCacheSeconds: 30
