@@ -22,7 +22,7 @@ use rustix::mount::{
 
 const AS_PATH: OFlags = OFlags::PATH.union(OFlags::CLOEXEC);
 
-/// The file system types of a volume and of a guard.
+/// The file system types of a mounted volume, and of the guard mount beneath it, on which every access fails.
 const VOLUME: &str = "fuse.minfs";
 const GUARD: &str = "fuse.minfs-guard";
 
@@ -121,7 +121,7 @@ impl Mounts {
         Self(listed.lines().filter_map(Layer::parse).collect())
     }
 
-    /// The mount that programs see at `path`.
+    /// Returns the topmost mount at the mount point `path`, which is the mount that programs see there.
     pub(crate) fn top(&self, path: &Path) -> Option<&Layer> {
         // The table contains canonical paths. Canonicalize only the parent, because resolving `path` itself would send
         // a request to the mount.
@@ -131,7 +131,7 @@ impl Mounts {
         layers.iter().rfind(|it| !is_covered(it)).copied()
     }
 
-    /// All mounts of one device.
+    /// Returns all mounts of the file system with the number `device`, including its bind mounts.
     pub(crate) fn of<'m>(&'m self, device: &'m str) -> impl Iterator<Item = &'m Layer> {
         self.0.iter().filter(move |it| it.device == device)
     }

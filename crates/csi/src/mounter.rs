@@ -30,7 +30,7 @@ use crate::kernel;
 
 const SOCKET: &str = "mounter.sock";
 
-/// How often the mounter looks whether a mount is still wanted.
+/// How often the mounter checks whether the driver has asked it to stop a mount.
 const TICK: Duration = Duration::from_millis(500);
 
 /// The working directory of one mount. The driver and the mounter coordinate through its files, which survive a restart
@@ -59,7 +59,7 @@ impl MountDir {
         self.0.join("root")
     }
 
-    /// The file with the token of this mount.
+    /// Returns the path of the file that contains this mount's access token for the cluster.
     pub(crate) fn token(&self) -> PathBuf {
         self.0.join("token")
     }
@@ -86,7 +86,7 @@ impl MountDir {
         Ok(directory)
     }
 
-    /// Whether a call of the driver is about to use this mount.
+    /// Returns whether the driver is about to use this mount, and has protected it with [`Self::claim`].
     pub(crate) fn is_claimed(&self) -> bool {
         File::open(&self.0).is_ok_and(|directory| directory.try_lock().is_err())
     }
@@ -182,7 +182,8 @@ impl Job {
     }
 }
 
-/// Runs the mount that a connection asks for, until it ends.
+/// Reads a request from the `driver` connection, starts the requested mount process, and supervises that process until
+/// it exits.
 async fn run(mut driver: UnixStream, stopping: watch::Receiver<bool>) -> io::Result<()> {
     let line = read_line(&mut driver).await?;
     if line.is_empty() {

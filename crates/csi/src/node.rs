@@ -81,7 +81,8 @@ impl Node {
         }
     }
 
-    /// Whether the volume at `path` in the cluster is published at the target of `request` already.
+    /// Returns whether the cluster directory `path` is already mounted at the pod's directory `target`. Fails if
+    /// something else is mounted there, or if the read-only setting conflicts with `request`.
     fn is_published(&self, request: &PublishRequest, target: &Path, path: &str) -> Result<bool> {
         let mounts = Mounts::read().map_err(failed)?;
         let Some(top) = mounts.top(target).filter(|top| !top.is_guard()) else {

@@ -131,7 +131,7 @@ pub(crate) async fn directory(client: &Client, path: &CleanPath) -> Result<Node>
     client.directory_below("/", path.as_str()).await.map_err(status)
 }
 
-/// Refuses each parameter that is neither `known` nor one of those that Kubernetes adds.
+/// Fails if a parameter is neither listed in `known` nor added by Kubernetes itself.
 pub(crate) fn check_parameters(parameters: &HashMap<String, String>, known: &[&str]) -> Result<()> {
     let is_added =
         |name: &str| name.starts_with("csi.storage.k8s.io/") || name.starts_with("storage.kubernetes.io/");

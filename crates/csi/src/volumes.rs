@@ -46,7 +46,7 @@ pub(crate) struct MountRecord {
     /// The volume's directory in the cluster.
     pub(crate) path: String,
     pub(crate) options: Vec<String>,
-    /// Each target, and whether it is read-only.
+    /// The pod directories (targets) at which this mount is bound, each with `true` if it is bound read-only.
     pub(crate) targets: BTreeMap<PathBuf, bool>,
     /// The mount's working directory. It is `None` in records from release 0.5.0, whose mounts exited together with the
     /// driver.
@@ -155,7 +155,7 @@ impl Volumes {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first record that satisfies `is_it`.
+    /// Returns a copy of the first mount record for which `is_it` returns true.
     pub(crate) fn find(&self, is_it: impl Fn(&MountRecord) -> bool) -> Option<MountRecord> {
         self.records().values().find(|it| is_it(it)).cloned()
     }

@@ -38,7 +38,8 @@ pub(super) const MAX_PIECE: usize = 4 << 20;
 /// The largest message of `Blocks.Write`: the data, and the tickets and addresses of all blocks.
 pub(super) const MAX_BATCH: usize = MAX_BYTES + (512 << 10);
 
-/// The largest message of all other calls. `Blocks.Read` has a ticket for each block.
+/// The largest request message of calls that upload no blocks, in bytes. It must fit a `Blocks.Read` request, which
+/// contains a ticket for each block.
 pub(super) const MAX_REQUEST: usize = 128 << 10;
 
 /// The minimum transfer rate of a client, in bytes per second. Without a minimum, a slow client could hold memory and a
@@ -48,7 +49,7 @@ pub(super) const MIN_RATE: u32 = 4 << 10;
 /// The size of the gRPC message prefix, which contains a compression flag and the message's length.
 const PREFIX: usize = 5;
 
-/// The memory that is reserved for one call. It is in the extensions of the request. Clones share it.
+/// The memory reservation of one gRPC call, stored in the request's extensions. Clones share the same reservation.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Charge(Option<Arc<Charged>>);
 
@@ -61,7 +62,7 @@ struct Charged {
 }
 
 impl Charge {
-    /// Creates a charge whose initial reservation is `share`.
+    /// Creates the memory reservation of a call, starting with the bytes that `share` already holds.
     pub fn new(share: Share) -> Charge {
         Charge(Some(Arc::new(Charged {
             share,
@@ -74,7 +75,7 @@ impl Charge {
         request.extensions().get().cloned().unwrap_or_default()
     }
 
-    /// Reserves more bytes.
+    /// Adds `bytes` to this call's memory reservation.
     ///
     /// # Errors
     /// Fails with `RESOURCE_EXHAUSTED` if the client's memory budget is used up.
@@ -167,13 +168,13 @@ impl Handler for Admission {
     }
 }
 
-/// The body of a request.
+/// A request body that checks the size of each gRPC message, and reserves memory for it.
 struct Messages {
     body: Body,
     charge: Charge,
     max_message: usize,
     timeout: Option<Duration>,
-    /// Starts when the body has to wait for the first time.
+    /// The timer for `timeout`. It starts when the body first has to wait for data from the client.
     timer: Option<Pin<Box<Sleep>>>,
     /// The part of the next message's prefix that has arrived so far.
     prefix: Vec<u8>,
@@ -239,7 +240,7 @@ impl HttpBody for Messages {
     }
 }
 
-/// The body of an answer.
+/// A response body that keeps the call's memory reserved until its bytes have been sent.
 struct ChargedBody {
     body: Body,
     charge: Charge,

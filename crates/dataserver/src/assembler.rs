@@ -58,8 +58,8 @@ use super::service::blocking;
 /// again for each window.
 const WINDOW: u64 = 1 << 20;
 
-/// The memory to reserve for one read, in windows. One window is being sent, one is queued, and the next exists both as
-/// separate pieces and assembled.
+/// The memory to reserve for one read, as a multiple of `WINDOW`. One window of data is being sent, one is queued, and
+/// the next exists both as separate pieces and assembled.
 const WINDOWS_IN_MEMORY: u64 = 5;
 
 /// How long a read waits for a MetaServer. This is long enough to outlast a leader election.
@@ -74,7 +74,7 @@ pub(super) struct Assembler {
     store: BlockStore,
     own_address: OwnAddress,
     stall_timeout: Duration,
-    /// Set when the MetaServers are known.
+    /// The client that locates blocks and fetches their parts. It is set once the MetaServers' addresses are known.
     files: Arc<OnceLock<Files>>,
     /// Limits the total size of the blocks that are rebuilt concurrently, with one permit per byte. Each rebuild uses
     /// up to three times the block's size in memory.
@@ -270,7 +270,7 @@ fn memory_of(extent: &Extent) -> usize {
     DESCRIPTION + extent.stored.as_ref().map_or(0, |stored| stored.content.len())
 }
 
-/// The part of an extent inside `window`.
+/// Clips `extent` to the byte range `window` of its block. Returns `None` if the two do not overlap.
 fn cut(extent: &Extent, window: &Range<u64>) -> Option<Extent> {
     let offset = extent.offset.max(window.start);
     let end = window.end.min(extent.offset.saturating_add(extent.length));

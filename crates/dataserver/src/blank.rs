@@ -13,7 +13,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a write waits for the answer to the first heartbeat.
+/// How long a write to an empty data directory waits for the leader to accept or reject this DataServer's first
+/// heartbeat.
 const FIRST_ANSWER: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -52,7 +53,8 @@ impl Blank {
         self.0.send_replace(State::Accepted);
     }
 
-    /// Fails with [`io::ErrorKind::ReadOnlyFilesystem`] if the directory is blank.
+    /// Fails with [`io::ErrorKind::ReadOnlyFilesystem`] if the data directory is empty and no cluster has accepted it.
+    /// Waits briefly for the reply to the first heartbeat.
     pub async fn check(&self) -> io::Result<()> {
         if !self.is_blank() {
             return Ok(());

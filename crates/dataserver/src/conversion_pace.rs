@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use minfs_security::link::Movement;
 
-/// The conversion rate, in bytes per second. At this rate, the largest set of orders (256 MiB) finishes before the
-/// leader repeats them after a minute.
+/// The rate of conversions between replicas and shards while clients are active, in bytes per second. At this rate, the
+/// most that the leader orders at once (256 MiB) is converted before the leader repeats those orders after a minute.
 const RATE: f64 = (5 << 20) as f64;
 
 /// Clients count as active for this long after a small request.
@@ -36,8 +36,8 @@ impl ConversionPace {
         let begins = next.map_or(now, |next| next.max(now));
         let slot = Duration::from_secs_f64(bytes as f64 / RATE);
         *next = Some(begins + slot);
-        // Add jitter. The DataServers of one machine receive their orders at the same time, and should not all start
-        // together.
+        // Add jitter. The leader orders conversions from all DataServers of one machine at the same time, and they
+        // should not all start together.
         begins - now + slot.mul_f64(rand::random())
     }
 }

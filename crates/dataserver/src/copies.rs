@@ -1,5 +1,5 @@
 //! Distinguishes a DataServer that has moved from a clone of its data directory. Both start with a known id at a new
-//! address.
+//! address. Below, the *original* is the DataServer whose directory was cloned.
 //!
 //! `<data dir>/address` contains the address of the last start. If the address has changed, the DataServer first probes
 //! the old address for a running original. It also probes any address at which the leader reports its id in use. The
@@ -27,12 +27,13 @@ use super::owning_cluster::OwningCluster;
 
 const FILE: &str = "address";
 
-/// How long the old address must stay unused before a move is accepted, because the original may just be restarting. It
-/// is probed every `INTERVAL`.
+/// After a change of address, a DataServer checks its old address for this long before it starts. If the data directory
+/// is a clone, the DataServer that was cloned may just be restarting there. The address is probed every `INTERVAL`.
 pub(super) const RESTART_TIME: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Checks whether this DataServer is a clone, and answers the probes of its own clones.
+/// Checks whether this DataServer runs on a clone of another DataServer's data directory. Also answers the same check
+/// when a clone of this DataServer makes it.
 pub(super) struct CopyCheck {
     dir: PathBuf,
     id: String,
@@ -59,20 +60,22 @@ impl CopyCheck {
         Some(without_epoch(OwningCluster::open(&self.dir).ok()?.cluster()?).to_owned())
     }
 
-    /// The address of the last start.
+    /// Returns the address that this DataServer advertised at its last start, as stored in the data directory.
     pub fn former_address(&self) -> Option<String> {
         Some(fs::read_to_string(self.dir.join(FILE)).ok()?.trim().to_owned())
     }
 
-    /// Fails if this DataServer is a clone. Must be called before the server starts listening. If `addr` differs from
-    /// the last address, waits for `patience` in case the original reappears there.
+    /// Fails if the data directory is a clone of another DataServer's directory. Must be called before the server
+    /// starts listening. If `addr` differs from the stored address, probes the stored address for at least `patience`,
+    /// in case the DataServer that was cloned restarts there.
     pub async fn before_start(&self, addr: &str, patience: Duration) -> io::Result<()> {
         copies::check_unmarked(&self.dir)?;
         let Some(former) = self
             .former_address()
             .filter(|former| former != addr && self.cluster().is_some())
         else {
-            // A cloned machine may still advertise the address of its original.
+            // Probe our own address too: a cloned machine may still advertise the address of the machine that it was
+            // cloned from.
             if HostPort::split(addr).is_some_and(|own| !own.is_loopback() && !own.is_unspecified()) {
                 self.ask(addr, addr).await?;
             }
@@ -104,8 +107,9 @@ impl CopyCheck {
         }
     }
 
-    /// Handles the leader's reply that this DataServer's id is already in use at `holder`. `addr` is our own address.
-    /// If the original runs at `holder`, marks the data directory as a clone and fails.
+    /// Handles the leader's reply that this DataServer's id is already in use at the address `holder`. `addr` is our
+    /// own address. If another DataServer with this id really runs at `holder`, marks our data directory as a clone and
+    /// fails.
     pub async fn refused_for(&self, holder: &str, addr: &str) -> io::Result<()> {
         if holder == addr {
             let why = format!(
@@ -117,8 +121,8 @@ impl CopyCheck {
         self.ask(holder, addr).await.map(drop)
     }
 
-    /// Probes the address `other`. If this DataServer's original answers, marks the data directory as a clone and
-    /// fails. Otherwise returns whether an unresponsive process is there ([`Probe::Silent`]).
+    /// Probes the address `other`. If another DataServer with our id and cluster answers, marks our data directory as a
+    /// clone and fails. Otherwise returns whether an unresponsive process is there ([`Probe::Silent`]).
     async fn ask(&self, other: &str, addr: &str) -> io::Result<bool> {
         let (Some(cluster), Ok(endpoint)) = (self.cluster(), minfs_proto::channel::endpoint(other)) else {
             return Ok(false);

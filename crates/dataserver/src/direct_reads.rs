@@ -31,7 +31,7 @@ use super::block_store::{BlockReader, WHOLE, read_cached};
 use super::service::{CLIENT_TIMEOUT_FACTOR, Service, blocking};
 use super::shares::{Party, Share};
 
-/// How long a connection stays open without a request. Clients close theirs earlier.
+/// How long this server keeps an idle connection open. Clients close idle connections sooner.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// The offset of the data in the buffer that is passed to TLS. rustls copies the data to the start of another buffer.
@@ -73,7 +73,8 @@ impl DirectReads {
         DirectReads { service, calls }
     }
 
-    /// Answers the requests of one connection. Ends when the client closes it, sends nothing for [`IDLE`], or takes no data.
+    /// Answers the read requests of one connection. Returns when the client closes the connection, sends nothing for
+    /// [`IDLE`], or stops reading a response.
     pub async fn serve(
         &self,
         mut stream: Stream,
@@ -133,7 +134,7 @@ impl DirectReads {
         }
     }
 
-    /// Reads a short range.
+    /// Builds the response for a short byte range, which this server verifies and sends from memory.
     async fn exactly(&self, block: BlockId, range: Range<u64>) -> Option<DirectReadResponse> {
         self.service.assembler.pace.small_requests.note();
         let store = &self.service.store;

@@ -26,7 +26,7 @@ use super::service::{CLIENT_TIMEOUT_FACTOR, Service};
 use super::shares::Party;
 use super::upload::{Allowance, Body};
 
-/// How long a connection stays open without a request. Clients close theirs earlier.
+/// How long this server keeps an idle connection open. Clients close idle connections sooner.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// The interval between the progress messages that are sent to the client.
@@ -39,8 +39,8 @@ const LINGER: Duration = Duration::from_secs(2);
 /// The gRPC method under which direct writes are counted in the metrics.
 const METHOD: &str = "/dfs_project.DataServerService/WriteBlock";
 
-/// Answers the requests of one connection. Ends when the client closes it or sends nothing for [`IDLE`], after a refusal, and
-/// between two requests when the server stops.
+/// Answers the write requests of one connection. Returns when the client closes the connection or sends nothing for
+/// [`IDLE`], or when a write fails. If the server is stopping, returns between two requests.
 pub(super) async fn serve(
     service: &Service,
     calls: &Calls,

@@ -15,7 +15,7 @@ use super::pipeline::BATCH;
 use super::service::{blocking, read_status};
 use super::shares::Share;
 
-/// The pieces of a block, several at a time.
+/// A stream of a block's data. Each item is a batch of consecutive buffers.
 type Batches = BoxStream<'static, Result<Vec<Bytes>, Status>>;
 
 /// A message from the reading task to the response stream.

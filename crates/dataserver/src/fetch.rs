@@ -1,7 +1,8 @@
-//! Copies a block from another DataServer into the store, for the RPC `CopyBlock` and the order `COPY_BLOCK`.
+//! Copies a block from another DataServer into the store, for the RPC `CopyBlock` and for the leader's `COPY_BLOCK`
+//! order.
 //!
-//! Invariant: a block is kept only if the source's stream ended regularly. It is stored with checksums that
-//! this server computed. After an error nothing remains.
+//! Invariant: a block is kept only if the source's stream ended without an error. The block is stored with checksums
+//! that this server computed. A failed copy leaves no partial block behind.
 
 use std::io;
 use std::time::Duration;

@@ -35,10 +35,10 @@ use super::surplus::Surplus;
 /// this server has noticed the end of its previous call.
 pub(super) const MAX_WRITES_OF_A_BLOCK: usize = 4;
 
-/// The number of calls that write each block.
+/// The number of running write calls for each block.
 type Writing = Arc<Mutex<HashMap<BlockId, usize>>>;
 
-/// Checks the requests on one port.
+/// Authorizes the block requests that arrive on one port.
 #[derive(Clone, Default)]
 pub(super) struct Guard {
     pub tickets: TicketKeys,
@@ -279,7 +279,7 @@ impl WriteOnce<'_> {
         }
     }
 
-    /// Checks the next bytes.
+    /// Checks the next received bytes against the ticket's size limit, and against the existing block if there is one.
     pub async fn add(&mut self, mut data: &[u8]) -> Result<(), Status> {
         self.length += data.len() as u64;
         self.check_length(self.length)?;

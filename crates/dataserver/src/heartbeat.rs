@@ -137,7 +137,8 @@ pub(super) struct HeartbeatSender {
     pub metaservers: Vec<String>,
     pub blank: Blank,
     pub copies: Arc<CopyCheck>,
-    /// Receives the explanation if this DataServer turns out to be a clone. The heartbeat task then exits.
+    /// Receives the explanation if the data directory turns out to be a clone of another DataServer's directory. The
+    /// heartbeat task then exits.
     pub is_copy: watch::Sender<Option<String>>,
     pub served: Served,
     pub lineage: Option<Lineage>,
@@ -161,7 +162,8 @@ pub(super) struct HeartbeatSender {
 }
 
 impl HeartbeatSender {
-    /// Sends heartbeats until `leave` is true or closed, then signs off.
+    /// Sends heartbeats until `leave` becomes true or its sender is dropped. Then tells the leader that this DataServer
+    /// is stopping.
     pub async fn run(mut self, mut leave: watch::Receiver<bool>) {
         let mut outage = Outage::new(self.problem.clone());
         let client = tokio::select! {
@@ -187,8 +189,9 @@ impl HeartbeatSender {
         sign_off(async { Ok(client) }, self.id, self.addr).await;
     }
 
-    /// Returns a function that reports this DataServer's problems. If the disk is blank or has failed, the report
-    /// includes the directory's path, so that an operator can find the disk.
+    /// Returns a function that reports this DataServer's problems. If the disk has failed, or is empty and not yet
+    /// accepted by the cluster, the report includes the directory's path, so that an operator can find the disk.
+    /// `minfs server` reports its paths itself.
     fn condition(&self) -> impl Fn() -> Condition + use<> {
         let (id, at_rest, store) = (self.id.clone(), self.at_rest.clone(), self.store.clone());
         let (blank, is_standalone) = (self.blank.clone(), self.is_standalone);
@@ -203,12 +206,14 @@ impl HeartbeatSender {
         }
     }
 
-    /// Sends heartbeats in a loop. Returns only if this DataServer turns out to be a clone.
+    /// Sends heartbeats in a loop. Returns only if the data directory turns out to be a clone of another DataServer's
+    /// directory.
     async fn send_regularly(&mut self, client: &Client, mut outage: Outage) -> io::Error {
         let (mut changes, mut reporting) = (self.store.changes(), Reporting::default());
         loop {
             let began = Instant::now();
-            // Changes from here on may be missing in this report, so they trigger another one.
+            // Mark the block changes so far as seen. Later changes may be missing from this report, so they trigger
+            // another heartbeat.
             changes.borrow_and_update();
             let answer = self.send(client, &mut reporting).await;
             self.states
@@ -216,7 +221,8 @@ impl HeartbeatSender {
             match answer {
                 Ok(answer) if answer.unregistered => {
                     self.handle_answer(client, answer).await;
-                    // The next heartbeat registers this DataServer.
+                    // The leader has not registered this DataServer yet. If the data directory has just joined the
+                    // cluster, send the next heartbeat at once, which registers it.
                     if !self.blank.is_blank() {
                         continue;
                     }
@@ -293,7 +299,7 @@ impl HeartbeatSender {
                 None => self.send_all(client, space, reporting).await,
             }
         };
-        // The client has its own timeout. This one is a safeguard.
+        // The client has its own, shorter timeout. This outer timeout is only a safeguard.
         let answer = timeout(HEARTBEAT_TIMEOUT * 3, sent).await;
         let answer = answer.map_err(|_| client::Error::Unavailable("no answer".to_owned()))??;
         // Record the log position only if the response is from our own cluster.
@@ -333,8 +339,8 @@ impl HeartbeatSender {
         // cannot cause a busy loop.
         reporting.is_listing = answer.list_from > list_from;
         (reporting.list_from, reporting.has_more) = (answer.list_from, answer.has_more);
-        // Update the bound before the orders in this response delete any replica, so that clients cannot rewrite a
-        // block that was just erasure-coded.
+        // Update which block ids may be erasure-coded before the delete orders in this response remove any replica.
+        // Otherwise a client could rewrite a block that was just converted to shards.
         self.states.set_coded_below(answer.coded_below);
         let malformed = || client::Error::Unavailable("the answer to a heartbeat is malformed".to_owned());
         answer.heartbeat().ok_or_else(malformed).map(Some)
@@ -392,8 +398,9 @@ impl HeartbeatSender {
         self.store.no_space()
     }
 
-    /// Passes on the leader's orders. If the MetaServers belong to another cluster, waits until they belong
-    /// to the right one.
+    /// Applies a heartbeat response: updates the ticket keys, and queues the leader's copy, delete and rewrite orders.
+    /// If the response is from another cluster, ignores it, and waits until the MetaServers report our own cluster's
+    /// id.
     async fn handle_answer(&mut self, client: &Client, answer: HeartbeatResponse) {
         if self.is_unmounted(&answer.cluster_id) {
             return;
@@ -493,7 +500,8 @@ impl HeartbeatSender {
         checked.is_ok_and(|checked| checked == ClusterCheck::Same)
     }
 
-    /// Whether the MetaServers belong to the cluster of the blocks now. Sends no report.
+    /// Asks the MetaServers whether they belong to the cluster that owns this data directory, without sending them a
+    /// block report.
     async fn is_own_cluster(&self, client: &Client) -> bool {
         for addr in client.addresses() {
             if let Ok(status) = client.node_status(&addr, ATTEMPT_TIMEOUT).await
@@ -527,8 +535,8 @@ pub(super) async fn sign_off(client: impl Future<Output = client::Result<Client>
     }
 }
 
-/// Publishes whether heartbeats are accepted. Logs the beginning and the end of an outage, and each new reason for a
-/// refusal, once.
+/// Publishes whether the leader accepts heartbeats. Logs the beginning and the end of an outage once, and likewise each
+/// new reason for which the leader rejects a heartbeat.
 #[derive(Debug)]
 struct Outage {
     problem: watch::Sender<Option<String>>,
@@ -549,8 +557,8 @@ impl Outage {
         self.problem.send_replace(Some(error.to_string()));
         let first = self.since.is_none();
         self.since.get_or_insert_with(Instant::now);
-        // A refusal names a fault that an operator can correct. Log each different one. Connection errors
-        // differ in text but mean the same.
+        // A rejection by a MetaServer names a fault that an operator can correct, so log each distinct rejection.
+        // Connection errors vary in text but all mean the same, so log only the first.
         let refused = match error {
             client::Error::Unavailable(_) | client::Error::OutcomeUnknown(_) => None,
             answer => Some(answer.to_string()),

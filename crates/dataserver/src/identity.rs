@@ -24,8 +24,8 @@ pub(super) fn identity(dir: &Path, given: Option<&str>) -> io::Result<String> {
     let kept = match std::fs::read_to_string(&path) {
         Ok(text) => text.trim().to_owned(),
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            // 48 bits: with 10,000 DataServers, two have the same id with a probability of one in five
-            // million.
+            // The random id has 48 bits. Among 10,000 DataServers, the chance that any two share an id is about one in
+            // five million.
             let drawn = || format!("ds-{:012x}", rand::random::<u64>() >> 16);
             let id = given.map_or_else(drawn, str::to_owned);
             durable::replace_file(&path, format!("{id}\n").as_bytes())?;

@@ -114,7 +114,7 @@ impl Ports {
             memory: service.memory.clone(),
             timeout: service.stall_timeout * CLIENT_TIMEOUT_FACTOR,
         };
-        // A quarter of the memory is left for calls.
+        // Connections may use at most three quarters of the memory budget, so that a quarter remains for calls.
         let connections = service.memory.total() / 4 * 3 / CONNECTION;
         let mut port = Port::new(name, listener, connections, &self.connections);
         (port.max_unverified, port.when_full) = (MAX_HANDSHAKES, WhenFull::Evict);

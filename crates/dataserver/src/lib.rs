@@ -104,7 +104,7 @@ use self::served::Served;
 use self::service::Service;
 pub use self::settings::{Arguments, Settings};
 
-/// How often the DataServer checks whether a pack should be compacted.
+/// How often the DataServer checks whether a pack (a file that holds many small blocks) should be compacted.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
 /// The rate limit of compaction, in bytes per second.
 const COMPACTION_RATE: u64 = 32 << 20;
@@ -113,7 +113,8 @@ const COMPACTION_RATE: u64 = 32 << 20;
 /// instead.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The pause after a rescan is at least this many times the rescan's duration, so rescans take at most 1% of the time.
+/// The pause after a rescan of the block files is at least this many times the rescan's duration, so rescans take at
+/// most 1% of the time.
 const RESCAN_SHARE: u32 = 100;
 
 /// The metadata files in the data directory whose [checksums](minfs_daemon::checksum) are verified at startup.
@@ -165,9 +166,10 @@ pub struct DataServer {
     serving: JoinHandle<()>,
     is_copy: watch::Receiver<Option<String>>,
     stop_reporting: watch::Sender<bool>,
-    /// The heartbeat and the registration in etcd. Both sign off at a clean stop.
+    /// The tasks that send heartbeats and keep the registration in etcd. On a clean shutdown, both announce that this
+    /// DataServer is leaving.
     reporting: Vec<JoinHandle<()>>,
-    /// The background tasks: orders, scrubbing, rescans, compaction and monitoring.
+    /// The background tasks: the leader's copy and delete orders, scrubbing, rescans, compaction and monitoring.
     tasks: JoinSet<()>,
 }
 
@@ -278,8 +280,8 @@ impl DataServer {
         let copies = Arc::new(Semaphore::new(settings.max_copies));
         let mut tasks = JoinSet::new();
         let of_orders = tickets.clone();
-        // With an owner, require tickets from clients but not for orders. Orders come from the owner's MetaServer,
-        // which may have no secret to sign tickets with.
+        // If a local account owns this server (`minfs server`), clients need tickets, but copy and delete orders do
+        // not. Those orders come from the owner's MetaServer, which may have no secret to sign tickets with.
         let tickets = match owner {
             Some(_) if !tickets.are_needed() => TicketKeys::needed(),
             Some(_) | None => tickets,
@@ -471,8 +473,8 @@ impl DataServer {
         }
     }
 
-    /// Stops cleanly: signs off at the leader and in etcd, accepts no more requests, waits for running ones
-    /// (at most `stop_timeout`), and releases the data directory.
+    /// Shuts down cleanly: tells the leader and etcd that this DataServer is leaving, stops accepting requests, waits
+    /// up to `stop_timeout` for running requests, and releases the data directory.
     pub async fn stop(mut self) {
         log::info!("stopping");
         // No heartbeat may follow the sign-off, or the leader would send clients here again.
@@ -525,8 +527,8 @@ async fn refuse_copy(
     tls: &Tls,
 ) -> Result<(), StartError> {
     let addr = advertised(settings, settings.listen);
-    // Without a fixed port, a restarting original would not return to its old address, so there is no point in waiting
-    // for it.
+    // If this directory is a clone, the DataServer that was cloned may just be restarting. Wait for it only if the port
+    // is fixed, because otherwise it would not return to its old address.
     let has_port = settings.listen.port() != 0;
     let patience = if has_port {
         copies::RESTART_TIME
@@ -534,8 +536,8 @@ async fn refuse_copy(
         Duration::ZERO
     };
     let checked = check.before_start(&addr, patience).await;
-    // The conflict is reported through a sign-off. Skip that if the clone has the original's address, because the
-    // leader would then consider the original stopped.
+    // Report the duplicate id by sending the leader a sign-off (a final heartbeat). Skip that if this clone has the
+    // same address as the DataServer that was cloned, because the leader would then consider that DataServer stopped.
     if checked.is_err() && has_port && check.former_address().is_some_and(|former| former != addr) {
         let options = Options {
             tls: tls.clone(),
@@ -615,7 +617,8 @@ async fn compact(store: BlockStore) {
 
 /// Regularly checks for changes that other programs made to the block files. The first check starts at once.
 async fn rescan(store: BlockStore, interval: Duration) {
-    // The first rescan reads every footer. Its duration says nothing about the next one.
+    // The first rescan reads the footer of every block file, so it is unusually slow. Do not derive the first pause
+    // from its duration.
     let mut share = 0;
     loop {
         let began = Instant::now();

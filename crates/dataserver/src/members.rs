@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 const INTERVAL: Duration = Duration::from_secs(30);
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a write waits for the leader's answer.
+/// How long a request that names an unknown DataServer waits for the leader's current list of addresses.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 
 /// The set of DataServer addresses, shared between clones. The default value is for an unsecured cluster, and contains
@@ -88,7 +88,7 @@ impl Members {
         };
         let (mut known, now) = (shared.known.subscribe(), Some(Instant::now()));
         shared.wanted.notify_one();
-        // Without an answer the addresses stay unknown.
+        // Ignore a timeout: the addresses then stay unknown, and the caller refuses to connect to them.
         drop(timeout(MAX_WAIT, known.wait_for(|known| known.asked >= now)).await);
     }
 
@@ -102,7 +102,7 @@ impl Members {
         }
     }
 
-    /// Keeps the addresses up to date.
+    /// Refreshes the list of DataServer addresses from the leader, regularly and on demand. Never returns.
     pub async fn follow(self, client: &Client) -> Infallible {
         let Some(shared) = self.shared else {
             return std::future::pending().await;

@@ -31,7 +31,8 @@ use super::block_store::{BlockStore, MAX_BLOCK};
 use super::fetch;
 use super::peers::Peers;
 
-/// The maximum number of blocks with orders. Further orders are dropped.
+/// The maximum number of blocks with pending copy or delete orders. Further orders are dropped, and the leader repeats
+/// them later.
 const MAX_WAITING: usize = 10_000;
 
 /// The number of worker tasks that delete blocks.
@@ -39,7 +40,7 @@ const DELETE_WORKERS: usize = 2;
 /// The maximum number of blocks that a worker deletes in one batch. The small blocks of a batch share one flush.
 const MAX_DELETES: usize = 256;
 
-/// An order for one block.
+/// The leader's instruction to copy, rebuild or delete one block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Order {
     /// Copy the block from the DataServer at this address, presenting this ticket.
@@ -50,7 +51,7 @@ enum Order {
         ticket: Bytes,
         /// Additional shards of the same block to compute and send to other DataServers.
         others: Vec<Delivery>,
-        /// Whether the order has already waited for its [rate limit](super::conversion_pace).
+        /// Whether this rebuild has already been delayed by the [rate limit](super::conversion_pace) for conversions.
         has_waited: bool,
     },
     Delete,
@@ -71,29 +72,30 @@ impl Order {
     }
 }
 
-/// The result of an order that did not fail: `None` if it is finished, or a delay and the order to run after that
-/// delay.
+/// The result of a copy or delete order that did not fail: `None` if it is finished, or a delay and the order to run
+/// after that delay.
 type Postponed = Option<(Duration, Order)>;
 
-/// The orders for one block.
+/// The running and the waiting copy or delete order for one block.
 #[derive(Debug, Default)]
 struct Pending {
     running: Option<Kind>,
-    /// The order that runs next.
+    /// The waiting order for this block. It can start once no other order for the block is running.
     next: Option<Order>,
 }
 
-/// All orders that wait or run.
+/// All copy and delete orders from the leader that are waiting or running.
 #[derive(Debug, Default)]
 struct OrderQueue {
     pending: HashMap<u64, Pending>,
-    /// Blocks in order of arrival. Outdated entries are skipped.
+    /// The ids of the blocks that wait to be copied, oldest first. An entry is skipped if a newer order for its block
+    /// has replaced it.
     copies: VecDeque<u64>,
     deletes: VecDeque<u64>,
 }
 
 impl OrderQueue {
-    /// Adds an order. Returns false when the queue is full.
+    /// Queues a copy or delete order for `block`. Returns `false` if the queue is full.
     fn add(&mut self, block: BlockId, order: Order) -> bool {
         let kind = order.kind();
         let full = self.pending.len() >= MAX_WAITING || self.queue(kind).len() >= 2 * MAX_WAITING;
@@ -106,7 +108,7 @@ impl OrderQueue {
             return true;
         }
         if pending.running == Some(kind) {
-            // The waiting order would reverse the running one and is obsolete.
+            // The new order matches the running one, so drop the waiting order, which would undo it.
             pending.next = None;
             return true;
         }
@@ -117,7 +119,7 @@ impl OrderQueue {
         true
     }
 
-    /// Takes the next order of a kind and marks it as running.
+    /// Takes the next waiting copy order or delete order, depending on `kind`, and marks it as running.
     fn start(&mut self, kind: Kind) -> Option<(BlockId, Order)> {
         while let Some(block) = self.queue(kind).pop_front() {
             let Some(pending) = self.pending.get_mut(&block) else {
@@ -133,7 +135,7 @@ impl OrderQueue {
         None
     }
 
-    /// Marks the running order of a block as finished.
+    /// Marks the running copy or delete order for `block` as finished, and queues the block's next order, if any.
     fn end(&mut self, block: BlockId) {
         let Some(pending) = self.pending.get_mut(&block.0) else {
             return;
@@ -155,7 +157,7 @@ impl OrderQueue {
     }
 }
 
-/// A handle to the orders. Clones share them.
+/// A handle to the queue of the leader's copy and delete orders. Clones share the same queue.
 #[derive(Clone)]
 pub(super) struct Orders {
     shared: Arc<Shared>,
@@ -175,7 +177,7 @@ struct Shared {
     deleted: Results,
 }
 
-/// How many orders of one kind were carried out, and how many failed.
+/// The counts of completed and failed orders of one kind (copy or delete), for the metrics.
 #[derive(Debug, Default)]
 struct Results {
     done: Counter,
@@ -257,7 +259,8 @@ impl Orders {
             .collect()
     }
 
-    /// Adds the orders from the answer to a heartbeat.
+    /// Queues the copy and delete orders from a heartbeat response. `deliveries` lists additional shards to compute and
+    /// send to other DataServers.
     pub fn enqueue(&self, commands: Vec<Command>, deliveries: &[Command]) {
         let (mut dropped, mut of_blocks) = (0, HashMap::<_, Vec<_>>::new());
         for Command {
@@ -329,14 +332,15 @@ impl Shared {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues an order and wakes a worker. Returns `false` if the queue is full.
+    /// Queues a copy or delete order, and wakes a worker. Returns `false` if the queue is full.
     fn add(&self, block: BlockId, order: Order) -> bool {
         let (kind, is_added) = (order.kind(), self.queue().add(block, order));
         self.wake(kind).notify_one();
         is_added
     }
 
-    /// Adds an order after `delay`. Meanwhile the workers are free for repairs.
+    /// Queues a postponed conversion again after `delay`. The wait occupies no worker, so repairs can run in the
+    /// meantime.
     fn add_later(self: &Arc<Self>, delay: Duration, block: BlockId, order: Order) {
         let shared = Arc::downgrade(self);
         tokio::spawn(async move {
@@ -352,7 +356,7 @@ impl Shared {
         }
     }
 
-    /// Carries out orders of one kind: copies one after the other, and many deletes at once.
+    /// Executes the leader's orders of one `kind` in a loop. Copies run one at a time, and deletions run in batches.
     async fn run_worker(self: Arc<Self>, kind: Kind) {
         let (most, results) = match kind {
             Kind::Copy => (1, &self.copied),
@@ -380,13 +384,14 @@ impl Shared {
                     }
                 }
             }
-            // Orders that waited for these ones can run now.
+            // Wake both kinds of workers, because newer orders for the same blocks can start once these have finished.
             self.wake(Kind::Copy).notify_one();
             self.wake(Kind::Delete).notify_one();
         }
     }
 
-    /// Carries out orders of the same kind. Returns one result for each, in the same order.
+    /// Executes a batch that contains either only copy orders or only delete orders. Returns one result for each
+    /// element of `orders`, in the same sequence.
     async fn execute(&self, orders: &[(BlockId, Order)]) -> Vec<Result<Postponed, String>> {
         let (mut results, mut deletes) = (Vec::new(), Vec::new());
         for (block, order) in orders {

@@ -27,7 +27,7 @@ const FORMER_EPOCHS: &str = "former-epochs";
 pub(super) enum ClusterCheck {
     /// The MetaServer belongs to the owning cluster, or is too old to report a cluster id.
     Same,
-    /// Another cluster. The blocks belong to `own`.
+    /// The MetaServer belongs to another cluster. `own` is the id of the cluster that owns the blocks.
     Other { own: String },
 }
 
@@ -56,7 +56,7 @@ impl OwningCluster {
         })
     }
 
-    /// Whether MetaServers of the cluster `named` may give orders.
+    /// Returns whether MetaServers with the cluster id `named` may order this DataServer to copy or delete blocks.
     pub fn accepts(&self, named: &str) -> bool {
         self.cluster()
             .is_none_or(|own| own == named || !self.has_left(named) && may_be_later_epoch(named, own))
@@ -86,7 +86,8 @@ impl OwningCluster {
     }
 
     fn follow(&mut self, named: String) -> io::Result<()> {
-        // After a recovery, the MetaServers of the earlier epoch must not give orders.
+        // Record the current cluster id as left, so that MetaServers from before the recovery or restore cannot order
+        // copies or deletions.
         if let Some(own) = &self.cluster {
             let former = format!("{}{own}\n", self.former);
             durable::replace_file(&self.path.with_file_name(FORMER_EPOCHS), former.as_bytes())?;
@@ -111,8 +112,9 @@ impl OwningCluster {
             .take_if(|own| other != named && without_epoch(own) != other);
     }
 
-    /// Compares the cluster that a MetaServer named with the stored one. If none is stored, stores this one.
-    /// Old MetaServers send an empty name, which is accepted.
+    /// Compares the cluster id `named`, which a MetaServer reported, with the stored id. Stores `named` if no id is
+    /// stored yet, or if it may be a later epoch (a recovery or restore) of the same cluster. Old MetaServers send an
+    /// empty id, which is accepted.
     ///
     /// # Errors
     /// Fails if the name cannot be written to disk. The recorded cluster is then unchanged.

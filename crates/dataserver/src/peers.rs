@@ -21,7 +21,7 @@ use super::members::Members;
 /// The client of another DataServer.
 pub(super) type Peer = DataServerServiceClient<Channel>;
 
-/// Limit for opening a connection.
+/// The timeout for connecting to another DataServer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval of keep-alive pings, which end the connection to a host that is gone.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);

@@ -35,16 +35,16 @@ use super::block_store::BlockWriter;
 use super::liveness::Liveness;
 use super::peers::Peer;
 
-/// The queue length of a sink, in bytes.
+/// The maximum number of bytes that are queued for one destination of a block.
 const QUEUE: usize = 512 << 10;
 
 /// The bytes that are collected for one write to the disk.
 pub(super) const BATCH: usize = 256 << 10;
 
-/// The time to confirm a complete block, as a multiple of the stall timeout.
+/// How long a destination may take to confirm a complete block, as a multiple of the stall timeout.
 pub(super) const FINISH_TIMEOUT_FACTOR: u32 = 3;
 
-/// Why a destination does not have the block.
+/// The reason why a destination (the local disk or another DataServer) did not store the block.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Failure {
     #[error("{0}")]
@@ -87,7 +87,7 @@ enum Part {
 struct Sink {
     addr: String,
     link: Link,
-    /// `None` when the sink accepts no more data.
+    /// The queue to this destination's task, or `None` once the destination accepts no more data.
     feed: Option<mpsc::Sender<Part>>,
     task: AbortOnDrop,
     /// The reason why the pipeline gave up on this destination, if it did.
@@ -129,7 +129,7 @@ impl Pipeline {
         }
     }
 
-    /// Adds this server's disk. `addr` is its own address.
+    /// Adds the local disk as a destination of the block. `addr` is this DataServer's address.
     pub fn add_local(&mut self, addr: &str, writer: BlockWriter) {
         self.add(addr, |feed| store(writer, feed));
     }

@@ -19,9 +19,9 @@ use minfs_security::Tls;
 const TTL: Duration = Duration::from_secs(5);
 /// The timeout of an etcd request. It is shorter than the time that a lease has left when it is renewed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Limit for removing the key at a clean stop.
+/// The timeout for removing this DataServer's key from etcd during a clean shutdown.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two sessions. It doubles up to the maximum.
+/// The pause before registering in etcd again after an error. It doubles after each failure, up to `MAX_BACKOFF`.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
@@ -42,7 +42,7 @@ pub(super) struct Registration {
     pub addr: String,
 }
 
-/// Why a session ended.
+/// The reason why the registration in etcd failed or was lost.
 #[derive(Debug, thiserror::Error)]
 enum SessionError {
     #[error(transparent)]
@@ -54,7 +54,8 @@ enum SessionError {
 }
 
 impl Registration {
-    /// Keeps the key registered until `stop` is true or closed, then removes it.
+    /// Keeps this DataServer's key in etcd until `stop` becomes true or its sender is dropped, and then removes the
+    /// key.
     pub async fn run(mut self, mut stop: watch::Receiver<bool>) {
         let mut lease = None;
         tokio::select! {

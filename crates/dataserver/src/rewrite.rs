@@ -10,12 +10,13 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 
-/// The size limits of the two workers, in bytes. The leader never orders a file larger than `LARGEST`, but a file may
-/// grow after the order.
+/// The largest file that each of the two rewrite workers accepts, in bytes. The leader never asks to rewrite a file
+/// larger than `LARGEST`, but a file may grow after the request.
 const SMALL: u64 = 256 << 20;
 const LARGEST: u64 = 1 << 40;
 
-/// The length of each worker's queue. Further orders are dropped, which is safe because the leader repeats them.
+/// The maximum number of files that wait for each rewrite worker. Further requests are dropped, which is safe because
+/// the leader repeats them.
 const MAX_WAITING: usize = 1024;
 
 type Order = (Client, String);
@@ -45,7 +46,7 @@ impl Rewriter {
     }
 }
 
-/// Carries out the orders for files of up to `most` bytes, and gives the others to `too_large`.
+/// Rewrites the queued files of up to `most` bytes, and passes larger files to `too_large`.
 async fn work(mut orders: mpsc::Receiver<Order>, most: u64, too_large: impl Fn(Order)) {
     while let Some((client, path)) = orders.recv().await {
         // Get the size by opening the file: a DataServer is allowed to locate its blocks, but not to call `Stat`.

@@ -102,7 +102,7 @@ impl Pace {
         Pace { rate: rate.max(1) }
     }
 
-    /// The pause after reading `bytes` bytes in the time `took`.
+    /// Returns how long to pause to keep the rate limit, after reading `bytes` bytes in the time `took`.
     pub fn pause(&self, bytes: usize, took: Duration) -> Duration {
         Duration::from_secs_f64(bytes as f64 / self.rate as f64).saturating_sub(took)
     }

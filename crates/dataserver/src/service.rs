@@ -42,19 +42,19 @@ const MEMORY_PER_WRITE: usize = 3 << 20;
 pub(super) const BLOCK_BUFFERS: usize = 1280 << 10;
 /// The buffer memory that is reserved for forwarding one block to one other DataServer, in bytes.
 const REPLICA_BUFFERS: usize = 512 << 10;
-/// The maximum number of concurrent reads. Further ones are refused.
+/// The maximum number of concurrent block reads. This DataServer rejects reads beyond that limit.
 const MAX_READS: usize = 1024;
 /// The maximum number of replicas of one block.
 const MAX_REPLICAS: usize = 32;
 /// The longest address, in bytes: a host name and a port.
 const MAX_ADDRESS: usize = 255 + 6;
-/// The maximum number of concurrent delete requests. Further ones are refused.
+/// The maximum number of concurrent delete requests. This DataServer rejects requests beyond that limit.
 const MAX_DELETES: usize = 256;
 /// The timeout for a client that sends or takes no data, as a multiple of the stall timeout. It is longer
 /// than the timeout of a replica, so that a client is not blamed for a slow replica.
 pub(super) const CLIENT_TIMEOUT_FACTOR: u32 = 3;
 
-/// The implementation of the service. Clones share its limits.
+/// Implements the gRPC service `DataServerService`. Clones share the same resource limits.
 #[derive(Clone)]
 pub(super) struct Service {
     pub(super) store: BlockStore,
@@ -115,7 +115,8 @@ impl Service {
         }
     }
 
-    /// The DataServers among `replicas` that are not this one.
+    /// Validates the addresses in `replicas`, and returns them without duplicates and without this DataServer's own
+    /// address.
     pub(super) fn others(&self, block: BlockId, replicas: &[String]) -> Result<Vec<String>, Status> {
         // Allow one extra entry, because the list may include this server.
         if replicas.len() > MAX_REPLICAS + 1 {
@@ -133,8 +134,8 @@ impl Service {
     /// Returns whether reading `block` may require assembling it from extents or shards. Clients can request an
     /// erasure-coded block from any server that stores one of its shards or once stored a replica.
     pub(super) fn may_assemble(&self, block: BlockId) -> bool {
-        // Until the leader has answered, `may_be_coded` knows nothing. So also check whether this disk stores any
-        // shards.
+        // `may_be_coded` returns false for every block until the leader has answered a heartbeat. So also check whether
+        // this disk stores any shards.
         let has_shards = || block.0 < ID_LIMIT && self.store.next_after(BlockId(ID_LIMIT)).is_some();
         block.is_patched()
             || !self.store.has(block) && (self.guard.states.may_be_coded(block) || has_shards())
@@ -234,7 +235,7 @@ impl Service {
             Some(Ok(writer)) if is_rarely_read => pipeline.add_local(own_address, writer.uncached()),
             Some(Ok(writer)) => pipeline.add_local(own_address, writer),
             Some(Err(e)) => match disk_failure(&e) {
-                // Refuse before the client sends data, so that it can choose another DataServer.
+                // Reject the write before the client sends data, so that the client can choose another DataServer.
                 Failure::DiskFull(what) => {
                     return Err(disk_full(format!("block {block}: {what}")));
                 }
@@ -470,7 +471,8 @@ fn too_large(block: BlockId, length: u64) -> Status {
     ))
 }
 
-/// Creates the answer for a block from the results of all destinations.
+/// Builds the response to a block write from the results of all destinations. Fails only if no destination stored the
+/// block.
 pub(super) fn write_response(block: BlockId, outcomes: Vec<Outcome>) -> Result<WriteBlockResponse, Status> {
     let places = outcomes.len();
     let mut failed_replicas = Vec::new();

@@ -284,7 +284,7 @@ impl Arguments {
     }
 }
 
-/// Parses the advertised address. `port` is the one to listen on.
+/// Parses the value of `--advertise`. If it contains no port, the listening `port` is used, or else the default port.
 fn advertised(text: &str, port: Option<u16>) -> Result<String, String> {
     let addr = parse_server(text, port.unwrap_or(addresses::DATA_SERVER))?;
     match HostPort::split(&addr).filter(HostPort::is_unspecified) {

@@ -131,7 +131,7 @@ impl Share {
         Ok(())
     }
 
-    /// Transfers this reservation to another party.
+    /// Transfers this reservation to the client `party`, so that it counts towards that client's limit.
     ///
     /// # Errors
     /// Fails with `RESOURCE_EXHAUSTED` if the new party cannot reserve that much.

@@ -280,7 +280,7 @@ impl SmallBlocks {
         Ok(())
     }
 
-    /// Stores blocks on this DataServer or on another one. Returns a result for each.
+    /// Stores `blocks` on the DataServer at `addr`, which may be this server. Returns one result per block.
     async fn store_at(
         &self,
         addr: &str,
@@ -337,7 +337,7 @@ impl SmallBlocks {
         join_all(blocks.into_iter().map(|block| self.forward_alone(addr, block))).await
     }
 
-    /// Sends a block to a DataServer that does not know this service.
+    /// Forwards one block with `WriteBlock`, to a DataServer that is too old for the batch service `Blocks`.
     async fn forward_alone(&self, addr: &str, block: NewBlock) -> Result<(), Failure> {
         let peer = self.0.peers.get(addr);
         let peer = peer.map_err(|invalid| Failure::Replica(invalid.to_string()))?;
@@ -399,7 +399,7 @@ struct Room {
 }
 
 impl Room {
-    /// Checks that another block may be opened.
+    /// Fails if this call has already read too many bytes of blocks that did not fit into the response.
     fn check(&self, id: BlockId) -> Result<(), Status> {
         match self.wasted < MAX_BYTES {
             true => Ok(()),

@@ -34,7 +34,8 @@ const SLOWEST_DISK: Duration = Duration::from_secs(30);
 /// The maximum number of blocks that wait for their check. Blocks beyond this limit are not checked.
 const MAX_WAITING: usize = 1 << 20;
 
-/// The set of blocks whose size has yet to be checked. Clones share the same set.
+/// The newly written blocks whose length has yet to be compared with the size that the MetaServers recorded. Clones
+/// share the same set.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Surplus(Arc<Mutex<SurplusQueue>>);
 

@@ -45,12 +45,14 @@ pub async fn until<T>(what: &str, mut fact: impl AsyncFnMut() -> Option<T>) -> T
 pub struct MetaServerState {
     /// All accepted heartbeats.
     pub heartbeats: Vec<(Instant, HeartbeatRequest)>,
-    /// Orders for the next heartbeat of the DataServer with this id.
+    /// The copy and delete orders to send, each with the id of the DataServer that receives it in its next heartbeat
+    /// response.
     pub orders: Vec<(String, Command)>,
     pub cluster_id: String,
     /// The blocks whose write has ended.
     pub written: Vec<u64>,
-    /// If set, this server is a follower and names this leader.
+    /// If set, this server acts as a follower and rejects heartbeats. The inner value is the leader's address to
+    /// redirect to, if any.
     pub refers_to: Option<Option<String>>,
 }
 
@@ -455,7 +457,7 @@ pub async fn read(peer: &Peer, block_id: u64) -> Result<Vec<u8>, Status> {
     Ok(data)
 }
 
-/// Test data without repetitions.
+/// Returns `length` bytes of deterministic test data that depend on `seed`. The pattern repeats every 64 KiB.
 pub fn some_bytes(length: usize, seed: u8) -> Vec<u8> {
     (0..length)
         .map(|at| (at as u8).wrapping_mul(31).wrapping_add((at >> 8) as u8) ^ seed)
@@ -472,7 +474,8 @@ pub fn stored_blocks(dir: &Path) -> BTreeMap<u64, PathBuf> {
     crate::block_store::list(dir).unwrap_or_default()
 }
 
-/// The file of a block with a small id in a data directory. The block has at least [`WITH_FILE`] bytes.
+/// Returns the path of a block's file in the data directory `dir`. The id must be below 256. Only a block of at least
+/// [`WITH_FILE`] bytes has its own file.
 pub fn block_file(dir: &Path, block: u64) -> PathBuf {
     assert!(block < 256);
     dir.join("blocks/00/00").join(format!("{block}.dat"))

@@ -18,7 +18,7 @@ use minfs_client::{Kind, Moment, Node, Target};
 
 use crate::exports::Forgotten;
 
-/// The kernel's number of the mounted directory.
+/// The inode number that the kernel uses for the mount's root directory.
 pub(crate) const ROOT: u64 = 1;
 
 /// When the table exceeds this size, the kernel is asked to forget the oldest quarter. On its own, the kernel forgets
@@ -35,7 +35,7 @@ pub(crate) struct ChildName {
     pub(crate) whole: Option<Arc<OsStr>>,
 }
 
-/// The mounted tree, or a tree below `.past`.
+/// A directory tree at one point in time: either the mounted tree, or a past state that is shown below `.past`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tree {
     pub(crate) moment: Moment,
@@ -44,7 +44,7 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    /// Returns the kernel's number for `inode` in this tree.
+    /// Returns the inode number that the kernel uses for the cluster's `inode` in this tree.
     pub(crate) fn number(self, inode: u64) -> u64 {
         match self.id {
             0 => inode,
@@ -110,9 +110,9 @@ impl Address {
 #[derive(Clone, Debug)]
 pub(crate) enum InodeKind {
     Real(Address),
-    /// The `.past` of the directory with this inode.
+    /// The virtual `.past` directory. The value is the inode of the real directory whose history it shows.
     Past(u64),
-    /// A link in `.past`.
+    /// A virtual symbolic link in `.past`, such as `10m-ago`. The value is the link's target.
     Link(String),
 }
 

@@ -63,7 +63,7 @@ pub(crate) struct Window {
     /// The directory offset of the first element of `entries`.
     start: u64,
     entries: VecDeque<ReaddirEntry>,
-    /// The last name that the servers gave.
+    /// The last name fetched so far. The next page of the listing starts after this name.
     after: String,
     is_complete: bool,
 }
@@ -73,7 +73,8 @@ impl Window {
         self.start + self.entries.len() as u64
     }
 
-    /// The entries from `offset` on, each with the offset of the next one.
+    /// Returns the entries starting at the directory offset `offset`. Each entry is paired with the offset of the
+    /// following entry.
     pub(crate) fn entries_from(&self, offset: u64) -> impl Iterator<Item = (&ReaddirEntry, u64)> {
         let entries = self.entries.iter().zip(self.start + 1..);
         entries.skip((offset - self.start) as usize)

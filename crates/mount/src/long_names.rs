@@ -13,7 +13,7 @@ use minfs_client::names::{self, shorten, unescape, whole_name_attribute};
 
 use crate::inodes::ChildName;
 
-/// The name that a listing shows for `node`.
+/// Returns the full, unescaped name that a directory listing shows for `node`.
 pub(crate) fn local_name(node: &Node) -> Box<OsStr> {
     names::local_name(&node.name, |key| Some(node.extended.get(key)?)).into()
 }

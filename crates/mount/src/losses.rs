@@ -83,8 +83,8 @@ impl Losses {
             .extend(numbers.into_iter().map(|number| (*number, loss.clone())));
     }
 
-    /// Copies the pending loss of a moved inode to its new ancestors. `new` returns the directories that were not its
-    /// ancestors before.
+    /// If a moved inode has lost writes that are still to be reported, records that loss for its new ancestors too.
+    /// `new` returns the directories that were not its ancestors before.
     fn moved(&mut self, number: u64, new: impl FnOnce() -> Vec<u64>) {
         if let Some(loss) = self
             .last
@@ -126,7 +126,7 @@ impl Losses {
         self.sync(ANY, None, self.clock).is_some()
     }
 
-    /// Whether an `fsync` of the root by `uid` would report a loss.
+    /// Returns whether an `fsync` of the mount's root by the user `uid` would report lost writes.
     pub(crate) fn has_news_for(&self, uid: Uid) -> bool {
         let is_unseen = |number, uid| {
             self.last
@@ -136,7 +136,7 @@ impl Losses {
         is_unseen(ROOT, uid) || is_unseen(ANY, None)
     }
 
-    /// The number of files and directories whose loss no `fsync` has reported.
+    /// Returns the number of files and directories with lost writes that no `fsync` has reported yet.
     pub(crate) fn unreported(&self) -> usize {
         self.unreported.len()
     }
@@ -155,14 +155,14 @@ impl Fs {
         losses.record(number, above, errno, owner);
     }
 
-    /// The directories above an inode, as far as they are known, and the root.
+    /// Returns the inode numbers of the known ancestors of an inode. The mount's root is always included.
     fn above(&self, number: u64) -> Vec<u64> {
         let parents = self.places_up_from(number).into_iter().map(|place| place.parent);
         parents.filter(|it| *it != ROOT).chain([ROOT]).collect()
     }
 
-    /// Copies a pending loss to the inode's new ancestors when it moves into `parent`. Must be called before the inode
-    /// table is updated.
+    /// Called when an inode moves into `parent`, before the inode table is updated. If the inode has lost writes that
+    /// are still to be reported, records that loss for its new ancestors too.
     pub(crate) fn carry_loss(&self, number: u64, parent: u64) {
         self.losses().moved(number, || {
             let (old, mut new) = (self.above(number), self.above(parent));

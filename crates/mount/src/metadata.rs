@@ -18,7 +18,7 @@ use crate::inodes::InodeKind;
 use crate::leases::Effect;
 use crate::xattrs::Setter;
 
-/// What `setattr` changes.
+/// The attribute changes that one `setattr` call requests, and their preconditions.
 #[derive(Clone, Default)]
 pub(crate) struct Changes {
     pub(crate) attributes: AttributeChange,
@@ -32,7 +32,8 @@ impl Fs {
     /// Returns an inode's attributes. The kernel passes a `handle` when it revalidates before a cached read, and none
     /// for `stat`.
     pub(crate) async fn getattr(self: &Arc<Self>, number: u64, handle: Option<u64>) -> Result<FileAttr> {
-        // Fail if the descriptor has lost its lock, so that the program cannot keep reading from the page cache.
+        // Fail if the descriptor lost writes or locks when the session ended, so that the program cannot keep reading
+        // from the page cache.
         let open = handle.and_then(|handle| self.open_files.get(handle).ok());
         open.iter().try_for_each(|open| open.check())?;
         let (occasion, asked) = (

@@ -135,7 +135,8 @@ impl Fs {
         Ok(time)
     }
 
-    /// Creates `node`.
+    /// Creates a file, directory, symbolic link or special file under the name `place`. Returns the attributes for the
+    /// kernel, and the completed `node`.
     pub(crate) async fn make(
         &self,
         pid: u32,
@@ -451,8 +452,8 @@ impl Fs {
             .for_each(|number| self.notices.drop_attributes(number));
     }
 
-    /// Prepares to remove or rename `place`. First commits or queues the file's buffered writes, to preserve the order
-    /// of the program's calls.
+    /// Prepares to remove or rename the directory entry `place`. First commits or queues the file's buffered writes, to
+    /// preserve the order of the program's calls.
     async fn to_change(self: &Arc<Self>, place: &ChildName) -> Result<Name> {
         let parent = self.present(place.parent)?;
         let seen = self.inodes().at(place);

@@ -61,7 +61,7 @@ fn tree_at(place: &ChildName, moment: Moment) -> Tree {
     Tree { moment, id }
 }
 
-/// The address of the mounted directory, which `client` finds at `path`.
+/// Returns the address of the mount's root, which is the cluster directory with this `path` and `inode`.
 pub(crate) async fn root_address(client: &Client, path: &str, inode: u64) -> Address {
     let moment = client.moment();
     let mut root = Address::of_directory(Tree { moment, id: 0 }, inode);

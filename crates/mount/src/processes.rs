@@ -57,7 +57,8 @@ pub(crate) fn account_of(thread: u32) -> Option<(u32, u32)> {
     (!is_mapped).then_some((uid, gid))
 }
 
-/// Whether a thread is in the same namespace of this `kind` as the process `other`.
+/// Returns whether `thread` and the process `other` share the Linux namespace `kind`, such as `mnt`. Returns `None` if
+/// `/proc` does not reveal that.
 fn shares_namespace(thread: u32, other: &str, kind: &str) -> Option<bool> {
     let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
     Some(namespace(&thread.to_string())? == namespace(other)?)

@@ -127,7 +127,7 @@ impl Requests {
                 gives_up(pid, || interrupt.is_set()).await;
             };
             let kubelet_has_waited = async {
-                // These requests change nothing, so they can end at any time.
+                // `getattr` and `statfs` change nothing, so it is safe to abort them on a timeout.
                 match fs
                     .kubelet_limit
                     .as_ref()

@@ -20,8 +20,8 @@ use crate::file::OpenFile;
 use crate::fs::{Fs, locked};
 use crate::processes::process_of;
 
-/// A file is pinned once it has been open for this long. Most files are closed sooner, which saves a request to the
-/// servers.
+/// Once a file has been open for this long, the mount pins it, so that the servers keep the file even if it is deleted.
+/// Most files are closed sooner, which saves that request.
 const PIN_AFTER: Duration = Duration::from_secs(1);
 
 /// The longest time that is assumed to pass between the lookup of a file and its `open`.
@@ -47,7 +47,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// The session, unless it is known to have ended.
+    /// Returns the mount's session, or `None` if there is none or it is known to have ended.
     pub(crate) fn current(&self) -> Option<Session> {
         match &*self.link.borrow() {
             Link::Open(session) if !session.has_ended() => Some(session.clone()),
@@ -97,7 +97,7 @@ impl Sessions {
         }
     }
 
-    /// Refuses all further changes. Returns the session that was open.
+    /// Makes all further changes through this mount fail with `errno`. Returns the session that was open, if any.
     pub(crate) fn refuse(&self, errno: Errno) -> Option<Session> {
         let session = self.current();
         self.link.send_replace(Link::Refused(errno));
@@ -106,7 +106,8 @@ impl Sessions {
 }
 
 impl Fs {
-    /// Opens the first session. If the servers refuse, the mount is read-only for now.
+    /// Opens the mount's first session. If the servers refuse, the mount stays read-only until a later attempt
+    /// succeeds.
     pub(crate) async fn open_first_session(&self) -> Result<(), Error> {
         let began = Instant::now();
         loop {

@@ -106,10 +106,12 @@ impl BlockStore {
         }
     }
 
-    /// Deletes blocks, damaged or not. Returns for each one whether it existed, in the same order. Needs a tokio runtime.
+    /// Deletes blocks, damaged or not. Returns for each block whether it existed, in the order of `blocks`. Needs a
+    /// tokio runtime.
     ///
-    /// Small blocks share a flush. The deletion of a block with its own file is not flushed: after a power failure the
-    /// block may exist again, and the leader repeats the order. A failed disk deletes nothing, and stops reporting the blocks.
+    /// The deletions of small blocks share one flush. The deletion of a block with its own file is not flushed: after a
+    /// power failure the block may exist again, and the leader then repeats its delete order. If the disk has failed,
+    /// nothing is deleted, but the blocks are omitted from reports to the leader.
     ///
     /// # Errors
     /// Fails with an I/O error that names the file.
@@ -176,7 +178,7 @@ impl Inner {
         self.commit(blocks.into_iter().map(put).collect()).await
     }
 
-    /// Changes packed blocks, and removes old files of these blocks.
+    /// Applies `changes` to the packs. Also removes the leftover files of blocks that have moved into a pack.
     async fn commit(self: &Arc<Self>, changes: Vec<(BlockId, PackChange)>) -> io::Result<()> {
         self.clean().await?;
         self.packs.commit(changes).await?;

@@ -45,9 +45,9 @@ const MAX_PROBATION: Duration = Duration::from_secs(600);
 /// What is wrong with a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DiskFailure {
-    /// The first error, for operators.
+    /// The message of the error that made the disk count as failed or unreadable. It is shown to operators.
     pub why: String,
-    /// Whether its blocks can still be read.
+    /// Whether the blocks on the failed disk can still be read.
     pub readable: bool,
 }
 
@@ -75,7 +75,7 @@ struct State {
     running: BTreeMap<u64, Instant>,
     next_write: u64,
     last_flush: Instant,
-    /// A writer has stopped waiting for the disk, and nothing was flushed since.
+    /// Whether a writer has given up waiting for the stalled disk, and no flush has completed since.
     abandoned: bool,
 }
 
@@ -134,7 +134,8 @@ impl Disk {
         self.state().stalled_for() >= SILENCE
     }
 
-    /// Whether [`until_hanging`](Self::until_hanging) has returned, and the disk is still stalled.
+    /// Returns whether the disk is still stalled after a writer gave up waiting for it in
+    /// [`until_hanging`](Self::until_hanging).
     pub fn is_hanging(&self) -> bool {
         let state = self.state();
         state.abandoned && state.stalled_for() >= SILENCE
@@ -149,12 +150,13 @@ impl Disk {
         }
     }
 
-    /// Whether the path of the data directory leads to another directory than at the start.
+    /// Returns whether the data directory's path leads to a different directory than at startup, as after mounting or
+    /// unmounting a disk.
     pub fn is_replaced(&self) -> bool {
         identity(&self.dir).is_ok_and(|now| now != self.opened)
     }
 
-    /// Runs a write, and records its failure.
+    /// Runs `write`, and marks the disk as failed if its error indicates a faulty disk.
     pub(super) fn write<T>(&self, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         self.timed(write).inspect_err(|error| {
             if is_failure(error) {
@@ -163,8 +165,8 @@ impl Disk {
         })
     }
 
-    /// Runs a write that ends with a flush, and records its failure. Also fails if the data directory has been
-    /// unmounted or replaced.
+    /// Runs a write that ends with a flush, and marks the disk as failed if its error indicates a faulty disk. Also
+    /// fails if the data directory has been unmounted or replaced.
     pub fn flush(&self, flush: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.write(|| {
             self.check_directory()?;
@@ -248,7 +250,7 @@ impl Disk {
         log::error!("{line}");
     }
 
-    /// Leaves these blocks out of the reports until the disk works again.
+    /// If the disk has failed, omits `blocks` from the reports to the leader until the disk works again.
     pub(super) fn give_up(&self, blocks: &[BlockId]) {
         let mut state = self.state();
         if state.failure.is_some() {
@@ -290,7 +292,7 @@ impl Disk {
             Some(_) | None => {
                 let mut index = self.blocks.index();
                 let changes = index.take_changes(list_from, &(&hidden | doomed));
-                // Report the doomed blocks again next time, in case their deletion fails.
+                // Include the blocks that are about to be deleted in the next report too, in case their deletion fails.
                 index.report_again(doomed.iter().copied());
                 changes
             }
@@ -303,7 +305,8 @@ impl Disk {
         let named = [&changes.good, &changes.corrupt, &changes.gone]
             .into_iter()
             .flatten();
-        // Skip the blocks of the listed page, because the leader requests that page again.
+        // Skip the blocks that belong to this report's page of the full block list, because the leader requests that
+        // page again.
         let is_changed = |block: &u64| changes.page.as_ref().is_none_or(|page| !page.contains(block));
         self.blocks
             .index()
@@ -401,7 +404,8 @@ fn is_failure(error: &io::Error) -> bool {
     durable::os_error(error).is_some_and(|number| !LACKS.contains(&Errno::from_raw_os_error(number)))
 }
 
-/// Makes the next read of a file come from the disk. After a failed flush, Linux keeps pages that the disk does not have.
+/// Evicts a file from the page cache, so that the next read comes from the disk. After a failed flush, the page cache
+/// can contain data that never reached the disk.
 pub(super) fn drop_cache(file: &File) {
     // Ignore errors: a file system that does not support this advice has no such cache.
     #[cfg(target_os = "linux")]

@@ -95,8 +95,8 @@ impl Inner {
         }
     }
 
-    /// Sets the state of a block whose file is in place. If the block is in a pack, it is removed from there. Returns
-    /// whether the inventory changed.
+    /// Sets the index state of a block whose file has reached its final path, and deletes any copy of the block in a
+    /// pack. Returns whether the list of blocks to report changed.
     fn replace_packed(&self, block: BlockId, state: Option<State>, folder: &Path) -> io::Result<bool> {
         loop {
             let set = self.index().set_file(block, state);
@@ -179,7 +179,8 @@ impl Inner {
         self.set_file(block, Some(State::Corrupt));
     }
 
-    /// Quarantines a damaged block of a pack, if it is still there: its data become the file `<id>.corrupt`.
+    /// Quarantines a damaged block by moving its data from the pack into the file `<id>.corrupt`. Does nothing if the
+    /// block has left the location `place` in the meantime.
     pub(super) fn quarantine_packed(
         &self,
         block: BlockId,

@@ -36,7 +36,7 @@ const COVERED: usize = 24;
 /// The size of the file of an empty block, which is the smallest valid block file.
 pub(super) const SMALLEST_FILE: u64 = TRAILER as u64;
 
-/// The damage of a block file.
+/// The way in which a stored block is damaged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     /// The file does not end with a footer: it was truncated or overwritten, or is another kind of file.
@@ -50,7 +50,7 @@ pub enum Damage {
     Footer {
         /// The checksum of the current content.
         found: u32,
-        /// The checksum when it was written.
+        /// The checksum that was stored when the footer was written.
         expected: u32,
     },
     /// The block id in the footer differs from the id in the file's name.
@@ -71,7 +71,7 @@ pub enum Damage {
         offset: u64,
         /// The checksum of the current content.
         found: u32,
-        /// The checksum when it was written.
+        /// The checksum that was stored when the chunk was written.
         expected: u32,
     },
     /// The disk reports a read error.
@@ -256,7 +256,7 @@ pub(super) fn verified(mut data: Bytes, range: &Range<u64>, checksums: &[u32]) -
 
 /// The number of checksums for `length` bytes.
 pub(super) fn chunks(length: u64) -> usize {
-    // At most 16,384: no block is larger than MAX_BLOCK.
+    // The cast is safe: a block of at most `MAX_BLOCK` bytes has at most 16,384 chunks.
     length.div_ceil(CHUNK as u64) as usize
 }
 

@@ -50,7 +50,7 @@ const _: () = assert!(size_of::<State>() == 16);
 #[derive(Debug)]
 pub(super) struct Pack {
     pub file: Arc<PackFile>,
-    /// The position after the last flushed record.
+    /// The byte offset in the pack file just past the last flushed record.
     pub end: u32,
     /// The total size of the records of live blocks, in bytes.
     pub live: u32,
@@ -62,7 +62,7 @@ pub(super) struct Pack {
 }
 
 impl Pack {
-    /// A pack without live blocks.
+    /// Creates the accounting for a pack, with no live blocks counted yet.
     pub fn new(file: Arc<PackFile>, end: u32) -> Pack {
         Pack {
             file,
@@ -86,7 +86,8 @@ pub(super) struct Index {
     unreported: BTreeSet<u64>,
     /// The packs by their number. Every packed block is in one of them.
     pub packs: BTreeMap<u32, Pack>,
-    /// Blocks whose files must be removed: they are in a pack now, or their flush has failed.
+    /// The blocks whose separate files must still be removed, because the block has moved into a pack or because
+    /// flushing its directory failed.
     pub replaced: Vec<BlockId>,
 }
 
@@ -196,7 +197,7 @@ impl Index {
         blocks.map(|(id, _)| BlockId(id))
     }
 
-    /// The first good block after this one.
+    /// Returns the first block with an id above `after` that is not known to be damaged.
     pub fn next_good(&self, after: BlockId) -> Option<BlockId> {
         self.blocks.after(after.0).find_map(|(id, state)| match state {
             State::File(_) | State::Packed(_) => Some(BlockId(id)),
@@ -204,7 +205,7 @@ impl Index {
         })
     }
 
-    /// The numbers of good blocks and of damaged blocks.
+    /// Returns how many blocks are intact, and how many are damaged.
     pub fn counts(&self) -> (usize, usize) {
         (self.blocks.len() - self.corrupt, self.corrupt)
     }
@@ -225,11 +226,11 @@ impl Index {
     }
 }
 
-/// The index, which the store and the committer share.
+/// The block index, shared between the block store and the thread that writes the packs.
 #[derive(Debug, Default)]
 pub(super) struct Blocks {
     index: Mutex<Index>,
-    /// The number of changes to the inventory.
+    /// A counter that increases whenever the list of blocks to report to the leader changes.
     pub changes: watch::Sender<u64>,
 }
 

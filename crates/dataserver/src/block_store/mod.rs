@@ -93,7 +93,7 @@ struct Inner {
     packed_below: u64,
     /// The size of a full pack in bytes.
     pack_size: u32,
-    /// The size of the disk at the start, in bytes.
+    /// The total size of the disk in bytes, measured when the store was opened.
     total: u64,
     disk: Arc<Disk>,
     blocks: Arc<Blocks>,
@@ -190,12 +190,12 @@ impl BlockStore {
         &self.inner.disk
     }
 
-    /// All blocks at this moment.
+    /// Returns the ids of all blocks that are currently stored, both intact and damaged.
     pub fn inventory(&self) -> Inventory {
         self.inner.index().inventory()
     }
 
-    /// The numbers of good blocks and of damaged blocks.
+    /// Returns how many blocks are intact, and how many are damaged.
     pub fn counts(&self) -> (usize, usize) {
         self.inner.index().counts()
     }
@@ -208,7 +208,8 @@ impl BlockStore {
         )
     }
 
-    /// The next good block after `block`, in order of ids. The scrubber uses it.
+    /// Returns the next block after `block`, in order of ids, that is not known to be damaged. The scrubber uses this
+    /// to iterate over the store.
     pub fn next_after(&self, block: BlockId) -> Option<BlockId> {
         self.inner.index().next_good(block)
     }
@@ -218,7 +219,7 @@ impl BlockStore {
         self.inner.blocks.changes.subscribe()
     }
 
-    /// How long the last step of a write takes: from the last byte until the block is durable.
+    /// Returns the histogram of the time from receiving a block's last byte until the block is durable.
     pub fn flushes(&self) -> Durations {
         self.inner.flushes.clone()
     }
@@ -281,7 +282,8 @@ impl BlockStore {
         CachedFile::open(&self.inner, block)
     }
 
-    /// Compares the directories with the index. See [`Rescanned`].
+    /// Compares the files on disk with the in-memory index, and updates the index for changes that other programs made.
+    /// [`Rescanned`] counts those changes.
     ///
     /// # Errors
     /// Fails with an I/O error that names the directory.

@@ -60,7 +60,7 @@ pub struct BlockReader {
 enum Source {
     /// The remaining data, which was already read and verified, from a pack or from the page cache.
     Memory(VecDeque<Bytes>),
-    /// The file, and the bytes that were not read yet.
+    /// The block's open file, and the byte range that remains to be read.
     File(FileReader, Range<u64>),
 }
 

@@ -1,7 +1,7 @@
 //! Finds changes that other programs made to the block files: removed, truncated, overwritten or restored
 //! files.
 //!
-//! Packs are compared as a whole: a removed one, and a truncated one.
+//! For a pack of small blocks, a rescan detects only that its file was removed, replaced or truncated.
 //!
 //! Without a rescan, a block whose file an operator removed would stay in the block reports until a client
 //! reads it, and would not be copied again. A rescan lists the directories and compares the size and

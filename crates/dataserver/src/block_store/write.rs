@@ -119,7 +119,8 @@ impl BlockWriter {
         self.checksums.length()
     }
 
-    /// Appends the pieces, and returns the writer. Uses a blocking thread only if the block is not small.
+    /// Appends `pieces` to the block, and returns the writer. The data stays in memory while the block is small enough
+    /// for a pack, and is otherwise written on a blocking thread.
     ///
     /// # Errors
     /// Fails with [`io::ErrorKind::FileTooLarge`] if the block exceeds [`MAX_BLOCK`], with

@@ -155,7 +155,8 @@ impl File {
         fs.leases.queue_lock(session, writing, lock).then_some(())
     }
 
-    /// Commits the file's writes, and then unlocks the byte range of `lock`.
+    /// Commits the file's buffered writes, and then unlocks the byte range of `lock`. Does nothing if the owner holds
+    /// no lock in that range.
     async fn unlock(self: &Arc<Self>, fs: &Arc<Fs>, order: &mut LockOrdering, lock: Lock) -> Result<()> {
         let holder = locked(&self.locks.holders)
             .0
@@ -333,7 +334,8 @@ impl OpenFile {
         let answer = file.ask(fs, &session, &mut order, lock.clone()).await;
         if answer != Ok(None) {
             let holders = &mut locked(&file.locks.holders).0;
-            // The session may have ended, and its locks with it.
+            // Undo the local record of the lock that was not granted. Restore the owner's earlier locks, unless the
+            // session has ended meanwhile and discarded them.
             let before = holders.remove(&key).and(before);
             holders.extend(before.map(|before| (key, before)));
         }

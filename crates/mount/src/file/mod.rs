@@ -86,8 +86,8 @@ struct State {
     /// When `node` was last known to be current, or `None` if it must be fetched again.
     as_of: Option<Instant>,
     view: Option<View>,
-    /// The blocks of the last outdated version that was at least as long as the size that the kernel may have cached.
-    /// See [`OpenFile::former_bytes`].
+    /// The block locations of the newest outdated version of the file that was long enough to cover any size that the
+    /// kernel may have cached. See [`OpenFile::former_bytes`].
     former: Option<Arc<Opened>>,
     known: KnownRanges,
     kernel: KernelView,
@@ -487,7 +487,7 @@ impl Fs {
     pub(crate) fn tend_files(self: &Arc<Self>) {
         for file in self.all_files() {
             file.seal_if_old(self);
-            // The table has one reference, and this loop another.
+            // The file is idle if its only two references are those of `self.files` and of this loop.
             let idle = (Arc::strong_count(&file) == 2).then_some(file.number);
             drop(file);
             idle.into_iter().for_each(|number| self.retire(number));

@@ -58,9 +58,9 @@ pub(super) struct KernelView {
     ceiling: u64,
     /// Whether the kernel has filled pages since the last write that bypassed the page cache.
     has_read: bool,
-    /// When `size` was last sent in a reply, and when any other event last occurred that can make the kernel ignore a
-    /// new size.
+    /// When `size` was last sent to the kernel in a reply.
     answered: Option<Instant>,
+    /// When an event last occurred that can make the kernel ignore a new size, such as a write or a notification.
     disturbed: Option<Instant>,
     /// Writes and notifications must wait until this time, so that the kernel can adopt a smaller size.
     settles_at: Option<Instant>,

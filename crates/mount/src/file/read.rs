@@ -237,7 +237,8 @@ impl File {
         }
     }
 
-    /// Decides whether a read of `opened` is tried again after `error`.
+    /// Handles a failed read by discarding the cached block locations `opened`. Returns `Ok` if the caller should retry
+    /// the read, and the errno if `error` is permanent.
     async fn recover(&self, opened: &Arc<Opened>, error: TransferError) -> Result<()> {
         self.state()
             .view

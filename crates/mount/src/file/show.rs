@@ -226,8 +226,8 @@ impl File {
         });
     }
 
-    /// Fetches the metadata that [`Self::show`] needs, without recalling the lease of another mount that is writing the
-    /// file.
+    /// Fetches the metadata that [`Self::show`] needs. If another mount is writing the file, that mount's write lease
+    /// is not recalled, so the result may miss its queued changes.
     async fn glance(&self, fs: &Fs) -> Result<()> {
         self.refresh_by(fs, Duration::ZERO, true).await?;
         let needs_blocks = {

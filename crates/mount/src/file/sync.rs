@@ -15,8 +15,8 @@ use crate::fs::Fs;
 use crate::losses::Uid;
 
 impl OpenFile {
-    /// Turns the loss `lost` into the result of a call. After `EIO`, as caused by the end of the session, a descriptor
-    /// that has written also fails all later calls.
+    /// Returns the error `lost` of lost writes, if there is one. If that error is `EIO`, as after the end of the
+    /// session, and this descriptor has written, all later calls on the descriptor fail too.
     pub(super) fn fail_with(&self, lost: Option<Errno>) -> Result<()> {
         if lost == Some(Errno::EIO) && self.has_written() {
             self.is_lost.store(true, Ordering::Relaxed);
@@ -47,9 +47,9 @@ impl Fs {
         join_all(self.all_files().iter().map(|file| file.flush(self))).await;
     }
 
-    /// Waits until all closed files and all queued changes are committed or lost. This runs whenever the mount's root
-    /// is opened or passed to `statfs`, because `umount` and `sync -f` do that but send no sync request to a FUSE
-    /// mount.
+    /// Waits until the buffered writes of all closed files, and all queued changes, are committed or lost. This runs
+    /// whenever the mount's root is opened or passed to `statfs`, because `umount` and `sync -f` do that but send no
+    /// sync request to a FUSE mount.
     pub(crate) async fn store_closed(self: &Arc<Self>) {
         let open = HashSet::<u64>::from_iter(self.open_files.all().iter().map(|open| open.file.number));
         let mut closed = self.all_files();
@@ -58,7 +58,8 @@ impl Fs {
         let _ = self.leases.drained().await;
     }
 
-    /// Whether an `fsync` of the root by `uid` would neither wait nor fail.
+    /// Returns whether no write is uncommitted and no loss remains to be reported to the user `uid`. An `fsync` of the
+    /// mount's root would then succeed immediately.
     pub(crate) fn is_all_stored(&self, uid: Uid) -> bool {
         self.all_files()
             .iter()

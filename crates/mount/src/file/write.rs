@@ -33,7 +33,7 @@ use crate::leases::Changing;
 /// The maximum number of buffered, uncommitted bytes, summed over all files.
 pub(crate) const MAX_BUFFERED: usize = 96 << 20;
 
-/// A batch that has reached this many bytes is sealed at the next block boundary.
+/// A batch of buffered writes that has reached this many bytes is sealed (closed and sent) at the next block boundary.
 const BATCH: usize = 16 << 20;
 
 /// Beyond this file offset, batches are three times as large. Each batch adds one piece (a range of consecutive blocks)
@@ -45,8 +45,9 @@ const LARGE_FILE: u64 = 4 << 30;
 const MAX_RANGES: usize = 256;
 const MAX_RANGES_OF_BLOCK: usize = 60;
 
-/// A batch is sealed at the age `DELAY` if it ends on a block boundary, and otherwise at `MAX_DELAY`. This lets even a
-/// slow sequential writer produce whole blocks.
+/// A batch of buffered writes is sealed (closed and sent) at the age `DELAY` if it holds at least one block's worth of
+/// data and ends on a block boundary, and otherwise at `MAX_DELAY`. This lets even a slow sequential writer produce
+/// whole blocks.
 const DELAY: Duration = Duration::from_millis(200);
 const MAX_DELAY: Duration = Duration::from_millis(600);
 
@@ -590,7 +591,7 @@ impl Fs {
         room.await.map_err(|_| Errno::EIO)
     }
 
-    /// Calls [`File::hand_over`] if `number` is an open file.
+    /// If the inode `number` is an open file, commits or queues its buffered writes with [`File::hand_over`].
     pub(crate) async fn hand_over(self: &Arc<Self>, number: Option<u64>) {
         if let Some(file) = number.and_then(|number| self.open_file(number)) {
             file.hand_over(self).await;

@@ -44,8 +44,8 @@ pub(super) fn caching(flags: i32) -> FopenFlags {
 }
 
 impl Requests {
-    /// Returns a function that replies with the inode found at `place`. A missing name that may be cached is sent as
-    /// inode 0.
+    /// Returns a function that replies to a lookup of the name `place`. If the name does not exist and the kernel may
+    /// cache that fact, the reply contains inode 0 instead of `ENOENT`.
     pub(super) fn entry<A: Into<Option<FileAttr>>>(
         &self,
         req: &Request,

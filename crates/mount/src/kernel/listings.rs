@@ -54,7 +54,7 @@ impl Fs {
             .then(|| (place.clone(), self.enter(&parent, place, &node)))
     }
 
-    /// Answers `thread` with the entries of `directory` from `offset` on, as many as fit.
+    /// Replies to a `READDIRPLUS` from `thread` with as many entries of `directory` as fit, starting at `offset`.
     pub(super) fn answer_with_attributes(
         &self,
         thread: u32,

@@ -56,7 +56,7 @@ pub(crate) struct Writing {
     /// depth below that directory.
     pub(crate) taken_in: u64,
     pub(super) level: u32,
-    /// The nearest directory with a quota.
+    /// The inode of the nearest directory at or above this one that has a quota.
     pub(super) quota: Option<u64>,
 }
 

@@ -107,7 +107,7 @@ impl Effect {
         }
     }
 
-    /// The inodes that change.
+    /// Returns the existing inodes that this change modifies, including the parent directories of the affected names.
     pub(super) fn inodes(&self) -> Vec<u64> {
         let own = match self {
             Effect::Link(_, inode) | Effect::Set(inode, ..) => Some(*inode),
@@ -182,8 +182,8 @@ impl Effect {
         }) && second.is_none_or(|it| expected.replaced.is_none_or(|inode| inode == it.number))
     }
 
-    /// Applies a committed or queued change to the cache. `when` contains the change's timestamp and the tick at which
-    /// it began.
+    /// Applies a committed or queued change to the cache. `when` contains the change's timestamp, and the value of the
+    /// cache's logical clock when the change began.
     pub(super) fn apply(&self, cache: &mut Cache, when: (Time, Tick), is_queued: bool) {
         match self {
             Effect::Create(name, node) => {

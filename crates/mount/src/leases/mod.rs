@@ -267,7 +267,8 @@ impl Leases {
         });
     }
 
-    /// Tries to get a lease.
+    /// Tries for up to `PATIENCE` to acquire a lease on `directory`. The caller must check afterwards whether the mount
+    /// holds the lease.
     async fn take(self: &Arc<Self>, directory: u64, mode: Mode) {
         self.awaits_ahead(directory).await;
         let began = Instant::now();

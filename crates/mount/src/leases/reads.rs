@@ -33,7 +33,7 @@ impl State {
 }
 
 impl Leases {
-    /// The present attributes, if they are cached.
+    /// Returns the inode's current attributes, if they are cached under a valid lease.
     pub(crate) fn node(&self, address: &Address) -> Option<Node> {
         self.state()
             .node(address.inode)
@@ -46,7 +46,7 @@ impl Leases {
         self.state().cache.take_node(inode);
     }
 
-    /// The present version of a file, if that is cached.
+    /// Returns the file's current version, if its attributes are cached under a valid lease.
     pub(crate) fn version(&self, inode: u64) -> Option<u64> {
         Some(self.state().node(inode)?.version)
     }
@@ -62,8 +62,8 @@ impl Leases {
         state.node(state.name(directory, name)??.number).cloned()
     }
 
-    /// Waits until the queued changes of `inode` are committed, so that a query will see them. Returns the tick to pass
-    /// to `keep` with the response.
+    /// Waits until the queued changes of `inode` are committed, so that a query will see them. Returns a logical
+    /// timestamp, which the caller passes to `keep` together with the query's response.
     pub(crate) async fn settled(&self, inode: u64) -> Tick {
         let (asked, queued) = {
             let mut state = self.state();

@@ -15,8 +15,8 @@ use minfs_leases::records::Room;
 
 use super::cache::Tick;
 
-/// The minimum interval between requests for more space. Without it, a full quota would cause a request for every
-/// change.
+/// The minimum interval between requests to book more space under a quota. Without this interval, a full quota would
+/// cause a request for every change.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// A lease request's position in the queue, and the total space used by the changes queued before it.
@@ -74,7 +74,7 @@ impl Rooms {
         left.map(|left| left.asked = Instant::now()).is_some()
     }
 
-    /// Forgets all bookings. Called when the mount holds no write lease.
+    /// Forgets all space that was booked under quotas. Called when the mount holds no write lease.
     pub fn clear(&mut self) {
         self.left.clear();
     }

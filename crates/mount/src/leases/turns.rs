@@ -1,5 +1,6 @@
-//! Takes write leases for programs that lock files and write. Under such a lease, locks need no server. When several mounts do that
-//! in one directory, they take [turns](minfs_leases::turns).
+//! Acquires write leases for programs that lock files and write to them. Under a write lease, the mount can grant file
+//! locks without waiting for the servers. When several mounts lock files in one directory, they hold its lease in
+//! [turns](minfs_leases::turns).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,11 +17,12 @@ use crate::inodes::Address;
 
 pub(super) const IN_TURN: Way = (Mode::Write, LeaseManner::InTurn);
 
-/// The delay before a declined turn is requested again. The usual cause is a visitor (a client that does not take
-/// turns), which needs the directory for about this long.
+/// The delay before the mount asks again for a turn at the write lease after the servers have declined. The usual cause
+/// is a client that uses the directory without taking turns (a visitor), and needs it for about this long.
 pub(super) const AFTER_VISITOR: Duration = Duration::from_millis(100);
 
-/// The interval at which the mount checks whether its turn is over, once the lease has been recalled.
+/// While the mount postpones the recall of a write lease, it checks at this interval whether its turn with that lease
+/// is over.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// A mount asks for a directory's write lease when programs have written there and taken this many exclusive locks. The count starts
@@ -70,7 +72,7 @@ impl Locking {
 }
 
 impl Leases {
-    /// Gives recalled leases back when their turns are over. Never ends.
+    /// Gives each recalled write lease back once this mount's turn with it is over. Never returns.
     pub(super) async fn end_turns(self: &Arc<Self>) {
         while self.obey_if_due() {
             tokio::time::sleep(PAUSE).await;
@@ -78,7 +80,8 @@ impl Leases {
         std::future::pending().await
     }
 
-    /// Gives recalled leases back if their turn is over. Returns whether any recall is still postponed.
+    /// Gives recalled write leases back if this mount's turn with them is over. Returns whether any recall is still
+    /// postponed.
     fn obey_if_due(self: &Arc<Self>) -> bool {
         let mut state = self.state();
         let duties = state.holder.obey_if_due(Session::clock());
@@ -117,8 +120,8 @@ impl Leases {
             .and_modify(|it| it.has_written = true);
     }
 
-    /// Records that another session holds a lock in `directory`, and ends this mount's turn. That session needs access
-    /// to finish its work, so keeping the lease would only delay the unlock.
+    /// Records that another session holds a file lock in `directory`, and ends this mount's turn with the write lease.
+    /// That session needs the directory to finish its work, so keeping the lease would only delay the unlock.
     pub(crate) fn note_foreign_lock(&self, directory: u64) {
         let mut state = self.state();
         state.holder.end_turn(directory);

@@ -85,7 +85,7 @@ impl Abort {
             .stdout(self.0.try_clone()?)
             .stderr(Stdio::null());
         let detach = || {
-            // Start a new session, so that a signal to the mount's process group does not kill the watchdog.
+            // Start a new Unix session, so that a signal to the mount's process group does not kill the watchdog.
             setsid()?;
             Ok(set_parent_process_death_signal(Some(Signal::USR1))?)
         };

@@ -18,16 +18,17 @@ use super::file::{self, Contents, PackFile, SmallBlockData};
 use super::format::{HEAD, HEADER, Head, PackLocation, record_size};
 use super::{FOLDER, Job, PackChange, Queue};
 
-/// The maximum size of a footer in bytes. It is kept in memory until the pack is full.
+/// A new pack is started when the record headers of the current pack reach this many bytes. The headers stay in memory
+/// until they are written as the pack's footer.
 const MAX_HEADS: usize = 16 << 20;
 
 /// The pack to which new records are appended.
 #[derive(Debug)]
 pub(super) struct Active {
     pub pack: Arc<PackFile>,
-    /// The position after the last flushed record.
+    /// The byte offset in the pack file just past the last flushed record.
     end: u32,
-    /// The encoded heads of all records.
+    /// The encoded headers of all records in this pack, which become its footer.
     heads: Vec<u8>,
     /// Whether the file currently ends with a footer.
     sealed: bool,
@@ -188,7 +189,7 @@ impl Group {
     }
 }
 
-/// The state of the thread.
+/// The state of the thread that writes to the packs.
 pub(super) struct Committer {
     pub blocks: Arc<Blocks>,
     pub disk: Arc<Disk>,
@@ -198,7 +199,7 @@ pub(super) struct Committer {
     pub pack_size: u32,
     /// The pack that is being appended to, or `None` if the next record starts a new pack.
     pub active: Option<Active>,
-    /// The highest number of a pack so far.
+    /// The highest pack number used so far.
     pub last: u32,
 }
 
@@ -261,7 +262,7 @@ impl Committer {
         Ok(())
     }
 
-    /// The pack for the next records: the newest one, or a new one.
+    /// Returns the pack to append to. Creates a new pack if the current one is full or unusable.
     fn active(&mut self) -> io::Result<Active> {
         // A pack that another program has removed is not in the index any more.
         let known = |active: &Active| self.blocks.index().packs.contains_key(&active.pack.number);

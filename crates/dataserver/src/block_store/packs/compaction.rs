@@ -43,7 +43,7 @@ use super::file::PackFile;
 use super::format::Head;
 use super::{FOLDER, PackChange};
 
-/// The data that are copied in one step, in bytes.
+/// The number of bytes of records that one compaction step processes.
 const STEP: usize = 1 << 20;
 
 /// A pack is compacted when at least `1 / DEAD_SHARE` of its bytes are dead.
@@ -60,7 +60,8 @@ pub struct Compaction {
 }
 
 impl Index {
-    /// The pack with the most dead bytes, if compacting one is worth it.
+    /// Returns the pack to compact next, if any has enough dead bytes. A pack whose compaction was interrupted comes
+    /// first, and then the pack with the most dead bytes. `full` means that the disk is nearly full.
     fn most_dead(&self, full: bool) -> Option<Arc<PackFile>> {
         let share = if full { DEAD_SHARE_FULL } else { DEAD_SHARE };
         let newest = *self.packs.last_key_value()?.0;
@@ -72,8 +73,9 @@ impl Index {
         most.map(|(.., file)| file.clone())
     }
 
-    /// Returns whether any pack other than `pack` is stale. The result may be cached: packs become stale only at
-    /// startup, so an outdated result at worst keeps an unneeded tombstone.
+    /// Returns whether any pack other than `pack` is stale (left over from an interrupted compaction). The caller may
+    /// cache the result: packs become stale only at startup, so an outdated result at worst keeps an unneeded
+    /// tombstone.
     fn has_other_stale(&self, pack: u32) -> bool {
         self.packs
             .iter()
@@ -203,7 +205,7 @@ impl Compaction {
     }
 }
 
-/// The blocks of a pack.
+/// Returns the ids of the live blocks in the pack with the number `pack`.
 pub(in super::super) fn blocks_of(index: &Index, pack: u32) -> Vec<BlockId> {
     let here = |state| matches!(state, State::Packed(place) if place.pack == pack);
     index.select(here).collect()

@@ -42,11 +42,12 @@ pub(in super::super) struct SmallBlockData {
 #[derive(Debug)]
 pub(super) struct Contents {
     pub heads: Vec<Head>,
-    /// The position after the last record.
+    /// The byte offset in the pack file just past the last record.
     pub end: u32,
     /// Whether the pack ends with a valid footer.
     pub sealed: bool,
-    /// Blocks whose data were flushed and are damaged now. Only known for a pack without a footer.
+    /// The blocks whose data was flushed but does not match its checksums. This list is filled only for a pack without
+    /// a footer, because only such a pack is read completely.
     pub damaged: Vec<BlockId>,
 }
 
@@ -123,7 +124,7 @@ impl PackFile {
         }))
     }
 
-    /// Encodes the head of a record.
+    /// Encodes the header of a record for this pack.
     pub(super) fn encode(&self, head: &Head) -> [u8; HEAD] {
         head.encode(self.nonce)
     }
@@ -231,7 +232,8 @@ impl PackFile {
             found.push((head, good));
         }
         let last_flush = found.iter().map(|(head, _)| head.group).max().unwrap_or(HEADER);
-        // A record of an earlier flush cannot reach beyond the file.
+        // A record from before the last flush was written completely, so it counts as a damaged block only if it ends
+        // within the file.
         let is_inside = |head: &Head| u64::from(head.offset + head.size()) <= size;
         found.retain(|(head, good)| *good || head.group < last_flush && is_inside(head));
         let ends = found.iter().map(|(head, _)| head.offset + head.size());

@@ -1,4 +1,4 @@
-//! The bytes of a pack.
+//! The on-disk format of a pack, which is a file that holds many small blocks.
 //!
 //! ```text
 //! header      magic, 8 bytes · version u32 · number of the pack u32 · nonce u64 · 0 u32 · CRC-32C of it u32
@@ -13,8 +13,8 @@
 //!             CRC-32C of the trailer u32 · magic, 4 bytes
 //! ```
 //!
-//! All numbers are little-endian. The nonce is random. It tells the records of a pack from bytes that look like records:
-//! those of a pack that had the same disk space before, and those in the data of a block.
+//! All numbers are little-endian. The nonce is random. It distinguishes the pack's real records from bytes that only
+//! look like records, such as leftovers of a deleted pack in reused disk space, or the data inside a block.
 
 use std::fs::File;
 use std::io;
@@ -65,11 +65,13 @@ pub(super) struct Head {
     pub offset: u32,
     /// The length of the data in bytes, or `None` if the record is a tombstone that deletes the block.
     pub length: Option<u32>,
-    /// The position of the first record of the same flush. Everything before it was flushed earlier.
+    /// The byte offset of the first record that was flushed together with this record. Everything before that offset
+    /// was flushed earlier.
     pub group: u32,
     /// The number of the pack that contains the record that this record replaced, or 0 if it replaced none.
     pub replaces: u32,
-    /// All records of the block before this pack and position are dead.
+    /// A pack number and a byte offset in that pack. All records of this block that come before that point are
+    /// obsolete.
     pub before: (u32, u32),
     /// The CRC-32C of the record's list of chunk checksums.
     pub checksum: u32,
@@ -167,7 +169,8 @@ pub(super) fn nonce(file: &File, pack: u32) -> io::Result<Option<u64>> {
     Ok(trailer(file, size)?.map(|trailer| u64_at(&trailer, 0)))
 }
 
-/// The footer of a pack. `heads` are the encoded heads of all records, `end` is the position after the last one.
+/// Encodes the footer of a pack. `heads` contains the encoded headers of all records, and `end` is the byte offset just
+/// past the last record.
 pub(super) fn footer(heads: &[u8], end: u32, nonce: u64) -> Vec<u8> {
     let mut trailer = [0; TRAILER];
     trailer[..8].copy_from_slice(&nonce.to_le_bytes());
@@ -209,7 +212,8 @@ pub(super) fn read_footer(
         .map(|heads| (heads, end)))
 }
 
-/// Whether the records follow each other, between the header and `end`.
+/// Returns whether the records are in ascending order, do not overlap, and lie between the pack's header and the offset
+/// `end`.
 fn are_in_order(heads: &[Head], end: u32) -> bool {
     let behind = |at, head: &Head| (head.offset >= at).then(|| head.offset + head.size());
     heads

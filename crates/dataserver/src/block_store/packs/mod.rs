@@ -73,8 +73,8 @@ const MAX_FLUSH: usize = 8 << 20;
 pub(super) enum PackChange {
     /// Stores the block.
     Put(SmallBlockData),
-    /// Copies the block into the newest pack for compaction, provided that it is still at `from`. `replaces` is carried
-    /// over from the copied record.
+    /// Copies the block into the newest pack for compaction, provided that the block is still at `from`. `replaces` is
+    /// the number of a pack that still contains an older record of the block, or 0.
     Move {
         from: PackLocation,
         content: SmallBlockData,
@@ -97,7 +97,7 @@ struct Job {
     done: oneshot::Sender<io::Result<()>>,
 }
 
-/// The jobs that wait for the committer.
+/// The queue of jobs for the committer, which is the thread that writes the packs.
 #[derive(Debug, Default)]
 struct Queue {
     waiting: Mutex<JobQueue>,
@@ -264,12 +264,13 @@ impl Drop for Packs {
     }
 }
 
-/// The packed blocks of a data directory, and the pack of each one. Changes nothing.
+/// Lists the packed blocks of a data directory, each with the path of its pack. Does not modify the directory.
 #[cfg(any(test, feature = "testing"))]
 pub(super) fn list(dir: &Path) -> io::Result<Vec<(u64, std::path::PathBuf)>> {
     let (folder, mut index) = (dir.join(FOLDER), Index::default());
     for number in file::numbers(&folder)? {
-        // A compaction may have removed it. Its blocks are in a later pack then.
+        // Skip a pack that cannot be opened: a concurrent compaction may have removed it, after moving its blocks into
+        // a later pack.
         if let Ok(Some(pack)) = PackFile::open(&folder, number)
             && let Ok(contents) = pack.contents()
         {

@@ -38,7 +38,7 @@ impl BlockStore {
             for block in &blocks {
                 unpacked += usize::from(self.unpack_block(*block)?);
             }
-            // One flush for all files and directories.
+            // Flush all new block files and their directories with one `syncfs`, before the pack is removed.
             let flushed = File::open(&store.dir).and_then(|dir| Ok(rustix::fs::syncfs(&dir)?));
             flushed.map_err(|e| durable::with_path(&store.dir, &e))?;
             fs::remove_file(&pack.path).map_err(|e| durable::with_path(&pack.path, &e))?;
@@ -74,7 +74,7 @@ impl BlockStore {
 }
 
 impl Inner {
-    /// Removes the empty directory of the packs, and lets former releases use the data directory.
+    /// Removes the directory `packs`, and the marker that keeps releases without pack support from starting.
     fn remove_packs(&self) -> io::Result<()> {
         self.packs.close();
         let folder = self.dir.join(FOLDER);
