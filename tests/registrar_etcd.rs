@@ -245,7 +245,7 @@ async fn a_node_registers_again_when_its_lease_is_lost() {
     let (_, second) = says(&mut client, "meta-9090", true, 7).await;
     assert_ne!(first, second);
 
-    // The same happens when only the key is lost. The registrar then revokes the old lease.
+    // The registrar also registers again if only its key is deleted. It then revokes its old lease.
     client.delete(key("meta-9090"), None).await.unwrap();
     says(&mut client, "meta-9090", true, 7).await;
     until("one lease is left", SOON, async || {

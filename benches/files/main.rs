@@ -1,25 +1,32 @@
-//! Measures the transfer and the repair of files.
+//! Benchmarks file transfers and the repair of lost replicas. Run it with `scripts/bench-files.sh`.
 //!
-//! - `put` and `get`, compared with writing the same bytes to the same disk and sending them through a socket;
-//! - the memory of a DataServer during these transfers;
-//! - the time until all blocks have three replicas again after the loss of a DataServer: with large blocks, and with
-//!   many small ones;
-//! - how much a client notices when two new DataServers are filled;
-//! - how many files are written and read in a second, beside SeaweedFS; and how many objects through S3;
-//! - how many objects and ranges of one move in a second, beside MinIO.
+//! Begin reading at `main`, which runs these measurements:
 //!
-//!     scripts/bench-files.sh
+//! - The speed of `put` and `get`, compared with writing the same bytes to the same disk and sending them through a
+//!   socket.
+//! - The memory that a DataServer uses during these transfers.
+//! - The time until all blocks have three replicas again after a DataServer is lost, both with large blocks and with
+//!   many small blocks.
+//! - How much a client is slowed down while two new DataServers are filled.
+//! - Files (`transfers`) and S3 objects (`objects`) written and read per second, compared with SeaweedFS.
+//! - S3 objects and byte ranges transferred per second, compared with MinIO (`minio`).
 //!
-//! `MINFS_BENCH_MIB` (400) is the size of the file. `MINFS_BENCH_ROUNDS` (5) is the number of rounds; each round does
-//! every transfer once, and the medians are printed. Three MetaServers and four DataServers run on this machine.
-//! The DataServers have the short intervals of the tests.
-//! A write counts as done when it is flushed. `MINFS_BENCH_SMALL` (5,000) is the number of small
-//! files. Their DataServers are simulated: they send heartbeats and store nothing. `MINFS_BENCH_BALANCED` (2,048) is the
-//! size of the files in MiB when the new DataServers come. `MINFS_BENCH_MANY` (3,000) is the number of files that are
-//! written and read. `MINFS_BENCH_OBJECTS` (100,000) is the number of objects that are written through S3 and listed. A part whose
-//! number is 0 is left out. `MINFS_BENCH_SECURED` (3,000) is the number of files in a secured cluster beside an open one.
-//! `MINFS_BENCH_RANGES` (3,000) is the number of range requests in a round of the part with MinIO.
-//! `MINFS_BENCH_CASES` chooses rows by parts of their names, such as `60 kB|1 client`.
+//! Three MetaServers and four DataServers run on this machine. The DataServers use the same short intervals as in the
+//! tests. A write counts as done when it is flushed.
+//!
+//! These environment variables size the measurements; the defaults are in parentheses. A size of 0 skips a measurement.
+//!
+//! - `MINFS_BENCH_MIB` (400): the size of the transferred file in MiB.
+//! - `MINFS_BENCH_SMALL` (5,000): the number of small files to repair. Their DataServers are simulated: they send
+//!   heartbeats and store nothing.
+//! - `MINFS_BENCH_BALANCED` (2,048): the MiB of files that are stored when the new DataServers join.
+//! - `MINFS_BENCH_MANY` (3,000): the number of files that are written and read.
+//! - `MINFS_BENCH_OBJECTS` (100,000): the number of objects that are written through S3 and listed.
+//! - `MINFS_BENCH_SECURED` (3,000): the number of files for comparing a secured cluster with an open cluster.
+//! - `MINFS_BENCH_RANGES` (3,000): the number of range requests per round in the comparison with MinIO.
+//!
+//! `MINFS_BENCH_ROUNDS` (5) sets how often each transfer is repeated; the medians are printed. `MINFS_BENCH_CASES`
+//! selects rows of the result tables by parts of their names, such as `60 kB|1 client`.
 #![allow(clippy::unwrap_used)]
 
 mod minio;
@@ -50,7 +57,7 @@ use support::minfs::{done, ended, minfs};
 use support::wait::until;
 use tonic::transport::Channel;
 
-/// That of the command `minfs`.
+/// The benchmark uses the same allocator as the `minfs` command.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -25,7 +25,7 @@ pub struct Processes {
 }
 
 impl Processes {
-    /// Those of three MetaServers.
+    /// Returns the process ids of a cluster of three MetaServers, in which node `leader` is the leader.
     pub fn of(cluster: &Cluster, leader: usize) -> Processes {
         let others = cluster.others(leader);
         Processes {

@@ -1,10 +1,16 @@
-//! Compares the MetaServer with a three-node etcd that does the same work, in the same run and in turns.
+//! Benchmarks the MetaServer against a three-node etcd that does the same work. The two systems are measured
+//! alternately in one run.
 //!
-//!     scripts/bench.sh            (or: cargo bench --bench metadata -- --help)
+//! ```text
+//! scripts/bench.sh            (or: cargo bench --bench metadata -- --help)
+//! ```
 //!
-//! For each round, `main` starts new systems and measures all cells. It writes the results after each round.
-//! `docs/performance/methods.md` says what is measured. This process alone makes the load, on one thread. The servers
-//! are its children. They end with it: at a normal end, after an error, and after an interruption.
+//! Begin reading at `main`. In each round it starts fresh servers, measures every cell (a combination of an operation
+//! and a number of clients), and writes the results. `closed_loop` generates the load, and `minfs` and `etcd` implement
+//! the interface in `system`. `docs/performance/methods.md` says what is measured.
+//!
+//! This process generates all load on one thread. The servers are its child processes, and are stopped when it
+//! finishes, fails or is interrupted.
 #![allow(clippy::unwrap_used)]
 
 mod closed_loop;

@@ -11,7 +11,7 @@ use clap::ValueEnum;
 pub enum Operation {
     /// Reads the attributes of a file, from the leader.
     Stat,
-    /// The same, from a follower.
+    /// Reads the attributes of a file, from a follower.
     StatFollower,
     /// Reads the attributes that a deleted file had, from the leader. etcd keeps no such past.
     StatAt,

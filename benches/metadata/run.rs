@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The same allocator as in the servers, because the client uses half of the measured time.
+/// The benchmark uses the servers' allocator, because the client accounts for half of the measured time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,10 +1,10 @@
-//! Measures what many full DataServers cost the leader: while clients write, in a failover, and when a host is lost.
+//! Measures the load that many full DataServers put on the leader: while clients write, during a failover, and when a
+//! host is lost. Run it with `cargo bench --bench reports`.
 //!
-//!     cargo bench --bench reports
-//!
-//! The MetaServers are real, and the DataServers are simulated. `MINFS_BENCH_SERVERS` (6), `MINFS_BENCH_PER_HOST` (1) and
-//! `MINFS_BENCH_BLOCKS` (4,000,000 on each) give their size.
-//! `docs/performance/methods.md` has the method.
+//! Begin reading at `main`. The MetaServers are real processes, and `fleet` simulates the DataServers.
+//! `MINFS_BENCH_SERVERS` (default 6) sets the number of DataServers, `MINFS_BENCH_PER_HOST` (1) how many share a host,
+//! and `MINFS_BENCH_BLOCKS` (4,000,000) the number of blocks on each. `docs/performance/methods.md` describes the
+//! method.
 #![allow(clippy::unwrap_used)]
 
 mod fleet;
@@ -24,7 +24,8 @@ use tonic::codegen::http::uri::PathAndQuery;
 use fleet::Fleet;
 use support::cluster::{Cluster, Setup};
 
-/// The same allocator as in the server, because the fleet shares the machine with the servers that are measured.
+/// The benchmark uses the servers' allocator, because the simulated DataServers share the machine with the servers that
+/// are measured.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

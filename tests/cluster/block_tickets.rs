@@ -97,7 +97,7 @@ impl Site {
             .map_err(|status| status.code())
     }
 
-    /// The same in a batch, so many times.
+    /// Writes a block with a batch request that contains the block `times` times. Returns the result of each write.
     async fn batch(&self, block: &Block, data: &[u8], times: usize) -> Vec<WriteResult> {
         let new = NewBlock {
             id: block.id,

@@ -1,8 +1,13 @@
-//! Tests with clusters of real processes. They are one program, because linking each test program takes seconds.
-//! [`support::cluster::turn`] lets one test run at a time.
+//! End-to-end tests that start clusters of real server processes. Each module covers one scenario or feature. All
+//! modules form one test program, because linking each program takes seconds.
 //!
-//!     cargo test --test cluster                      all
-//!     cargo test --test cluster leader_killed        those of one file
+//! Begin with `leader_killed` for a typical test, and with `support::cluster` for how a cluster is started. A test that
+//! must run alone calls [`support::cluster::turn`].
+//!
+//! ```text
+//! cargo test --test cluster                      runs all tests
+//! cargo test --test cluster leader_killed        runs the tests of one file
+//! ```
 #![allow(clippy::unwrap_used)]
 
 mod all_killed;

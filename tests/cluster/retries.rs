@@ -179,8 +179,8 @@ async fn a_repeat_with_an_id_gets_the_first_answer_across_failovers_and_snapshot
         "a refusal is saved like every other answer"
     );
 
-    // The same id is used for two different requests, of another kind and of the same kind. The server reports the
-    // error and changes nothing.
+    // Reuse the id of an earlier create, first for a delete and then for a different create. The server refuses both
+    // requests and changes nothing.
     let mut meta = cluster.raw(leader);
     let answer = meta.delete_node(named("one-create", delete("/never"))).await;
     assert_eq!(code(answer), Code::InvalidArgument);

@@ -85,7 +85,7 @@ fn a_state_that_is_older_than_the_blocks_starts_and_repeats_no_number() {
     stop(server);
     fs::remove_dir_all(data.join("meta")).unwrap();
     fs::rename(&old, data.join("meta")).unwrap();
-    // The same entries may follow again. This position is beyond them.
+    // The older metadata may reach the recorded log position again after the start. So record a position far beyond it.
     let mut later: Vec<_> = served().unwrap().split(' ').map(str::to_owned).collect();
     later[2].push_str("00");
     fs::write(data.join("blocks/served"), later.join(" ")).unwrap();

@@ -1,11 +1,17 @@
-//! The fault suite: real processes, clients that change the same files, a nemesis that causes faults, and a checker
-//! for the results.
+//! The fault suite tests that a cluster of real processes stays correct under faults. Several clients change the same
+//! files while a *nemesis* injects faults. A checker then verifies the answers that the clients received.
 //!
-//! `scripts/faults.sh --seconds N --seed S` runs it for any length of time. `cargo test` runs only the tests of the
-//! checker and of the tools. Read the modules in this order: `history` (the records), `model` (the correct
-//! behaviour), `checker` (compares the two; `planted` tests it with known histories), `clients`, `nemesis` with
-//! `machine`, `disk`, `bytes` and `preload.c`, `aftermath` (checks the final state), and `report`. `restores` has the fault
-//! "repeated restore", with a cluster of its own. So has `data_disks`, for the disks of DataServers.
+//! `scripts/faults.sh --seconds N --seed S` runs the suite for any length of time. `cargo test` runs only the tests of
+//! the checker and of the tools. Read the modules in this order:
+//!
+//! 1. `history` records the requests and their answers, and `model` specifies the correct behaviour.
+//! 2. `checker` compares a history with the model. `planted` tests the checker with known histories.
+//! 3. `clients` sends the requests.
+//! 4. `nemesis` injects the faults, using `machine`, `disk`, `bytes` and `preload.c`.
+//! 5. `aftermath` checks the final state, and `report` presents the results.
+//!
+//! Two modules use clusters of their own: `restores` tests repeated restores, and `data_disks` tests faults in the
+//! disks of DataServers.
 #![allow(clippy::unwrap_used)]
 
 mod aftermath;

@@ -47,13 +47,13 @@ impl Call {
         self
     }
 
-    /// The same call with another body.
+    /// Replaces the body of this call.
     pub fn with_body(mut self, body: impl Into<Bytes>) -> Call {
         self.body = body.into();
         self
     }
 
-    /// The same call with this metadata. Values that are not valid in a header are left out.
+    /// Adds a metadata header to this call. A value that is not valid in an HTTP header is left out.
     pub fn with(mut self, name: &'static str, value: impl AsRef<[u8]>) -> Call {
         if let Ok(value) = HeaderValue::from_bytes(value.as_ref()) {
             self.headers.push((HeaderName::from_static(name), value));

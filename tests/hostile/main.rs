@@ -1,10 +1,12 @@
-//! Sends many invalid and extreme requests to a cluster of real processes. The cluster continues to serve, its memory
-//! stays within a limit, and its state does not change.
+//! Sends many invalid and extreme requests to a cluster of real processes. Checks that the cluster continues to serve,
+//! that its memory stays within a limit, and that its state does not change.
 //!
-//! `MINFS_HOSTILE_REQUESTS=1000000 cargo test --release --test hostile -- --nocapture` sends a million requests.
-//! `MINFS_HOSTILE_SEED` is the seed for the random choices. Read the modules in this order: `grpc` (a client that can
-//! send invalid requests), `requests` (invalid requests of clients), `frames` (connections that break the protocol),
-//! `peers` (the port for the other nodes), `burdens` (slow and endless requests).
+//! `MINFS_HOSTILE_REQUESTS=1000000 cargo test --release --test hostile --
+//! --nocapture` sends a million requests. `MINFS_HOSTILE_SEED` is the seed for the random choices.
+//!
+//! Read the modules in this order: `grpc` (a client that can send invalid requests), `requests` (invalid client
+//! requests), `frames` (connections that break the protocol), `peers` (requests to the port for other MetaServers),
+//! `burdens` (slow and endless requests).
 #![allow(clippy::unwrap_used)]
 
 mod burdens;

@@ -1,4 +1,4 @@
-//! Real `dataserver` processes that report to a [`Cluster`], and the block files on their disks.
+//! Runs real `dataserver` processes for a test [`Cluster`], and inspects the block files on their disks.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -19,8 +19,8 @@ use super::memory::{Memory, memory};
 use super::process::{processor_time, program};
 use super::wait::{until, until_newest_format};
 
-/// A configuration with short timeouts: a DataServer is declared lost after seconds, not minutes. Without a past, so that the
-/// blocks of deleted files are deleted soon.
+/// Returns a configuration with short timeouts, so that a DataServer is declared lost after seconds instead of minutes.
+/// The cluster keeps no history, so the blocks of deleted files are removed soon.
 pub fn impatient() -> Setup {
     Setup {
         cluster: "{ heartbeat_timeout: 3s, permanent_down_threshold: 6s }",
@@ -49,7 +49,7 @@ pub struct DataServers {
 }
 
 impl DataServers {
-    /// Makes directories and ports for `count` DataServers that will report to `metaservers`. Starts no process.
+    /// Allocates directories and ports for `count` DataServers that will report to `metaservers`. Starts no process.
     pub fn new(metaservers: String, count: usize) -> DataServers {
         let dir = TempDir::new().unwrap();
         let servers = (0..count).map(|n| Server::new(dir.path(), n)).collect();
@@ -72,7 +72,8 @@ impl DataServers {
         all
     }
 
-    /// Starts a new cluster with encryption, and this number of DataServers. Makes certificates for them and for `others`.
+    /// Starts `cluster` and `count` DataServers with TLS. Issues certificates for all servers and for the identities in
+    /// `others`.
     pub async fn secured(cluster: &mut Cluster, count: usize, others: &[(Role, &str)]) -> DataServers {
         let mut all = DataServers::new(cluster.servers(), count);
         let ids = all
@@ -100,7 +101,7 @@ impl DataServers {
         self.start_with(n, &["--id", &id, "--heartbeat-interval", "1s"]);
     }
 
-    /// Starts DataServer `n` with its certificate, this `--tls` and more arguments.
+    /// Starts DataServer `n` with its certificate, the TLS mode `tls` and the additional arguments `more`.
     pub fn start_secured(&mut self, n: usize, cluster: &Cluster, tls: Mode, more: &[&str]) {
         let dir = cluster.security_dir(&self.servers[n].id);
         let (dir, tls) = (dir.to_str().unwrap(), tls.to_string());
@@ -140,7 +141,7 @@ impl DataServers {
         self.servers[n].kill();
     }
 
-    /// DataServers that are started from now on use this program and not the one of this build.
+    /// Sets the executable for all DataServers that are started later, in place of this build's `dataserver`.
     pub fn binary(&mut self, binary: &Path) {
         self.binary = binary.to_owned();
     }
@@ -187,12 +188,12 @@ impl DataServers {
         format!("localhost:{}", self.servers[n].port.number)
     }
 
-    /// The address for the monitoring of DataServer `n`.
+    /// Returns the address of the monitoring port of DataServer `n`.
     pub fn monitoring(&self, n: usize) -> String {
         format!("127.0.0.1:{}", self.servers[n].port.monitoring())
     }
 
-    /// The number of the DataServer at this address.
+    /// Returns the index of the DataServer that advertises `addr`.
     pub fn at(&self, addr: &str) -> usize {
         (0..self.len()).find(|n| self.addr(*n) == addr).unwrap()
     }
@@ -208,18 +209,19 @@ impl DataServers {
         memory(process.id(), Memory::Peak)
     }
 
-    /// The processor time that a DataServer process has used.
+    /// Returns the CPU time that the process of DataServer `n` has used.
     pub fn processor_time(&self, n: usize) -> Duration {
         let process = self.servers[n].process.as_ref().expect("it runs");
         processor_time(process.id())
     }
 
-    /// The blocks on the disk of DataServer `n`, and the file of each one. Small blocks share a pack.
+    /// Maps the id of each block on the disk of DataServer `n` to the file that stores the block. Several small blocks
+    /// can share one pack file.
     pub fn blocks(&self, n: usize) -> BTreeMap<u64, PathBuf> {
         stored_blocks(&self.servers[n].data)
     }
 
-    /// For each block: the numbers of the DataServers that have it on their disks.
+    /// Maps each block id to the indexes of the DataServers that have the block on their disks.
     pub fn replicas(&self) -> BTreeMap<u64, Vec<usize>> {
         let mut replicas: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for n in 0..self.len() {
@@ -272,7 +274,7 @@ impl DataServers {
     }
 }
 
-/// The result of FSCK for all files now.
+/// Runs the file system check (fsck) over all files, and returns the summed counts.
 pub async fn checked(client: &Client) -> Option<FileCounts> {
     let mut sum = FileCounts::default();
     let mut after = String::new();
@@ -341,7 +343,8 @@ impl Drop for DataServers {
     }
 }
 
-/// The content of a block that a DataServer sends: all of it, or the part before an error.
+/// Reads a block from the DataServer at `addr`. If the read fails, the error contains the bytes that had arrived until
+/// then.
 pub async fn read_block(addr: &str, block_id: u64) -> Result<Vec<u8>, Vec<u8>> {
     let mut served = Vec::new();
     let Ok(mut server) = DataServerServiceClient::connect(format!("http://{addr}")).await else {
@@ -366,7 +369,7 @@ pub async fn read_block(addr: &str, block_id: u64) -> Result<Vec<u8>, Vec<u8>> {
     }
 }
 
-/// Pseudo-random content: `size` bytes, the same for the same seed.
+/// Returns `size` pseudo-random bytes. Equal seeds give equal bytes.
 pub fn content(seed: u64, size: usize) -> Vec<u8> {
     // xorshift64 (Marsaglia 2003): any non-zero state will do.
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;

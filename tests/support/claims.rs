@@ -1,9 +1,9 @@
-//! Large files that take no space.
+//! Creates large files that exist only in the metadata, and therefore take no disk space on DataServers.
 
 use minfs_client::{Client, Operation};
 use minfs_proto::v1::{Compose, FilePart, Finalize, Part, part};
 
-/// Makes a file of `size` bytes whose blocks nobody has written.
+/// Creates a file of `size` bytes by allocating its blocks and finalizing the write, without sending any data.
 pub async fn claim(client: &Client, path: &str, size: u64) {
     let allocated = client.allocate(path, size).await.unwrap();
     let finalize = Finalize {
@@ -16,7 +16,7 @@ pub async fn claim(client: &Client, path: &str, size: u64) {
     client.change(Operation::Finalize(finalize)).await.unwrap();
 }
 
-/// Makes the file `to` of `times` the content of `from`.
+/// Creates the file `to`, whose content is the content of `from` repeated `times` times.
 pub async fn repeat(client: &Client, from: &str, times: usize, to: &str) {
     let part = Some(part::Part::File(FilePart {
         file: Some(from.into()),

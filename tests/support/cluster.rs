@@ -1,13 +1,13 @@
-//! A cluster of real `metaserver` processes on loopback, and functions that wait for a fact about it.
+//! Runs a cluster of real `metaserver` processes on the loopback interface, and waits for conditions such as an elected
+//! leader.
 //!
-//! A [`Cluster`] has a temporary directory. It holds one `config.yaml`, and the data and the log of each node. A test
-//! starts, stops, kills and pauses each process by its process id. All processes are killed when the test ends, also
-//! when it fails. When a test panics, the end of each node's log is printed. With `MINFS_TEST_KEEP` set, the
-//! directory is kept. The functions that wait repeat `AdminService.GetNodeStatus` until the fact is true or a time
-//! limit has passed.
+//! A [`Cluster`] has a temporary directory with one `config.yaml`, and with the data and the log of each node. A test
+//! can start, stop, kill and pause each process. All processes are killed when the test ends, even if it fails. When a
+//! test panics, the end of each node's log is printed. Set `MINFS_TEST_KEEP` to keep the directory. The waiting
+//! functions poll `AdminService.GetNodeStatus` until their condition holds or a time limit has passed.
 //!
-//! The ports are below the range that the system uses for outgoing connections. So a node finds its ports free when
-//! it starts again. Each port is locked while the cluster exists, so that tests can run at the same time.
+//! The ports are below the range that the system uses for outgoing connections, so a restarted node finds its ports
+//! free. Each port is reserved with a lock while the cluster exists, so that tests can run at the same time.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -32,7 +32,8 @@ use tonic::transport::Channel;
 use super::process::{self, Signal, processor_time, program};
 use super::wait::{until, until_newest_format};
 
-/// The time limit for facts that need no further action of the test. It is long because the machine may be busy.
+/// How long a test waits for a condition that the cluster should reach by itself. The limit is generous because the
+/// machine may be busy.
 pub const EVENTUALLY: Duration = Duration::from_secs(20);
 
 /// The documented time limit for the election of a new leader.
@@ -41,23 +42,27 @@ pub const FAILOVER: Duration = Duration::from_secs(2);
 /// How many lines of each log are printed when a test fails.
 const TAIL: usize = 80;
 
-/// The running tests of this process hold this lock.
+/// Decides which tests of this process run together. A test that must run alone takes the write lock, and tests that
+/// may run in parallel take the read lock.
 static TURN: RwLock<()> = RwLock::new(());
 
-/// A test runs while it has this.
+/// A test's permission to run, either alone or in parallel with other tests. The test must keep this guard until it
+/// ends.
 #[allow(dead_code)]
 pub enum Turn {
     Alone(RwLockWriteGuard<'static, ()>),
     Shared(RwLockReadGuard<'static, ()>),
 }
 
-/// Lets a test run alone in its process, because it measures times or needs most of the processors.
+/// Waits until the calling test can run alone in this process. Use this for tests that measure time or need most of the
+/// CPUs.
 pub fn turn() -> Turn {
     // A test that failed poisons the lock. The next test must still run.
     Turn::Alone(TURN.write().unwrap_or_else(PoisonError::into_inner))
 }
 
-/// Lets a test run beside others that do the same. Such a test waits for facts and measures no times.
+/// Waits until no test is running that must run alone. Tests that call this function run in parallel, so they must not
+/// measure time.
 pub fn shared_turn() -> Turn {
     Turn::Shared(TURN.read().unwrap_or_else(PoisonError::into_inner))
 }
@@ -69,32 +74,33 @@ pub struct Setup {
     pub nodes: usize,
     /// The endpoints of etcd. Without endpoints, discovery is off.
     pub etcd: Vec<String>,
-    /// `reads`.
+    /// The value of the setting `reads` in `config.yaml`.
     pub reads: &'static str,
-    /// `raft.election_timeout`.
+    /// The value of the setting `raft.election_timeout`.
     pub election_timeout: &'static str,
-    /// `raft.bootstrap_wait`. `None` leaves it out, as a former release needs it.
+    /// The value of the setting `raft.bootstrap_wait`. `None` omits the setting, which is necessary for running an
+    /// older release.
     pub bootstrap_wait: Option<&'static str>,
-    /// `raft.snapshot_interval`.
+    /// The value of the setting `raft.snapshot_interval`.
     pub snapshot_interval: &'static str,
-    /// `raft.snapshot_threshold`.
+    /// The value of the setting `raft.snapshot_threshold`.
     pub snapshot_threshold: u64,
-    /// `database`, in YAML's flow style.
+    /// The section `database` of `config.yaml`, written as `{ key: value }`.
     pub database: &'static str,
-    /// `server`, in YAML's flow style.
+    /// The section `server` of `config.yaml`, written as `{ key: value }`.
     pub server: &'static str,
-    /// `cluster`, in YAML's flow style.
+    /// The section `cluster` of `config.yaml`, written as `{ key: value }`.
     pub cluster: &'static str,
-    /// `scheduler`, in YAML's flow style.
+    /// The section `scheduler` of `config.yaml`, written as `{ key: value }`.
     pub scheduler: &'static str,
-    /// Whether replicas move between DataServers to fill them evenly. A test that does not ask for it finds each replica where
-    /// it was written.
+    /// Whether the cluster moves replicas to fill the DataServers evenly. If this is off, a test finds each replica
+    /// where it was written.
     pub rebalances: bool,
-    /// `history`, in YAML's flow style.
+    /// The section `history` of `config.yaml`, written as `{ key: value }`.
     pub history: &'static str,
-    /// `backup`, in YAML's flow style.
+    /// The section `backup` of `config.yaml`, written as `{ key: value }`.
     pub backup: String,
-    /// `security`, in YAML's flow style.
+    /// The section `security` of `config.yaml`, written as `{ key: value }`.
     pub security: String,
     /// The network namespaces of the nodes. Without them, all nodes are on loopback.
     pub places: Vec<Place>,
@@ -107,9 +113,9 @@ pub struct Setup {
 pub struct Place {
     /// The namespace's name.
     pub namespace: String,
-    /// The address for other nodes.
+    /// The IP address at which the other MetaServers reach this node.
     pub raft_host: String,
-    /// The address for clients.
+    /// The IP address at which clients reach this node.
     pub grpc_host: String,
 }
 
@@ -138,13 +144,13 @@ impl Default for Setup {
     }
 }
 
-/// One node. It keeps its ports and its data when its process stops.
+/// One MetaServer of a test cluster. It keeps its ports and its data when its process stops.
 pub struct Node {
-    /// `meta-<port>`.
+    /// The node's name, which is `meta-<port>` by default.
     pub name: String,
-    /// `host:port` for clients.
+    /// The address (`host:port`) at which the node serves clients.
     pub grpc_addr: String,
-    /// `host:port` for peers.
+    /// The address (`host:port`) at which the node serves the other MetaServers.
     pub raft_addr: String,
     ports: [Port; 2],
     namespace: Option<String>,
@@ -154,7 +160,7 @@ pub struct Node {
     environment: Vec<(&'static str, PathBuf)>,
     config: String,
     process: Option<Child>,
-    /// The exit status of its last process, if that ended by itself.
+    /// The exit status of the node's last process, if that process exited by itself.
     exit: Option<ExitStatus>,
     channel: Channel,
     /// The addresses that the node uses from its next start on: for peers, and for clients.
@@ -177,8 +183,8 @@ pub struct Cluster {
     pub tls: Tls,
 }
 
-/// A port that no other test uses, in this process or in another one. Nor does it use the ports 2,000 and 3,000 above, where
-/// the server on this port serves old clients and has its monitoring.
+/// A reserved port that no other test uses, in any process. The ports 2,000 and 3,000 higher are reserved too, because
+/// a server uses them for old clients and for monitoring.
 pub struct Port {
     /// The port.
     pub number: u16,
@@ -186,7 +192,8 @@ pub struct Port {
 }
 
 impl Cluster {
-    /// Makes ports, a directory and a configuration. Starts no process. Call it within a Tokio runtime.
+    /// Reserves ports, and creates a directory and a configuration. Starts no process. Must be called within a Tokio
+    /// runtime.
     pub fn new(setup: Setup) -> Cluster {
         let dir = TempDir::new().unwrap();
         let nodes = (0..setup.nodes)
@@ -204,7 +211,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a cluster: node 0 forms it. Returns when all nodes vote and know the leader.
+    /// Starts a new cluster, which node 0 bootstraps. Returns when all nodes are voters and know the leader.
     pub async fn formed(setup: Setup) -> Cluster {
         let mut cluster = Cluster::new(setup);
         cluster.bootstrap(0);
@@ -279,8 +286,8 @@ impl Cluster {
         fs::write(self.dir.path().join(file), text).unwrap();
     }
 
-    /// Makes a CA, and certificates for all nodes and for these others. From now on, the test's own connections are those of
-    /// the first administrator, and encrypted if the server can do it.
+    /// Creates a CA, and issues certificates for all nodes, for the user `admin` and for the identities in `others`.
+    /// Afterwards the test connects as `admin`, using TLS if the server supports it.
     pub fn certify(&mut self, others: &[(Who, &str)]) {
         let authority = Authority::create(&self.dir.path().join("security")).unwrap();
         let nodes = self
@@ -303,7 +310,7 @@ impl Cluster {
         }
     }
 
-    /// Makes a user who has this right.
+    /// Creates the user `name`, and grants that user `right` on `path`.
     pub async fn add_user(&self, name: &str, path: &str, right: Right) {
         let client = self.any_client().await;
         let grant = Grant {
@@ -319,13 +326,13 @@ impl Cluster {
         client.change_user(name, Change::Grant(grant)).await.unwrap();
     }
 
-    /// Connections with the certificate of this name.
+    /// Returns a TLS configuration for connecting with the certificate that was issued to `name`.
     pub fn tls_of(&self, name: &str, tls: Mode) -> Tls {
         let dir = self.security_dir(name);
         Tls::open(&Settings { tls, dir }).unwrap()
     }
 
-    /// The directory with the certificate of this name.
+    /// Returns the directory that contains the certificate issued to `name`.
     pub fn security_dir(&self, name: &str) -> PathBuf {
         self.dir.path().join("security").join(name)
     }
@@ -335,7 +342,8 @@ impl Cluster {
         self.secure_with_old_clients(tls, "[]");
     }
 
-    /// The same, with `security.legacy_networks`. The old DataServer `ds-old` may come from there.
+    /// Sets `security.tls` and `security.legacy_networks` for nodes that are started later. Also allows the legacy
+    /// DataServer `ds-old` to connect from those networks.
     pub fn secure_with_old_clients(&mut self, tls: Mode, networks: &str) {
         self.setup.security = format!(
             "{{ tls: \"{tls}\", dir: security, legacy_networks: {networks}, legacy_data_servers: [ds-old] }}"
@@ -343,8 +351,8 @@ impl Cluster {
         self.write_config("config.yaml", &self.all());
     }
 
-    /// Makes a further node, which is no member yet, and starts it. Its own configuration names only itself. Returns when it
-    /// answers.
+    /// Creates and starts an additional node that is not a member of the cluster yet. Its configuration lists no other
+    /// node. Waits until the node answers, and returns its index.
     pub async fn start_new(&mut self) -> usize {
         let n = self.nodes.len();
         self.nodes.push(Node::new(self.dir.path(), None, None));
@@ -367,7 +375,8 @@ impl Cluster {
         });
     }
 
-    /// A stopped copy of all data directories, with other ports.
+    /// Creates a second cluster from copies of all data directories. The new cluster has different ports, and is not
+    /// started.
     pub fn copy(&self) -> Cluster {
         let mut copy = Cluster::new(Setup {
             nodes: self.len(),
@@ -381,8 +390,9 @@ impl Cluster {
         copy
     }
 
-    /// Gives this copy the configuration of its original. Its nodes keep their own ports, so they do not find the original at
-    /// their address, like machines whose host name leads to themselves.
+    /// Gives this copied cluster the `config.yaml` of `original`, the cluster from which it was copied. The copied
+    /// nodes still listen on their own ports. This simulates cloned machines on which the configured host name leads to
+    /// the clone itself, so that a clone does not find the node from which it was cloned.
     pub fn keep_addresses_of(&self, original: &Cluster) {
         let config = |cluster: &Cluster| cluster.dir().join("config.yaml");
         fs::copy(config(original), config(self)).unwrap();
@@ -393,17 +403,17 @@ impl Cluster {
         self.nodes.len()
     }
 
-    /// The numbers of all nodes, running or not.
+    /// Returns the indexes of all nodes, running or not.
     pub fn all(&self) -> Vec<usize> {
         (0..self.nodes.len()).collect()
     }
 
-    /// The numbers of all nodes except this one.
+    /// Returns the indexes of all nodes except `than`.
     pub fn others(&self, than: usize) -> Vec<usize> {
         self.all().into_iter().filter(|n| *n != than).collect()
     }
 
-    /// The nodes whose process runs.
+    /// Returns the indexes of the nodes whose process is running.
     pub fn running(&self) -> Vec<usize> {
         self.all()
             .into_iter()
@@ -411,17 +421,17 @@ impl Cluster {
             .collect()
     }
 
-    /// One node.
+    /// Returns the node with index `n`.
     pub fn node(&self, n: usize) -> &Node {
         &self.nodes[n]
     }
 
-    /// The number of the node of this name.
+    /// Returns the index of the node called `name`.
     pub fn named(&self, name: &str) -> Option<usize> {
         self.nodes.iter().position(|node| node.name == name)
     }
 
-    /// The addresses of all nodes for clients, in the format of `--server`.
+    /// Returns the client addresses of all nodes, separated by commas as `--server` expects.
     pub fn servers(&self) -> String {
         let all: Vec<_> = self.nodes.iter().map(|node| node.grpc_addr.as_str()).collect();
         all.join(",")
@@ -509,7 +519,7 @@ impl Cluster {
         self.nodes[n].process.as_ref().expect("the node runs").id()
     }
 
-    /// The processor time that a node has used, in all its threads.
+    /// Returns the CPU time that all threads of node `n` have used.
     pub fn processor_time(&self, n: usize) -> Duration {
         let process = self.nodes[n].process.as_ref().expect("the node runs");
         processor_time(process.id())
@@ -542,7 +552,7 @@ impl Cluster {
         }
     }
 
-    /// The exit status of a process that ended by itself, or `None`. After `Some`, the node counts as not running.
+    /// Returns the exit status if the process of node `n` has exited by itself. The node then counts as not running.
     pub fn ended(&mut self, n: usize) -> Option<ExitStatus> {
         self.nodes[n].reap();
         self.nodes[n].exit
@@ -553,7 +563,7 @@ impl Cluster {
         self.nodes[n].environment.push((name, value.to_owned()));
     }
 
-    /// Processes that are started from now on use this server program and not the one of this build.
+    /// Sets the executable for later starts of node `n`, in place of this build's `metaserver`.
     pub fn binary(&mut self, n: usize, binary: &Path) {
         self.nodes[n].binary = binary.to_owned();
     }
@@ -586,7 +596,8 @@ impl Cluster {
         .await;
     }
 
-    /// Panics when a process has ended by itself with a failure. A removed node ends with success.
+    /// Panics if a node's process has exited by itself with a failure. A successful exit is allowed, because a node
+    /// exits that way when it is removed from the cluster.
     fn check_processes(&mut self) {
         for node in &mut self.nodes {
             if let Some(ended) = node.reap().filter(|ended| !ended.success()) {
@@ -603,12 +614,12 @@ impl Cluster {
 
     // --- clients ---
 
-    /// A client of this node alone, without retries, with its own connection.
+    /// Returns a plain gRPC client with a new connection to node `n`. The client does not retry.
     pub fn raw(&self, n: usize) -> MetaServerServiceClient<Channel> {
         MetaServerServiceClient::new(self.channel(n))
     }
 
-    /// A client of this node alone, with retries.
+    /// Returns a client that is given only the address of node `n`, and retries failed requests.
     pub async fn client(&self, n: usize) -> Client {
         let source = Source::servers(&self.nodes[n].grpc_addr).unwrap();
         let options = Options {
@@ -631,7 +642,7 @@ impl Cluster {
         Client::connect(source, options).await.unwrap()
     }
 
-    /// A new connection to a node's port for clients.
+    /// Returns a new connection to the client port of node `n`.
     pub fn channel(&self, n: usize) -> Channel {
         connect_with(&self.tls, &self.nodes[n].grpc_addr)
     }
@@ -688,7 +699,7 @@ impl Cluster {
         self.until_status(n, "answers", |_| true).await
     }
 
-    /// Waits until all running nodes know the same leader and this leader runs. Returns its number.
+    /// Waits until all running nodes agree on a leader that is running. Returns the leader's index.
     pub async fn leader(&mut self) -> usize {
         let running = self.running();
         self.leader_of(&running).await
@@ -752,7 +763,7 @@ impl Cluster {
         self.leader().await
     }
 
-    /// Waits until every running node reports exactly these members, and each member votes with its present
+    /// Waits until every running node reports exactly `nodes` as the members, and each member is a voter in its current
     /// incarnation.
     pub async fn votes(&mut self, nodes: &[usize]) {
         let mut expected = BTreeMap::new();
@@ -786,7 +797,7 @@ impl Cluster {
     }
 }
 
-/// Copies a directory with all that is in it.
+/// Copies a directory recursively.
 pub fn copy_directory(from: &Path, to: &Path) {
     assert!(
         Command::new("cp")
@@ -857,12 +868,12 @@ impl Node {
         self.ports[0].number
     }
 
-    /// The address for monitoring.
+    /// Returns the address of this node's monitoring port.
     pub fn monitoring(&self) -> String {
         format!("127.0.0.1:{}", self.ports[0].monitoring())
     }
 
-    /// Notices that the process has ended by itself, and returns its exit status the first time.
+    /// Checks whether the process has exited by itself. Only the first call after the exit returns the exit status.
     fn reap(&mut self) -> Option<ExitStatus> {
         let ended = self.process.as_mut()?.try_wait().unwrap()?;
         self.process = None;
@@ -909,7 +920,7 @@ impl Port {
         panic!("no free port");
     }
 
-    /// The port for the monitoring of the server on this port.
+    /// Returns the monitoring port of a server that serves clients on this port.
     pub fn monitoring(&self) -> u16 {
         self.number + PORT_OFFSET
     }
@@ -924,12 +935,13 @@ pub fn members(status: &GetNodeStatusResponse) -> BTreeMap<String, (u64, bool)> 
         .collect()
 }
 
-/// Connects at the first request, and connects again when the connection was lost.
+/// Returns an unencrypted channel to `addr`. The channel connects at the first request, and reconnects if the
+/// connection is lost.
 pub fn connect(addr: &str) -> Channel {
     connect_with(&Tls::off(), addr)
 }
 
-/// The same, secured like this.
+/// Returns a channel to the MetaServer at `addr`, secured as `tls` says. The channel connects at the first request.
 pub fn connect_with(tls: &Tls, addr: &str) -> Channel {
     let endpoint = endpoint(addr).unwrap().connect_timeout(Duration::from_secs(1));
     tls.connect_lazy(&endpoint, Who::MetaServer)

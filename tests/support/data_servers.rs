@@ -17,7 +17,8 @@ use super::wait::until;
 /// The time between two heartbeats.
 const BEAT: Duration = Duration::from_millis(300);
 
-/// No process listens on these ports, because the tests send nothing to a DataServer.
+/// The port that the first simulated DataServer advertises. The simulation does not listen on it, because these tests
+/// send nothing to DataServers.
 const FIRST_PORT: u16 = 8001;
 
 /// A group of simulated DataServers.
@@ -56,7 +57,7 @@ impl Fleet {
     }
 }
 
-/// The address that the cluster gives for a block on DataServer `n`, when the fleet runs on this machine.
+/// Returns the addresses under which the cluster lists the first `count` simulated DataServers.
 pub fn addresses(count: u16) -> Vec<String> {
     (0..count)
         .map(|n| format!("127.0.0.1:{}", FIRST_PORT + n))

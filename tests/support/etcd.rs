@@ -35,7 +35,8 @@ impl Etcd {
         panic!("etcd did not start on five pairs of free ports");
     }
 
-    /// An etcd that does not run yet: [`run`](Etcd::run) starts it.
+    /// Prepares an etcd without starting it; [`run`](Etcd::run) starts it. Returns `None` and skips the test if etcd is
+    /// not installed.
     pub fn absent() -> Option<Etcd> {
         if !installed() {
             skip("etcd is missing (scripts/setup.sh etcd)");
@@ -61,7 +62,7 @@ impl Etcd {
         assert!(self.try_run().await, "etcd ended at once: {}", self.log());
     }
 
-    /// Returns whether etcd answers. If not, its process has ended.
+    /// Starts the process. Returns `true` once etcd answers, or `false` if the process exits first.
     async fn try_run(&mut self) -> bool {
         assert!(self.process.is_none(), "etcd runs already");
         let client_url = format!("http://{}", self.endpoint());

@@ -1,9 +1,9 @@
-//! A minimal HTTP/1.1 client for the pages of a server's monitoring, and for the API of Prometheus.
+//! A minimal HTTP client for reading a server's monitoring pages and the API of Prometheus.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The status code and the body of a page. `None`: the server cannot be reached.
+/// Fetches a page, and returns its status code and body. Returns `None` if the server cannot be reached.
 pub async fn get(addr: &str, path: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(addr).await.ok()?;
     // With HTTP/1.0 the body has no chunks, and the server closes the connection behind it.
@@ -16,7 +16,7 @@ pub async fn get(addr: &str, path: &str) -> Option<(u16, String)> {
     Some((status, body.to_owned()))
 }
 
-/// The value of a metric. `name`: with its labels, as the server writes them.
+/// Reads one metric from the server at `addr`. `name` must include the labels, exactly as the server prints them.
 pub async fn metric(addr: &str, name: &str) -> Option<f64> {
     let (status, text) = get(addr, "/metrics").await?;
     assert_eq!(status, 200, "{text}");

@@ -28,15 +28,16 @@ pub fn settings() -> Vec<u8> {
     frame(SETTINGS, 0, 0, &[])
 }
 
-/// SETTINGS that allow the server to send any amount on one stream, and a WINDOW_UPDATE that allows it for the
-/// connection.
+/// Returns a SETTINGS frame and a WINDOW_UPDATE frame that open the flow control windows of all streams and of the
+/// connection as far as possible.
 pub fn all_windows_open() -> Vec<u8> {
     let mut out = frame(SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff]);
     out.extend(frame(WINDOW_UPDATE, 0, 0, &0x7fff_0000_u32.to_be_bytes()));
     out
 }
 
-/// The header block of a call (RFC 7541: from the static table, or literal and not indexed).
+/// Encodes the headers of a gRPC call to `path`. Uses only HPACK's static table and literals without indexing (RFC
+/// 7541).
 pub fn header_block(path: &str) -> Vec<u8> {
     let mut block = vec![0x83, 0x86]; // POST, http
     let text = |block: &mut Vec<u8>, name: &[u8], value: &str| {

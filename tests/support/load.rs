@@ -1,6 +1,8 @@
-//! Clients that create files one after the other, without retries. They record which requests were acknowledged and
-//! which failed. After each acknowledged create, the client reads the file through another node at once. The answer
-//! "no such file" is then always an error of the cluster, whatever fails at that time.
+//! Generates load with clients that create files one after the other, without retries, and record which requests were
+//! acknowledged and which failed.
+//!
+//! After each acknowledged create, the client immediately looks the file up through another node. The answer "no such
+//! file" then always indicates a bug in the cluster, whatever faults the test has injected.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,7 +53,7 @@ pub struct Book {
     pub failed: Vec<Failed>,
 }
 
-/// The clients.
+/// A group of running clients that keep creating files.
 pub struct Load {
     directory: String,
     shared: Arc<Shared>,
@@ -65,8 +67,8 @@ struct Shared {
 }
 
 impl Load {
-    /// Makes `directory` and starts `clients` clients for each of `nodes`. Each client checks its files through the
-    /// next node.
+    /// Creates `directory`, and starts `clients` clients for each of `nodes`. Each client checks its files through the
+    /// next node in `nodes`.
     pub async fn start(cluster: &Cluster, directory: &str, nodes: &[usize], clients: usize) -> Load {
         cluster
             .any_client()
@@ -133,7 +135,8 @@ impl Load {
         }
     }
 
-    /// The time of the first acknowledgement of a request that was sent after `moment`.
+    /// Waits until a request that was sent after `moment` is acknowledged, and returns the time of the first such
+    /// acknowledgement.
     pub async fn first_after(&self, moment: Instant) -> Instant {
         until(
             "a create that began after it is acknowledged",
@@ -168,7 +171,7 @@ impl Load {
             .unwrap_or_default()
     }
 
-    /// Waits until every client has finished its request. Returns the records.
+    /// Stops the clients after their current requests, and returns the results of all requests.
     pub async fn stop(self) -> Done {
         self.shared.stop.store(true, Ordering::Relaxed);
         for client in self.clients {
@@ -182,7 +185,7 @@ impl Load {
     }
 }
 
-/// The records of a [`Load`] that has stopped.
+/// The results of a [`Load`] that has stopped.
 pub struct Done {
     /// The directory of the files.
     pub directory: String,
@@ -210,7 +213,7 @@ impl Done {
     }
 }
 
-/// The paths in a directory, through one node.
+/// Lists `directory` through node `n`, and returns the paths in it.
 pub async fn list(cluster: &Cluster, n: usize, directory: &str) -> Vec<String> {
     let client = cluster.client(n).await;
     client
@@ -225,8 +228,8 @@ pub async fn list(cluster: &Cluster, n: usize, directory: &str) -> Vec<String> {
 /// A node, and a client that uses only this node.
 type At = (usize, MetaServerServiceClient<Channel>);
 
-/// The number of checks that a client may have open. With this, a node that does not answer does not stop the client
-/// from writing.
+/// The maximum number of lookups of newly created files that one client may have in flight. They run in the background,
+/// so an unresponsive node does not stop the client from writing.
 const LOOKS: usize = 4;
 
 async fn create_files(mut writer: At, reader: At, prefix: String, shared: Arc<Shared>) {

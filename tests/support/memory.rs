@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
-/// Which value to read.
+/// Selects either the current or the peak memory use of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Memory {
     /// Resident memory now.
@@ -13,7 +13,7 @@ pub enum Memory {
     Peak,
 }
 
-/// Resident memory of a process, bytes.
+/// Returns the resident memory of a process, in bytes.
 pub fn memory(process: u32, which: Memory) -> u64 {
     let name = match which {
         Memory::Now => "VmRSS:",
@@ -26,7 +26,7 @@ pub fn memory(process: u32, which: Memory) -> u64 {
     kib << 10
 }
 
-/// Limits the memory of a process, as `prlimit --data` does. It aborts when it needs more than `bytes`.
+/// Limits the memory of a process, as `prlimit --data` does. The process aborts if it needs more than `bytes`.
 pub fn cap_memory(process: u32, bytes: u64) {
     let limit = Rlimit {
         current: Some(bytes),

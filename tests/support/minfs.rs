@@ -10,7 +10,8 @@ use super::process::program;
 /// The time limit for one command.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The command `minfs` with these servers and arguments, without the test's own settings in the environment.
+/// Builds a `minfs` command with these servers and arguments. The command does not inherit MinFS settings from the
+/// test's environment.
 pub fn minfs<A: AsRef<std::ffi::OsStr>>(servers: &str, arguments: &[A]) -> Command {
     let mut command = Command::new(program("minfs"));
     command.args(["--server", servers]).args(arguments);
@@ -47,7 +48,7 @@ pub fn done<A: AsRef<std::ffi::OsStr> + std::fmt::Debug>(servers: &str, argument
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// `put LOCAL REMOTE`.
+/// Uploads a local file with `minfs put`, and asserts that the command succeeds.
 #[track_caller]
 pub fn put(servers: &str, local: &Path, remote: &str) {
     done(servers, &["put", local.to_str().unwrap(), remote]);
@@ -62,7 +63,7 @@ pub fn got(servers: &str, remote: &str) -> Vec<u8> {
     std::fs::read(local).unwrap()
 }
 
-/// Runs `minfs node …` while the tasks of the test go on.
+/// Runs `minfs node` with `arguments`, without blocking the test's other tasks.
 pub async fn node(cluster: &Cluster, arguments: &[&str]) -> Output {
     let mut command = minfs(&cluster.servers(), &["node"]);
     command.args(arguments);
@@ -72,14 +73,14 @@ pub async fn node(cluster: &Cluster, arguments: &[&str]) -> Output {
         .unwrap()
 }
 
-/// The same, and it succeeds.
+/// Runs `minfs node` with `arguments`, asserts that it succeeds, and returns its stdout.
 pub async fn succeeds(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = node(cluster, arguments).await;
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The same, and it is refused with this exit code and a message that contains `why`.
+/// Runs `minfs node` with `arguments`, and asserts that it exits with `code` and that its output contains `why`.
 pub async fn refused(cluster: &Cluster, arguments: &[&str], code: i32, why: &str) {
     let output = node(cluster, arguments).await;
     let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

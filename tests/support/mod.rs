@@ -1,4 +1,14 @@
-//! Code that the tests with real processes share. Each test program uses a part of it.
+//! Helpers for the tests and benchmarks that start real processes. Each test program includes this module and uses only
+//! a part of it.
+//!
+//! Begin with `cluster`, which starts MetaServers, and `wait`, which polls for a condition.
+//!
+//! - `blocks` starts real DataServers, and `data_servers` simulates DataServers.
+//! - `minfs` runs the command, and `s3_gateway` runs the S3 gateway.
+//! - `etcd`, `prometheus` and `s3` start third-party servers.
+//! - `load` and `writers` keep clients writing while a test injects faults.
+//! - `network` and `small_disk` provide network partitions and full disks.
+//! - `skip` reports tests that cannot run on this machine.
 #![allow(dead_code, clippy::unwrap_used)]
 
 pub mod blocks;

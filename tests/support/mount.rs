@@ -9,13 +9,15 @@ use tempfile::TempDir;
 
 use super::skip::skip;
 
-/// Everything below it is unmounted when the test ends, also when the test fails.
+/// A temporary directory for mount points. All mounts in the directory are unmounted when the test ends, even if it
+/// fails.
 pub struct MountPoints {
     dir: TempDir,
 }
 
 impl MountPoints {
-    /// `None`: this machine cannot mount. The calling test is skipped, and a message says so. In CI it fails.
+    /// Creates the directory. If this machine cannot mount with FUSE, reports the test as skipped and returns `None`.
+    /// In CI it panics instead.
     pub fn new() -> Option<MountPoints> {
         let device = File::options().read(true).write(true).open("/dev/fuse");
         let helper = Command::new("fusermount3").arg("--version").output();

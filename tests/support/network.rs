@@ -1,8 +1,8 @@
-//! A network for one test, in which the test can interrupt connections. Each node has its own network namespace with
-//! two cables (veth pairs): one to the switch of the nodes, one to the test. This needs root.
+//! A virtual network in which a test can interrupt connections. Each node has its own network namespace with two links
+//! (veth pairs): one to a bridge that connects the nodes, and one to the test. This needs root.
 //!
-//! All names contain the process id of the test. Everything is removed when the test ends. When a test was killed,
-//! the next test removes what is left.
+//! The names of the namespaces and links contain the test's process id. They are removed when the test ends. If a test
+//! is killed, the next test removes its leftovers.
 
 use std::process::Command;
 
@@ -39,12 +39,12 @@ impl Network {
         self.places.clone()
     }
 
-    /// Disconnects a node from the switch. Its connection to the test stays.
+    /// Disconnects node `n` from the other nodes. The test can still reach it.
     pub fn cut(&self, n: usize) {
         ip(&format!("link set {} down", self.peer_cable(n))).unwrap();
     }
 
-    /// Connects a node to the switch again.
+    /// Reconnects node `n` to the other nodes.
     pub fn heal(&self, n: usize) {
         ip(&format!("link set {} up", self.peer_cable(n))).unwrap();
     }
@@ -64,7 +64,7 @@ impl Network {
         .unwrap();
     }
 
-    /// Drops all packets from one node to one other: they go to a MAC address that does not exist.
+    /// Drops all packets from node `from` to node `to`, by directing them to a MAC address that does not exist.
     pub fn lose(&self, from: usize, to: usize) {
         let namespace = &self.places[from].namespace;
         let to = &self.places[to].raft_host;
@@ -170,7 +170,7 @@ impl Drop for Network {
 /// The prefix of all namespace names.
 const PREFIX: &str = "minfs-test-";
 
-/// The first three numbers of a network that this machine does not use.
+/// Returns the first three octets of an IPv4 network that this machine does not use.
 fn free_net() -> Result<String, String> {
     let known = ip("-4 -o addr show")?;
     let nets = (0..250).map(|n| format!("10.213.{}", (n + std::process::id()) % 250));

@@ -1,4 +1,4 @@
-//! The programs that a test starts, signals to their processes, and the processor time of processes.
+//! Locates the programs that tests start, sends signals to their processes, and measures their CPU time.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,8 @@ use std::time::Duration;
 pub use rustix::process::Signal;
 use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, waitid};
 
-/// The program of this name in the directory `MINFS_BIN_DIR`, or else that of this build.
+/// Returns the path of the program `name`: in the directory `MINFS_BIN_DIR` if that variable is set, and otherwise in
+/// this build.
 pub fn program(name: &str) -> PathBuf {
     match std::env::var_os("MINFS_BIN_DIR").filter(|dir| !dir.is_empty()) {
         // Servers run in directories of their own.
@@ -17,7 +18,8 @@ pub fn program(name: &str) -> PathBuf {
     }
 }
 
-/// Sends `signal` to a process that nobody has waited for yet. After SIGSTOP, waits until all its threads have stopped.
+/// Sends `signal` to a child process that has not been reaped yet. After SIGSTOP, waits until all its threads have
+/// stopped.
 pub fn signal(process: &Child, signal: Signal) {
     let pid = Pid::from_child(process);
     kill_process(pid, signal).unwrap();
@@ -27,7 +29,7 @@ pub fn signal(process: &Child, signal: Signal) {
     }
 }
 
-/// The processor time that a process has used, in all its threads.
+/// Returns the CPU time that all threads of a process have used.
 pub fn processor_time(process: u32) -> Duration {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
     // The name of the process is in parentheses and may contain any character. Fields 14 and 15 follow it, in ticks of

@@ -1,5 +1,5 @@
-//! A real Prometheus for one test, with the configuration and the alerts of `ops/`. It looks several times a second, and alerts
-//! fire at once.
+//! Runs a real Prometheus for one test, with the configuration and the alerts from `ops/`. It scrapes the servers
+//! several times a second, and alerts fire without delay.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -21,13 +21,13 @@ pub struct Prometheus {
     _port: Port,
 }
 
-/// A file of `ops/`.
+/// Returns the content of a file in the repository's directory `ops/`.
 pub fn ops(file: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("ops").join(file);
     fs::read_to_string(path).unwrap()
 }
 
-/// Whether Prometheus is installed. Without it the calling test is skipped, and a message says so. In CI it fails.
+/// Returns whether Prometheus is installed. If it is not, the calling test is reported as skipped, or fails in CI.
 pub fn is_installed() -> bool {
     let installed = Command::new("promtool").arg("--version").output().is_ok();
     if !installed {
@@ -83,7 +83,7 @@ impl Prometheus {
         prometheus
     }
 
-    /// Waits until this alert fires, or until it does not.
+    /// Waits until the alert `name` is firing if `fires` is `true`, or until it is not firing if `fires` is `false`.
     pub async fn alert(&self, name: &str, fires: bool) {
         let what = format!("{name} {}", if fires { "fires" } else { "does not fire" });
         until(&what, 3 * EVENTUALLY, async || {
@@ -108,7 +108,7 @@ impl Prometheus {
         serde_json::from_str(&text).unwrap()
     }
 
-    /// Waits until every server was asked and has answered.
+    /// Waits until Prometheus has successfully scraped the given number of servers.
     pub async fn sees(&self, servers: usize) {
         until(&format!("{servers} servers are up"), EVENTUALLY, async || {
             let answer = self.query("sum(up)").await;

@@ -1,4 +1,4 @@
-//! A real S3 server for one test: that of moto, which `scripts/setup.sh s3` installs.
+//! Runs moto, a third-party S3 server, for one test. `scripts/setup.sh s3` installs moto.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -16,7 +16,8 @@ pub struct S3 {
     port: Port,
 }
 
-/// The folder with its Python modules. Without it the calling test is skipped, and a message says so. In CI it fails.
+/// Returns the directory that contains moto's Python modules. If it is missing, reports the test as skipped and returns
+/// `None`. In CI it panics instead.
 pub fn modules() -> Option<PathBuf> {
     let home = std::env::var_os("HOME").unwrap_or_default();
     let installed = Path::new(&home).join(".cache/minfs/s3");
@@ -66,7 +67,7 @@ impl S3 {
         Some(())
     }
 
-    /// What a program needs to use it, as variables of the environment.
+    /// Returns the environment variables that a program needs to connect to this S3 server.
     pub fn environment(&self) -> [(&'static str, String); 3] {
         [
             (

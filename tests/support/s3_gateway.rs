@@ -15,10 +15,10 @@ use super::process::Signal;
 /// The access key and its secret.
 pub const KEY: [&str; 2] = ["anna", "a-secret-of-anna"];
 
-/// The limit for one request. In a bench, 64 large objects share the disk.
+/// The timeout of one S3 request. It is long because a benchmark transfers 64 large objects at once on one disk.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A client for one bucket, with [`KEY`].
+/// Returns an S3 client for `bucket` that signs its requests with [`KEY`].
 pub fn client(endpoint: &str, bucket: &str) -> AmazonS3 {
     // Clients of HTTP need a provider also without TLS. An error means that there is one.
     #[expect(deprecated)]
@@ -37,7 +37,7 @@ pub fn client(endpoint: &str, bucket: &str) -> AmazonS3 {
 /// A running gateway. It is killed when the test ends, also when the test fails.
 pub struct Gateway {
     process: Child,
-    /// `http://127.0.0.1:PORT`.
+    /// The gateway's URL, in the form `http://127.0.0.1:PORT`.
     pub endpoint: String,
     monitoring: Option<Port>,
 }
@@ -49,14 +49,15 @@ impl Gateway {
         Gateway::start_with(servers, arguments, &key)
     }
 
-    /// The same. `environment` says which key or certificate the gateway has.
+    /// Starts a gateway and waits until it listens. The variables in `environment` give the gateway its access key or
+    /// certificate.
     pub fn start_with(servers: &str, arguments: &[&str], environment: &[(&str, &str)]) -> Gateway {
         let mut command = minfs(servers, &["s3", "--listen", "127.0.0.1:0"]);
         command.args(arguments).envs(environment.iter().copied());
         Gateway::spawn(command)
     }
 
-    /// Starts the gateway of another release: `program` is its `minfs`.
+    /// Starts the gateway of another release. `program` is the path of that release's `minfs` executable.
     pub fn start_program(program: &Path, servers: &str) -> Gateway {
         let mut command = Command::new(program);
         command.args(["--server", servers, "s3", "--listen", "127.0.0.1:0"]);
@@ -90,12 +91,13 @@ impl Gateway {
         gateway
     }
 
-    /// The address for monitoring, after [`Gateway::spawn_monitored`].
+    /// Returns the address of the gateway's monitoring port. Panics unless the gateway was started with
+    /// [`Gateway::spawn_monitored`].
     pub fn monitoring(&self) -> String {
         format!("127.0.0.1:{}", self.monitoring.as_ref().unwrap().number)
     }
 
-    /// Gives a program the address and the key, as programs of AWS expect them.
+    /// Passes the gateway's address and access key to `command`, in the environment variables that AWS tools read.
     pub fn for_program<'c>(&self, command: &'c mut Command) -> &'c mut Command {
         command
             .env("AWS_ENDPOINT_URL", &self.endpoint)
@@ -108,7 +110,7 @@ impl Gateway {
         self.process.id()
     }
 
-    /// The processor time that it has used.
+    /// Returns the CPU time that the gateway's process has used.
     pub fn processor_time(&self) -> Duration {
         super::process::processor_time(self.process.id())
     }
@@ -119,7 +121,7 @@ impl Gateway {
         let _ = self.process.wait();
     }
 
-    /// Asks the gateway to stop. It succeeds.
+    /// Sends SIGTERM to the gateway, and asserts that it exits successfully.
     pub fn stop(mut self) {
         super::process::signal(&self.process, Signal::TERM);
         assert!(self.process.wait().unwrap().success());

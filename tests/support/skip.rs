@@ -1,10 +1,13 @@
-//! The one way for a test to leave something out. Rust's test harness has no result "skipped".
+//! Reports tests that cannot run on this machine. Every skip must go through this module, because Rust's test harness
+//! has no result "skipped".
 
 use std::io::Write;
 
-/// Notes that the calling test cannot run on this machine, or not all of it. `scripts/checks/tally.py` then shows it as skipped.
+/// Records that all or part of the calling test cannot run on this machine. `scripts/checks/tally.py` then shows the
+/// test as skipped.
 ///
-/// Panics without that script, because the test would be shown as "ok". It also panics in CI, which must have everything.
+/// Panics if `MINFS_SKIPS` does not name a file for this record, because the test would otherwise be shown as "ok".
+/// Also panics in CI, where every test must run.
 pub fn skip(why: &str) {
     assert!(std::env::var_os("CI").is_none(), "CI must run this test: {why}");
     note(why);

@@ -53,12 +53,13 @@ impl SmallDisk {
         disk.f_bavail * disk.f_frsize
     }
 
-    /// Frees the space again.
+    /// Frees the space that `fill` has taken.
     pub fn free(&self) {
         let _ = fs::remove_file(self.filler());
     }
 
-    /// The file that fills the disk. It lies next to the node's own files, and a wipe removes it with them.
+    /// Returns the path of the file that fills the disk. The file is in the node's data directory, so wiping the node
+    /// removes it.
     fn filler(&self) -> PathBuf {
         self.at.join("filler")
     }

@@ -1,11 +1,12 @@
-//! Waiting for facts. A test asks repeatedly until the fact is true or a time limit has passed. It never sleeps for a
-//! fixed time instead.
+//! Waits for conditions. Tests poll until a condition holds or a time limit has passed, instead of sleeping for a fixed
+//! time.
 
 use std::time::{Duration, Instant};
 
 use minfs_client::Error;
 
-/// Calls `fact` until it returns `Some`. Panics with `what` when `bound` has passed.
+/// Calls `fact` until it returns `Some`, and returns that value. If the time limit `bound` passes first, panics with
+/// the description `what`.
 pub async fn until<T>(what: &str, bound: Duration, mut fact: impl AsyncFnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {

@@ -1,5 +1,5 @@
-//! Clients that write all the time and repeat what fails, as applications do. No request may fail, whatever happens to
-//! the servers.
+//! Clients that write continuously and retry failed attempts, as applications do. Every request must succeed in the
+//! end, whatever the test does to the servers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::cluster::{Cluster, EVENTUALLY};
 use super::load::list;
 use super::wait::until;
 
-/// The clients. Each creates one file after the other in `/written`.
+/// A group of running clients, each of which creates one file after the other in `/written`.
 pub struct Writers {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicU64>,

@@ -16,14 +16,15 @@ use crate::durable;
 /// The name of the file that marks a data directory as a copy. The file contains the reason.
 pub const MARK: &str = "copy";
 
-/// The caution that follows every advice to remove a copy. The directory that started second is treated as the copy,
-/// but it may hold the newer data.
+/// The caution that follows every advice to remove a copied data directory. The directory whose server started second
+/// is treated as the copy, but it may hold the newer data.
 pub const KEEP_DISK: &str = "but keep its disk until `minfs fsck` names no missing file";
 
 /// How long a server may take to accept a connection, and then to say who it is.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Marks `dir` as a copy. Returns the error with which its server stops.
+/// Marks `dir` as a copy of another server's data directory. Returns the error with which the calling server should
+/// exit.
 pub fn mark(dir: &Path, why: &str) -> io::Error {
     if let Err(error) = durable::replace_file(&dir.join(MARK), format!("{why}\n").as_bytes()) {
         log::warn!("the data directory is not marked as a copy: {error}");
@@ -72,7 +73,8 @@ pub async fn probe<T>(address: &str, question: impl Future<Output = T>) -> Probe
         .map_or(Probe::Silent, Probe::Answered)
 }
 
-/// The log line of a server that waits because its `former` address is [`Probe::Silent`].
+/// Returns the line that a server logs while it waits to start, because a process at its `former` address accepts
+/// connections but does not answer ([`Probe::Silent`]).
 pub fn waits_for(former: &str) -> String {
     format!(
         "this data directory was last used at {former}, where a process listens and does not answer. It may be the original of \

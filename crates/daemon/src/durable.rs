@@ -80,8 +80,8 @@ fn replace_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 /// Locks a data directory for this process. The lock ends when the returned file is closed.
 ///
 /// # Errors
-/// [`io::ErrorKind::WouldBlock`] when another process has the lock; the message has its process id. Any error of the
-/// system.
+/// Returns [`io::ErrorKind::WouldBlock`] if another process holds the lock; the message names that process's id. Also
+/// returns any other I/O error.
 pub fn lock_directory(dir: &Path) -> io::Result<File> {
     let path = dir.join("lock");
     let at_path = |e| with_path(&path, &e);

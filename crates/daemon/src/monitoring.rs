@@ -24,7 +24,7 @@ pub const PORT_OFFSET: u16 = 3000;
 /// The maximum number of concurrent connections. A further connection evicts an idle connection or waits.
 const MAX_CONNECTIONS: usize = 64;
 
-/// How long a connection may take. Each one serves one request.
+/// The maximum lifetime of a monitoring connection. Each connection serves a single request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 const LIMITS: http1::Limits = http1::Limits {
@@ -45,7 +45,7 @@ pub trait Monitored: Send + Sync + 'static {
     /// Collects the server's current metrics. The connection metrics are added separately.
     fn metrics(&self) -> BoxFuture<'_, Registry>;
 
-    /// Whether other machines get the metrics, too. They always get `/live` and `/ready`.
+    /// Returns whether clients on other machines may read `/metrics`. They may always read `/live` and `/ready`.
     fn has_public_metrics(&self) -> bool {
         true
     }

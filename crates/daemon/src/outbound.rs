@@ -1,6 +1,6 @@
-//! Requests to servers that the operator has named: identity providers and webhooks.
+//! Sends HTTP requests to external servers that the operator has configured: identity providers and webhooks.
 //!
-//! Invariant: no redirect is followed, so a request reaches only that server.
+//! Invariant: redirects are never followed, so a request reaches only the configured server.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

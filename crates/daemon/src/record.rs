@@ -167,7 +167,8 @@ impl Recorder {
         }
     }
 
-    /// Writes the line for a request with a wrong certificate, token, ticket or signature.
+    /// Records in the audit log that a request was rejected because of an invalid certificate, token, ticket or
+    /// signature.
     pub fn turned_away(&self, author: &Author, operation: &str, path: &str, why: impl Display) {
         let event = AuditEvent {
             operation: operation.to_owned(),
@@ -177,7 +178,8 @@ impl Recorder {
         self.write(author, &event, &format!("turned away: {why}"));
     }
 
-    /// A function that writes the line for a refused connection. It gets the client's address and the reason.
+    /// Returns a callback that records a refused connection in the audit log. The callback takes the client's address
+    /// and the reason.
     pub fn of_connections(&self) -> impl Fn(IpAddr, &str) + Send + Sync + use<> {
         let recorder = self.clone();
         move |address, why| recorder.turned_away(&Author::of(None, Some(address)), "connect", "", why)
@@ -273,7 +275,7 @@ impl Writer {
         }
     }
 
-    /// Begins a new file if this one is full, and after SIGHUP.
+    /// Rotates the audit log files if the current file is full. Reopens the file after a rotation or a SIGHUP.
     fn rotate(&self) -> io::Result<()> {
         let is_full = |file: fs::Metadata| file.is_file() && file.len() >= self.keep / FILES;
         if self.keep > 0 && fs::symlink_metadata(&self.path).is_ok_and(is_full) {

@@ -16,7 +16,7 @@ pub const GIB: u64 = 1 << 30;
 /// Bytes in a TiB.
 pub const TIB: u64 = 1 << 40;
 
-/// The longest duration. Adding it to a point in time never overflows.
+/// The longest duration that `parse_duration` accepts. Adding it to the current time never overflows.
 const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// Parses a duration such as `500ms`, `1s` or `2m`, from 1 ms to a year.
@@ -129,7 +129,7 @@ pub fn parse_rate(text: &str) -> Result<u64, String> {
     parse_bytes(text.trim().strip_suffix("/s").unwrap_or(text))
 }
 
-/// A size with the largest unit that gives a whole number: `4MiB`.
+/// Formats a size with the largest binary unit that gives a whole number, for example `4MiB`.
 pub fn exact_bytes(bytes: u64) -> String {
     let units = [(TIB, "TiB"), (GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")];
     match units

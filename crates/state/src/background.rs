@@ -84,7 +84,8 @@ fn lower_priority() {
     }
 }
 
-/// Pauses between the steps of a long job, so that the job uses at most half of the time.
+/// Pauses between the steps of a long job, so that the job works only half of the time. A pause lasts at most 100 ms,
+/// so a job with longer steps gets a larger share.
 pub(crate) struct Throttle {
     step_began: Instant,
 }

@@ -118,7 +118,7 @@ pub fn decode_batch(bytes: &[u8]) -> Result<Vec<Command>, DecodeError> {
     batch.commands.into_iter().map(command_from_proto).collect()
 }
 
-/// Encodes a run of blocks.
+/// Encodes a block run: consecutive blocks that share their size and their list of DataServers.
 pub fn run_to_proto(run: &BlockRun) -> pb::BlockRun {
     pb::BlockRun {
         scheme: run.scheme.map_or(0, Scheme::number),
@@ -130,7 +130,7 @@ pub fn run_to_proto(run: &BlockRun) -> pb::BlockRun {
     }
 }
 
-/// Decodes a run of blocks.
+/// Decodes a block run: consecutive blocks that share their size and their list of DataServers.
 ///
 /// # Errors
 /// Fails if the run has no blocks or no servers, if its block ids are out of range, or if its scheme is unknown.
@@ -177,12 +177,14 @@ pub fn erasure_from_proto(
     Ok(scheme_from_proto(scheme)?.map(|scheme| Erasure { scheme, replication }))
 }
 
-/// Encodes [`DataServer::own_from`](crate::domain::state::DataServer::own_from).
+/// Encodes [`DataServer::own_from`](crate::domain::state::DataServer::own_from) as a block number. `None` becomes
+/// `u64::MAX`.
 pub fn own_from_to_proto(own_from: Option<BlockId>) -> u64 {
     own_from.map_or(u64::MAX, |block| block.0)
 }
 
-/// Decodes [`DataServer::own_from`](crate::domain::state::DataServer::own_from).
+/// Decodes [`DataServer::own_from`](crate::domain::state::DataServer::own_from) from a block number. `u64::MAX` means
+/// `None`.
 pub fn own_from_from_proto(own_from: u64) -> Option<BlockId> {
     (own_from != u64::MAX).then_some(BlockId(own_from))
 }
@@ -199,7 +201,7 @@ pub fn status_to_proto(status: ServerStatus) -> pb::DataServerStatus {
 /// Decodes the status of a DataServer.
 ///
 /// # Errors
-/// When the status is unknown.
+/// Fails if the status is unknown.
 pub fn status_from_proto(status: i32) -> Result<ServerStatus, DecodeError> {
     match pb::DataServerStatus::try_from(status) {
         Ok(pb::DataServerStatus::Healthy) => Ok(ServerStatus::Healthy),
@@ -223,7 +225,7 @@ pub fn mode_to_proto(mode: ServerMode) -> (pb::DataServerMode, i64) {
 /// Decodes the mode of a DataServer.
 ///
 /// # Errors
-/// When the mode is unknown.
+/// Fails if the mode is unknown.
 pub fn mode_from_proto(mode: i32, until_ms: i64) -> Result<ServerMode, DecodeError> {
     match pb::DataServerMode::try_from(mode) {
         Ok(pb::DataServerMode::Normal) => Ok(ServerMode::Normal),

@@ -6,9 +6,10 @@
 //!
 //! There are two thresholds for the free space. Below the upper threshold the node is *low*: if it is the leader, it
 //! refuses writes. Below the lower threshold the node is *full*: as a follower it also refuses the leader's log
-//! entries. Deletes are accepted at both levels. The remaining space is reserved for Raft itself (votes, elections,
-//! membership changes), for writes in progress, and for the next Raft snapshot, without which the log could never be
-//! purged. See decision 0008.
+//! entries. Deletes are accepted at both levels, as long as [`LAST_BYTES`] are free.
+//!
+//! The remaining space is reserved for Raft itself (votes, elections, membership changes), for writes in progress, and
+//! for the next Raft snapshot, without which the log could never be purged. See decision 0008.
 //!
 //! Invariant: a status depends only on the previous status and on one measurement. A node returns to a better level
 //! only when the free space exceeds the threshold by a quarter of `database.min_free_space`, so the level does not
@@ -67,7 +68,7 @@ pub enum Level {
     Full,
 }
 
-/// What a node may write, and why.
+/// The result of a disk space check: which writes the node may accept, and the measurement behind that decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SpaceStatus {
     /// The measurement that led to this status.
@@ -277,7 +278,8 @@ pub fn can_start_in(dir: &Path) -> bool {
     has_room(dir, LAST_BYTES) && FreeSpace::of(dir).map_or(true, |disk| disk.inodes >= START_INODES)
 }
 
-/// Waits until a node can start in `dir`, and logs why it waits. Writes nothing. `dir` may not exist yet.
+/// Waits until the disk of `dir` has enough free space and inodes for a node to start, and logs what is lacking
+/// meanwhile. `dir` need not exist yet, and is not created.
 pub async fn wait_for_space(dir: &Path) {
     for check in 0.. {
         let existing = dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));

@@ -1,4 +1,7 @@
-//! Backups with content. `recovery` has those without.
+//! Tests backups that include the content of files. Backups of only the metadata are tested in `recovery`.
+//!
+//! Begin with `everything`, which checks that a backup is complete. `places` tests backup locations, `damage` tests
+//! damaged clusters and damaged backups, and `drill` restores after the loss of a whole site.
 
 mod damage;
 mod drill;

@@ -1,10 +1,12 @@
-//! `sync`, `cp`, `put` and `get` with real servers and a real file system.
+//! Tests the commands `sync`, `cp`, `put` and `get` with real servers and a real local file system.
 //!
-//! - `against_rsync`: random trees, compared with what `rsync -a --delete` makes
-//! - `links`: nothing outside the destination changes
-//! - `modes`: modes and owners
-//! - `rights`: a user who may not make snapshots
-//! - `tree`: trees as values
+//! Begin with this file, which contains the helpers that run the commands.
+//!
+//! - `against_rsync` copies random trees, and compares the result with the result of `rsync -a --delete`.
+//! - `links` checks that links never cause a change outside the destination.
+//! - `modes` checks permission bits and owners.
+//! - `rights` copies as a user who may not create snapshots.
+//! - `tree` represents directory trees as values that tests can compare.
 
 mod against_rsync;
 mod links;
@@ -112,7 +114,7 @@ impl Scene {
         self.top.path().join(name)
     }
 
-    /// The same path in the cluster.
+    /// Returns the cluster path for `name`. It is spelled exactly like the absolute local path for `name`.
     fn remote(&self, name: &str) -> String {
         self.local(name).to_str().unwrap().to_owned()
     }
@@ -130,14 +132,14 @@ impl Scene {
         command
     }
 
-    /// Runs it while the tasks of the test go on.
+    /// Runs `minfs` with the arguments in `line`, without blocking the test's other tasks.
     async fn run(&self, user: User, line: &str) -> Output {
         let (mut command, what) = (self.command(user, line), line.to_owned());
         let run = tokio::task::spawn_blocking(move || ended(command.spawn().unwrap(), &what));
         run.await.unwrap()
     }
 
-    /// The same, and it succeeds. Returns its output.
+    /// Runs `minfs` with the arguments in `line`, asserts that it succeeds, and returns its output.
     async fn done(&self, user: User, line: &str) -> String {
         let output = self.run(user, line).await;
         assert!(

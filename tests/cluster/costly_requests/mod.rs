@@ -1,10 +1,14 @@
-//! One user sends the most expensive requests that the limits allow, and another one writes small files meanwhile. All
-//! processes have a memory cap.
+//! Tests that one user's expensive requests do not lock out another user. The first user sends the most expensive
+//! requests that the limits allow, while the second user writes small files. All processes have a memory limit. Begin
+//! with `kinds`, which lists the requests.
 //!
-//! The short form asserts what holds on any machine: each put succeeds at its first attempt, and no process ends. The long form
-//! also asserts how long the puts take, and prints the cost of each kind of request. `MINFS_BIN_DIR` names other programs.
+//! By default the test asserts only what holds on any machine: each write succeeds at its first attempt, and no process
+//! exits. The long form also asserts how long the writes take, and prints the cost of each kind of request. Set
+//! `MINFS_BIN_DIR` to test the programs of another build.
 //!
-//!     scripts/test.sh --long costly-requests
+//! ```text
+//! scripts/test.sh --long costly-requests
+//! ```
 
 mod kinds;
 

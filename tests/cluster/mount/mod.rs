@@ -1,4 +1,8 @@
-//! `minfs mount` with real mounts. The checks are in `tests/mount/`; each test here gives some of them a cluster.
+//! Tests `minfs mount` with real FUSE mounts. The checks themselves are programs in `tests/mount/`; the tests here
+//! start a cluster and run those programs against it.
+//!
+//! Begin with `driver`, which runs such a program and injects the faults that it requests. `crowd` simulates many
+//! mounts without the kernel.
 
 mod crowd;
 mod driver;

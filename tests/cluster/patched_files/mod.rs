@@ -1,5 +1,8 @@
-//! What a mount wrote is read by everybody else: the client, the command, S3, and clients of the old contract, also in a secured
-//! cluster. `recovery::restored` has such a file in a backup.
+//! Tests that a file which a mount has modified in place can be read through every other interface: the Rust client,
+//! the `minfs` command, S3, and clients of the old protocol. Secured clusters are covered, too.
+//!
+//! Begin with `file`, which modifies a file as a mount does and tracks its expected bytes. `doors` tests the command
+//! and S3. `recovery::restored` tests such a file in a backup.
 
 mod doors;
 pub mod file;

@@ -1,4 +1,8 @@
-//! Lost MetaServers: a majority of them (`lost_majority`), and all of them (`restored`).
+//! Tests the recovery from a permanent loss of MetaServers.
+//!
+//! Begin with `lost_majority`, in which one of three MetaServers survives. In `restored` all MetaServers are lost, and
+//! the cluster is restored from a backup. `schedule` tests scheduled backups, and `checked` tests the reports of
+//! `minfs fsck`.
 
 mod checked;
 mod lost_majority;

@@ -138,7 +138,8 @@ fn tree(root: &Path) -> Vec<(String, Option<String>)> {
     found
 }
 
-/// The same for the cluster. Files up to the version `before` are those of [`BEFORE`], and need not be read.
+/// Returns the paths below `/d` in the cluster, each with its content, or with `None` for a directory. Files with a
+/// version up to `before` still have the content in [`BEFORE`], so they are not read.
 async fn remote_tree(scene: &TestEnv, before: u64) -> Vec<(String, Option<String>)> {
     let mut found = Vec::new();
     for (path, node) in scene.cluster.tree("/d") {

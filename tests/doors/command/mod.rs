@@ -1,4 +1,7 @@
-//! The commands: output, effects, exit codes.
+//! Tests the subcommands of `minfs`: their output, their effects and their exit codes.
+//!
+//! Begin with `TestEnv` in this file, which the tests share, and then read `paths` for the simplest commands. Each
+//! module covers a group of related commands.
 
 mod copy;
 mod edit;

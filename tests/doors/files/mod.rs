@@ -1,4 +1,7 @@
-//! The client's transfers.
+//! Tests how the Rust client writes and reads the content of files.
+//!
+//! Begin with this file. `edit` tests changes to a part of a file, `session` tests sessions and changes in place, and
+//! `together` tests transfers of many small files at once.
 
 mod edit;
 mod session;

@@ -62,7 +62,7 @@ fn node<'t>(tree: &'t mut Tree, path: &str) -> Result<&'t mut Node, Refused> {
         .ok_or(Refused::NotFound)
 }
 
-/// The same thing under another name. That is another version.
+/// Returns `node` as it is after a rename. A renamed file gets a new version, so its known version is cleared.
 fn renamed(mut node: Node) -> Node {
     if let Node::File(file) = &mut node {
         file.version = None;

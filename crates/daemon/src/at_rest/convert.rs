@@ -23,7 +23,7 @@ use super::{Error, Result, fscrypt};
 use crate::durable::{self, with_path};
 use crate::free_space::{FreeSpace, NEEDED_INODES};
 
-/// The name of the file in `NEW/lock/` that contains the path of OLD.
+/// The name of the file in the destination's `lock/` directory that contains the path of the source directory.
 const SOURCE: &str = "source";
 
 /// The depth at which a walk gives up. No data directory is this deep, so only a cycle of symbolic links reaches the
@@ -34,11 +34,11 @@ fn refused(why: String) -> Error {
     Error::Key(why)
 }
 
-/// What a conversion has done.
+/// The result of copying a data directory into an encrypted directory.
 #[derive(Debug)]
 pub struct Converted {
-    /// Whether OLD was disabled. This is `false` if its disk accepts no writes, in which case a server could still
-    /// start in OLD.
+    /// Whether the source directory was disabled. This is `false` if its disk accepts no writes, in which case a server
+    /// could still start there.
     pub is_old_disabled: bool,
     /// Warnings to show to the operator.
     pub warnings: Vec<String>,
@@ -131,7 +131,7 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
         });
     }
     // Add a dummy key to test for fscrypt support, so that an unsuitable file system is refused before any file is
-    // written to NEW.
+    // written to the destination.
     fscrypt::add_key(&to.0, &[0; 64])?;
     let ((needed, files), copied, disk) = (size_of(&data, 0), size_of(&work, 0), FreeSpace::of(&to.0)?);
     let (free, lacking) = (
@@ -168,7 +168,8 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
         .directory(&data, &work, 0)?;
         syncfs(File::open(&work)?).map_err(io::Error::from)?;
     }
-    // Give NEW the owner of OLD. Even if this command runs under `sudo`, the server's account must own everything.
+    // Give the destination the same owner as the source. Even if this command runs under `sudo`, the server's account
+    // must own everything.
     let owner = fs::metadata(&from.0)?;
     for entry in fs::read_dir(&to.0)?
         .flatten()
@@ -185,8 +186,8 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
         .chain(locked.iter().filter(|_| data == from.0))
     {
         let disabled = disable(dir, &name).or_else(|error| {
-            // Disabling OLD may have failed because its disk is full. Free the space and the inodes that `minfs server`
-            // reserves for that case, and try again.
+            // Disabling the source directory may have failed because its disk is full. Free the space and the inodes
+            // that `minfs server` reserves for that case, and try again.
             let reserve = data.join("meta/raft/reserve");
             let freed = [
                 fs::remove_file(&reserve),
@@ -210,8 +211,8 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
     })
 }
 
-/// Returns `true` if OLD still has to be copied to NEW, and `false` if the conversion is already complete. Fails if NEW
-/// must not receive the data of OLD.
+/// Returns `true` if `from` still has to be copied to `to`, and `false` if the conversion is already complete. Fails if
+/// `to` contains other data, or if `from` was already converted into another directory.
 fn is_due(from: &Top, to: &Top) -> Result<bool> {
     let (old, new) = (from.0.display(), to.0.display());
     let source = fs::read(to.0.join(LOCK).join(SOURCE)).ok();
@@ -260,14 +261,16 @@ fn own_like(path: &Path, original: &fs::Metadata) -> io::Result<()> {
     }
 }
 
-/// One pass over a tree. It makes the copy equal to the original, whatever an earlier run has left.
+/// One pass that copies or verifies a directory tree. Copying makes the destination equal to the source, even if an
+/// interrupted attempt has left files there.
 struct Copy<'a> {
     /// If `true`, this pass verifies instead of copying, and fails at the first file whose copy on disk differs.
     is_check: bool,
     is_lock: &'a dyn Fn(&Path) -> bool,
-    /// The directory that contains the data of OLD.
+    /// The root of the source tree that is being copied.
     root: &'a Path,
-    /// The verifying pass adds a warning here for each symbolic link that leads out of OLD.
+    /// The verifying pass adds a warning here for each symbolic link in the source that points to a regular file or a
+    /// directory.
     warnings: &'a mut Vec<String>,
 }
 

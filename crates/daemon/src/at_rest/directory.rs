@@ -95,7 +95,8 @@ pub(super) fn parts(dir: &Path) -> Vec<PathBuf> {
     all
 }
 
-/// Fails if `dir` would get the key of a directory above it, and so cannot get one of its own.
+/// Fails if fscrypt already encrypts `dir` or its nearest existing ancestor. `dir` would then use that key, and could
+/// not get a key of its own.
 pub(super) fn check_not_inherited(dir: &Path) -> Result<()> {
     let whole = std::path::absolute(dir)?;
     match whole.ancestors().find(|path| path.exists()) {

@@ -42,7 +42,8 @@ struct Policy {
 #[repr(C)]
 struct GetPolicy(u64, Policy);
 
-/// Lets the file system of `dir` use the key, until it is unmounted.
+/// Passes `key` to the file system that contains `dir`, and returns the key's identifier. The kernel keeps the key
+/// until the file system is unmounted.
 pub(super) fn add_key(dir: &Path, key: &DirectoryKey) -> io::Result<Identifier> {
     const BY_IDENTIFIER: u32 = 2;
     let mut argument = AddKey {

@@ -17,23 +17,25 @@ use ring::hmac;
 use super::fscrypt::DirectoryKey;
 use super::{Error, Result};
 
-/// How the file with a wrapped key begins. The number is its format.
+/// The text at the start of every file that stores an encrypted directory key. The number is the version of the file
+/// format.
 const TITLE: &str = "minfs-wrapped-key 1";
 
 /// The maximum number of bytes that are read from a key file.
 pub(super) const MAX_BYTES: u64 = 64 << 10;
 
-/// A key of the operator.
+/// A key from the operator's key file. It encrypts the directory key, which in turn encrypts the data.
 #[derive(PartialEq, Eq)]
 pub(super) struct OperatorKey([u8; 32]);
 
-/// All keys that a server was given. The first one is current.
+/// All operator keys that a server was given. The first key is the current key; the other keys are used only to
+/// decrypt.
 pub(super) struct Keys {
     all: Vec<OperatorKey>,
     files: Vec<PathBuf>,
 }
 
-/// The key of a directory, encrypted with a [`OperatorKey`].
+/// The key of a directory, encrypted with an [`OperatorKey`].
 pub(super) struct Wrapped {
     pub key_id: String,
     sealed: Vec<u8>,

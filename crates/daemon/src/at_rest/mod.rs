@@ -74,7 +74,7 @@ pub struct Arguments {
     pub encrypted_volume: bool,
 }
 
-/// A data directory that can be used.
+/// An opened data directory. If the directory is encrypted, it has been unlocked.
 #[derive(Debug)]
 pub struct Opened {
     /// The directory in which the server reads and writes its data.

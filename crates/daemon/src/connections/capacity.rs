@@ -19,8 +19,9 @@ pub struct Capacity {
     pub excess: usize,
 }
 
-/// Returns how many of `wanted` connections one port can serve, and warns when these are fewer. `what` names the port or its
-/// setting in the warning. Calls [`allow_open_files`].
+/// Returns how many of the `wanted` connections one port can serve, and logs a warning if the limit of open files
+/// allows fewer. `what` names the port or its setting in the warning. First raises that limit with
+/// [`allow_open_files`].
 pub fn capacity_for(wanted: usize, what: &str) -> Capacity {
     let open = allow_open_files();
     let capacity = capacity_within(wanted, open);

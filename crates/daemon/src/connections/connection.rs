@@ -142,7 +142,8 @@ impl Connection {
     }
 }
 
-/// Tells a connection that its server stops. The server waits until every clone is dropped.
+/// Signals to a connection that its server is shutting down. The server waits until every clone of this value is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct Stop(pub(super) watch::Receiver<()>);
 

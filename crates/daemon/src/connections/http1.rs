@@ -26,7 +26,7 @@ use super::connection::{Connection, Stop};
 use super::metrics::Reason;
 use super::socket::Socket;
 
-/// The most bytes of a request's headers.
+/// The maximum size of a request's headers, in bytes.
 const MAX_HEADERS: usize = 64 << 10;
 
 /// How long a closing connection waits for more bytes while it discards the rest of a request's body.
@@ -48,9 +48,9 @@ pub type Handler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<
 /// The timeouts and the keep-alive setting of an HTTP/1.1 connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The time for the headers of a request, and for the pause between two requests.
+    /// How long a client may take to send a request's headers. This also limits the idle time between two requests.
     pub headers: Duration,
-    /// The longest time without a byte in any direction.
+    /// The connection is closed if no byte is sent or received for this long.
     pub silence: Duration,
     /// How long the server keeps reading and discarding the body of a refused request before it closes the connection.
     /// Use `None` if requests have no body.

@@ -40,7 +40,7 @@ impl Reason {
     }
 }
 
-/// The counts of one port.
+/// The connection and traffic counters of one port.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     pub port: &'static str,
@@ -76,7 +76,7 @@ fn read(count: &AtomicU64) -> u64 {
     count.load(Ordering::Relaxed)
 }
 
-/// The counts of all ports of one server. Clones share them.
+/// The connection counters of all ports of one server. All clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionMetrics(Arc<Mutex<Vec<Arc<Counts>>>>);
 
@@ -95,7 +95,8 @@ impl ConnectionMetrics {
         counts
     }
 
-    /// The bytes of HTTP that a port has received and sent, with headers and without TLS.
+    /// Returns how many bytes `port` has received and sent. The counts include HTTP headers but not the overhead of
+    /// TLS.
     pub fn traffic(&self, port: &str) -> (u64, u64) {
         let ports = self.ports();
         let found = ports.iter().find(|counts| counts.port == port);

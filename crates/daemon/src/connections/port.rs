@@ -1,4 +1,4 @@
-//! The accept loop.
+//! Accepts the connections of a listening port, enforces the port's limits, and passes each connection to a `Protocol`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -146,7 +146,8 @@ impl Acceptor<'_> {
         }
     }
 
-    /// Serves a new connection, or drops it when there is no place for it.
+    /// Starts serving a new connection. If the port is full and no connection can be evicted, either waits for a free
+    /// slot or closes the new connection, depending on `WhenFull`.
     async fn admit(&self, socket: TcpStream, peer: SocketAddr) {
         // Without TCP_NODELAY, a small response would wait until the client has acknowledged the previous response.
         if socket.set_nodelay(true).is_err() {

@@ -10,10 +10,12 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// The largest useful number of threads: the one thread of the actors cannot keep more of them busy.
+/// The largest useful number of connection threads. The single thread that runs the actors cannot keep more of them
+/// busy.
 const MAX_THREADS: usize = 8;
 
-/// With fewer processors than this, further threads only compete with the thread of the actors.
+/// The minimum number of CPUs for using connection threads. With fewer CPUs, they would only compete with the thread
+/// that runs the actors.
 const MIN_PROCESSORS: usize = 4;
 
 /// A set of threads, each with its own Tokio runtime. Dropping the set stops the threads and cancels their tasks.
@@ -24,7 +26,7 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// No threads: the thread that accepts a connection serves it.
+    /// Returns an empty pool. Connections are then served on the runtime that accepts them.
     pub fn none() -> Self {
         Threads {
             handles: Vec::new(),

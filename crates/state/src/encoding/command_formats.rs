@@ -233,8 +233,8 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
             {
                 checksums.crc32c = None;
             }
-            // Other operations have no optional fields to drop. If one is too new, the leader's check with `format_of`
-            // keeps it out of the log.
+            // Other operations have no optional fields to drop. If such an operation needs a newer format, the leader
+            // detects that with `format_of` and does not propose the command.
             _ => {}
         }
     }

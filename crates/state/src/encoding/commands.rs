@@ -109,8 +109,9 @@ pub fn digest(op: &Op) -> u64 {
     xxh3_64(&bytes).max(1)
 }
 
-/// Returns the digest of a request together with the name of the user who sent it. So a user who reuses another user's
-/// request id does not get that user's stored answer.
+/// Returns a digest that covers both a request and the name of the user who sent it. So a user who reuses another
+/// user's request id does not get that user's stored answer. For the administrator, and for callers that are not users,
+/// the digest covers only the request.
 pub fn digest_by(subject: &Subject, op: &Op) -> u64 {
     match subject {
         Subject::User(Credential { user, .. }) if user != ADMIN => {

@@ -87,7 +87,7 @@ pub(super) fn need_from_proto(need: u32) -> Result<Need, DecodeError> {
 }
 
 /// Encodes the answer to a request for a write lease in a tree with a quota. The answer names the directory that has
-/// the quota, and the bytes and files of it that are booked for the mount.
+/// the quota, and says how many bytes and files of that quota are reserved for the mount.
 pub fn booked_to_proto(InodeId(quota): InodeId, Room { bytes, files }: Room) -> v1::Booked {
     v1::Booked { quota, bytes, files }
 }

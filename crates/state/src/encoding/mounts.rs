@@ -150,7 +150,7 @@ pub fn special_to_proto(special: Option<Special>) -> (v1::Special, u64) {
 /// Decodes the kind of a special file and its device number. Returns `None` if the file is not special.
 ///
 /// # Errors
-/// When the kind is unknown.
+/// Fails if the kind is unknown.
 pub fn special_from_proto(special: i32, device: u64) -> Result<Option<Special>, DecodeError> {
     match v1::Special::try_from(special) {
         Ok(v1::Special::None) => Ok(None),

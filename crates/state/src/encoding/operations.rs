@@ -32,7 +32,7 @@ use crate::domain::state::{Checksums, Quota, Stamp};
 /// other text, which is stored as it is.
 const MAX_MD5_BYTES: usize = 256;
 
-/// The longest name of a snapshot.
+/// The maximum length of a snapshot's name, in bytes.
 const MAX_SNAPSHOT_NAME_BYTES: usize = 255;
 
 /// Encodes an operation.
@@ -452,8 +452,8 @@ pub(super) fn plan_to_proto(plan: &AllocationPlan) -> v1::AllocationPlan {
     }
 }
 
-/// Returns `None` if the client has no placement wishes. The field is then omitted, so the command encodes to the same
-/// bytes as in releases without that field.
+/// Encodes a client's preferences for the placement of new blocks. Returns `None` if the client has none. The field is
+/// then omitted, so the command encodes to the same bytes as in releases without that field.
 fn wishes_to_proto(wishes: &v1::Wishes) -> Option<v1::Wishes> {
     Some(wishes.clone()).filter(|wishes| *wishes != v1::Wishes::default())
 }
@@ -630,7 +630,7 @@ pub(super) fn target_to_proto(target: &Target) -> v1::Target {
 /// Decodes the target of a request: a starting directory and a path below it. Directory 0 means the root.
 ///
 /// # Errors
-/// When the path is not valid.
+/// Fails if the target is missing or its path is invalid.
 pub fn target_from_proto(target: Option<v1::Target>) -> Result<Target, DecodeError> {
     let v1::Target { directory, path } = target.ok_or_else(|| invalid("a target is missing"))?;
     let path = match path.starts_with('/') {

@@ -26,7 +26,7 @@ pub fn grant_to_proto(path: &str, right: Right) -> pb::Grant {
 /// Decodes a grant into its path and its right.
 ///
 /// # Errors
-/// When the path is not valid, or the right is unknown.
+/// Fails if the path is not valid, or the right is unknown.
 pub fn grant_from_proto(grant: &pb::Grant) -> Result<(CleanPath, Right), DecodeError> {
     Ok((path(&grant.path)?, right_from_proto(grant.right)?))
 }

@@ -32,7 +32,8 @@ pub struct ChangedNames {
 /// The most recently changed names, oldest first.
 #[derive(Debug, Default)]
 pub struct RecentChanges {
-    /// Changes up to this stamp are forgotten.
+    /// The stamp (position in the history) after which the list is complete. Changes up to this stamp are not in the
+    /// list.
     floor: Stamp,
     entries: VecDeque<Arc<ChangedNames>>,
     names: usize,

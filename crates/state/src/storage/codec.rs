@@ -33,7 +33,8 @@ pub use names::{
 };
 pub use users::{decode_user, encode_user};
 
-/// The default block size in bytes. To save space, a run with this block size does not store it.
+/// The default block size in bytes. To save space, the record of a block run omits its block size if it equals this
+/// value.
 const USUAL_BLOCK_SIZE: u64 = 4 << 20;
 
 /// The stored form of a run of blocks. The number of the first block is in the record's key.
@@ -86,7 +87,7 @@ struct OpenRecord {
     growth_bytes: u64,
     #[prost(uint64, tag = "9")]
     growth_files: u64,
-    /// Added in format 13.
+    /// The stored value of `OpenWrite::for_write`. Added in format 13.
     #[prost(bool, tag = "10")]
     for_write: bool,
 }
@@ -133,7 +134,7 @@ struct DataServerRecord {
     /// The time at which maintenance mode ends, in Unix milliseconds.
     #[prost(int64, tag = "7")]
     until_ms: i64,
-    /// Added in format 13.
+    /// The stored value of `DataServer::assembles`. Added in format 13.
     #[prost(bool, tag = "8")]
     assembles: bool,
     /// This field and `encryption` were added in format 15.
@@ -179,7 +180,7 @@ struct CountersRecord {
     uncounted_from: u64,
     #[prost(fixed64, tag = "16")]
     latest_horizon: u64,
-    /// Added in format 13.
+    /// The stored value of `Counters::sessions`. Added in format 13.
     #[prost(uint64, tag = "17")]
     sessions: u64,
     #[prost(uint64, tag = "24")]
@@ -193,7 +194,7 @@ struct CountersRecord {
     coded_below: u64,
     #[prost(bool, tag = "28")]
     encryption_required: bool,
-    /// Added in format 16.
+    /// The stored value of `Counters::last_erased`. Added in format 16.
     #[prost(fixed64, tag = "29")]
     last_erased: u64,
     #[prost(message, repeated, tag = "30")]

@@ -14,7 +14,7 @@ use crate::domain::command::Command;
 /// A caller's commands are reported only if applying them takes at least this much CPU time.
 const NOTICEABLE: Duration = Duration::from_millis(5);
 
-/// The most callers that are reported at once.
+/// The maximum number of callers whose costs are stored at one time.
 const MAX_CALLERS: usize = 1024;
 
 /// The cost of applying one caller's consecutive commands in one log entry.

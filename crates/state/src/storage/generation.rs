@@ -42,7 +42,7 @@ const MIN_LIMITED_MAP_BYTES: u64 = 1 << 30;
 pub struct Generation {
     env: Env<WithoutTls>,
     layout: Layout,
-    /// The most bytes that the records may take.
+    /// The maximum total size of the state's records, in bytes.
     limit: u64,
     pub(super) dir: PathBuf,
     remove_on_drop: AtomicBool,
@@ -239,8 +239,8 @@ impl Generation {
         Ok(durable::sync_dir(&self.dir)?)
     }
 
-    /// Arranges for this generation's files to be removed when its last reader finishes. Called after another
-    /// generation has replaced it.
+    /// Arranges for this database's files to be removed when its last reader finishes. Called after a newer database
+    /// has replaced it.
     pub(super) fn remove_when_unused(&self) {
         self.remove_on_drop.store(true, Ordering::Relaxed);
     }
@@ -258,7 +258,8 @@ impl Drop for Generation {
 /// the size of the map.
 fn open_env(dir: &Path, map_size: u64) -> Result<(Env<WithoutTls>, u64), StorageError> {
     let wanted = map_size.saturating_mul(2).max(MIN_MAP_BYTES);
-    // The limit applies to the whole process, and there are two maps while a snapshot is installed.
+    // The address space limit (`ulimit -v`) applies to the whole process, and two databases are mapped while a Raft
+    // snapshot is installed. So one map may take only a fraction of the limit.
     let limit = rustix::process::getrlimit(rustix::process::Resource::As).current;
     let mut bytes = wanted.min(limit.map_or(u64::MAX, |limit| (limit / 8).max(MIN_LIMITED_MAP_BYTES)));
     loop {
@@ -337,7 +338,7 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     }
 }
 
-/// Removes the directory of a replaced generation. A failure is only logged.
+/// Removes the directory of a database that a newer database has replaced. A failure is only logged.
 pub(super) fn remove_dir(dir: &Path) {
     if let Err(error) = fs::remove_dir_all(dir) {
         log::warn!("cannot remove the replaced state {}: {error}", dir.display());

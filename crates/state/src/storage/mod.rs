@@ -83,7 +83,7 @@ pub struct Progress {
     pub format: u32,
 }
 
-/// The writer of the state.
+/// The only handle that can modify this node's replicated state. It applies log entries and installs Raft snapshots.
 pub struct Storage {
     dir: StateDir,
     current: Arc<ArcSwap<Generation>>,
@@ -99,7 +99,7 @@ pub struct Storage {
 pub struct StateSize {
     /// The bytes that the records occupy. The database file may be larger than this, but a Raft snapshot is not.
     pub bytes: u64,
-    /// The most bytes that the records may take.
+    /// The maximum total size of the state's records, in bytes.
     pub limit: u64,
 }
 
@@ -308,7 +308,8 @@ impl Storage {
         self.snapshots.prepare(received, self.dir.next())
     }
 
-    /// Replaces the state with a prepared one. Reads that have started continue on the old state.
+    /// Replaces the state with a database that was created from a Raft snapshot. Reads in progress continue on the old
+    /// state.
     ///
     /// # Errors
     /// Fails if the file `STATE` cannot be rewritten. The old state then stays in use.
@@ -441,7 +442,8 @@ impl StateReader {
         self.read(|view| Ok((view.progress()?, view.scan(progress)?)))
     }
 
-    /// Reads the state into the page cache, before a scan of all of it. Run it on a background thread.
+    /// Loads the database file into the page cache, to speed up a full scan that follows. Call this on a background
+    /// thread.
     pub fn preload(&self) {
         self.current.load_full().preload();
     }

@@ -77,8 +77,8 @@ impl SnapshotFile {
 #[derive(Clone)]
 pub struct SnapshotStore {
     dir: PathBuf,
-    /// The next number in file names. It distinguishes temporary files, and snapshots of the same log index: the newer
-    /// one has the larger number.
+    /// The next sequence number to use in a file name. It makes the names of temporary files unique. Of two snapshots
+    /// at the same log index, the newer snapshot has the larger number.
     next_number: Arc<AtomicU64>,
 }
 
@@ -241,7 +241,7 @@ impl BuildSnapshot {
     /// Copies the state, verifies the copy and flushes it. Blocks for as long as the disk needs to write the state.
     ///
     /// # Errors
-    /// The state is damaged, or the disk fails or is full. No file is left.
+    /// Fails if the state is damaged, or if the disk fails or is full. The temporary copy is then removed.
     pub fn run(self) -> Result<SnapshotFile, StorageError> {
         let data = self.store.temporary_path("building");
         let built = self.copy(&data).and_then(|meta| self.store.publish(&data, meta));
@@ -252,7 +252,7 @@ impl BuildSnapshot {
     }
 
     fn copy(&self, data: &Path) -> Result<pb::SnapshotMeta, StorageError> {
-        // The log is purged up to this snapshot, so a damaged state must not get into it.
+        // The Raft log will be purged up to this snapshot, so a damaged state must never be saved as a snapshot.
         let (progress, recorded) = match self.copy_and_verify(data) {
             Err(error) if error.is_damage() => {
                 self.generation.mark_damaged()?;
@@ -356,7 +356,7 @@ impl PrepareSnapshot {
 }
 
 impl NextGeneration {
-    /// Creates the generation from a copy of `data`.
+    /// Creates the next state database from a copy of the snapshot file `data`.
     fn create_from(&self, data: &Path) -> Result<Generation, StorageError> {
         // A crash can leave files of an earlier attempt.
         remove_dir_if_exists(&self.dir)?;
@@ -373,7 +373,8 @@ impl NextGeneration {
 
 /// Scans a compact copy of the state. Returns the copy's applied log position and the result of the scan.
 fn scan_copy(data: &Path) -> Result<(Progress, ScanResult), StorageError> {
-    // LMDB opens a directory with a file of a fixed name, so link the copy into one.
+    // LMDB expects a directory that contains `data.mdb`. So hard-link the copy into a temporary directory under that
+    // name.
     let dir = data.with_extension("open");
     let linked = dir.join(DATA_FILE);
     let read = || {

@@ -49,10 +49,12 @@ use crate::encoding::{OLDEST_FORMAT, OtherFormat};
 /// The beginning of the first line of the file `STATE`. The state's format number follows.
 const TITLE: &str = "minfs-state ";
 
-/// The file that names the generation that is being verified, or that was found damaged.
+/// The name of the marker file that identifies the state database (generation) that is being verified or was found
+/// damaged.
 const VERIFYING: &str = "VERIFYING";
 
-/// The file that says why this state must not be used.
+/// The name of the marker file that keeps a node from starting because its state differs from its peers' states. The
+/// file contains the reason.
 const REFUSED: &str = "REFUSED";
 
 /// The maximum number of threads that verify a state. More threads would not help, because memory becomes the
@@ -129,7 +131,8 @@ impl Drop for Writer {
 pub(super) struct OpenedState {
     pub(super) dir: StateDir,
     pub(super) generation: Generation,
-    /// The generation is not verified yet; the owner has to do it while the state is in use.
+    /// Whether the verification of the database was postponed. If so, the caller must verify the database while it is
+    /// in use.
     pub(super) unverified: bool,
 }
 
@@ -160,7 +163,7 @@ impl VerifyWhen {
 /// Verifies the snapshot from which a state would be rebuilt.
 pub(super) type VerifySnapshot<'a> = &'a (dyn Fn() -> Result<(), StorageError> + Sync);
 
-/// Where to create the next generation.
+/// The number, directory and size limit of the database that will replace the current state.
 #[derive(Clone, Debug)]
 pub struct NextGeneration {
     pub(super) number: u64,
@@ -364,7 +367,7 @@ impl StateDir {
         self.dir.join(format!("generation-{number}"))
     }
 
-    /// Where to create the next generation.
+    /// Returns the number, directory and size limit for the database that will replace the current state.
     pub(super) fn next(&self) -> NextGeneration {
         let number = self.state.generation + 1;
         NextGeneration {
@@ -387,7 +390,7 @@ impl StateDir {
         self.state.format
     }
 
-    /// Records the format of the state, so that a server that cannot read it does not start with it.
+    /// Records the state's format in the file `STATE`, so that a release that cannot read this format refuses to start.
     pub(super) fn set_format(&mut self, format: u32) -> Result<(), StorageError> {
         match self.state.format == format {
             true => Ok(()),
@@ -430,7 +433,8 @@ impl StateDir {
         Ok(())
     }
 
-    /// Removes generations that are not current; a crash can leave some.
+    /// Removes the directories of all state databases except the current database. A crash can leave such directories
+    /// behind.
     fn remove_others(&self) {
         let current = self.generation_dir(self.state.generation);
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
@@ -451,8 +455,8 @@ impl Generation {
         Ok(durable::replace_file(&path, format!("{name}\n").as_bytes())?)
     }
 
-    /// Marks the state as different from that of the peers: the node does not start with it again, and does not rebuild
-    /// it from its own files.
+    /// Records that this node's state differs from its peers' states. The node then refuses to start, instead of
+    /// rebuilding the state from its own snapshot and log.
     pub(super) fn mark_diverged(&self, why: &str) -> Result<(), StorageError> {
         let path = self.dir.with_file_name(REFUSED);
         Ok(durable::replace_file(&path, format!("{why}\n").as_bytes())?)

@@ -40,7 +40,7 @@ impl ByteBudget {
         self.free.acquire_many_owned(permits).await.ok()
     }
 
-    /// Takes a share, or returns `None` when too little is free.
+    /// Reserves `bytes` without waiting. Returns `None` if too little of the budget is free.
     pub(super) fn try_take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         self.free.clone().try_acquire_many_owned(self.permits(bytes)).ok()
     }

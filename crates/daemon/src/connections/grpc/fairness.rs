@@ -83,7 +83,7 @@ impl FairBudget {
             || (total <= Self::with_reserve(self.size) && held() + more <= self.size / GUARANTEED)
     }
 
-    /// How much is taken now.
+    /// Returns how much of the budget all tenants together currently hold.
     pub fn taken(&self) -> usize {
         self.lock().total
     }
@@ -130,7 +130,7 @@ impl Share {
         allowed.then_some(()).ok_or(Exhausted)
     }
 
-    /// Another, empty share of the same tenant.
+    /// Returns a new, empty reservation for the same tenant in the same budget.
     pub fn sibling(&self) -> Share {
         self.budget.share(self.tenant)
     }

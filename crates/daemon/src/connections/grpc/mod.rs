@@ -177,7 +177,8 @@ impl Grpc {
                         return Poll::Ready(!stopping && !sent_goaway);
                     }
                     let action = timeouts.check(&connection, Instant::now());
-                    // An excess connection was already counted as refused, so do not count it again as timed out.
+                    // A connection over the port's limit was already counted as refused, so do not count it again as
+                    // timed out.
                     if matches!(action, Action::Close | Action::GoAway)
                         && !sent_goaway
                         && !connection.is_excess()

@@ -27,7 +27,7 @@ const SMALL: usize = 16 << 10;
 /// A message's share of the memory budget. Hold it as long as the message exists.
 pub(super) type MemoryShare = Arc<OnceLock<BudgetPermits>>;
 
-/// The shares of the tenant's budget and of the common one.
+/// The memory that is reserved for one message: in the tenant's own budget, if there is one, and in the common budget.
 type BudgetPermits = (
     Option<(OwnedSemaphorePermit, Arc<ByteBudget>)>,
     OwnedSemaphorePermit,
@@ -45,7 +45,8 @@ async fn take_from(own: Option<Arc<ByteBudget>>, common: ByteBudget, bytes: usiz
     Some((own, common.take(bytes).await?))
 }
 
-/// Takes the share from the common memory or from the reserve, whichever has room first.
+/// Reserves `bytes` for a request message, either in the common memory budget or in the spare budget `limits.reserve`,
+/// whichever has room first.
 async fn take_share(limits: MessageLimits, bytes: usize) -> Option<BudgetPermits> {
     let usual = take_from(limits.own_memory, limits.memory, bytes);
     let Some((own, reserve)) = limits.reserve else {
@@ -71,7 +72,8 @@ pub(super) struct OneMessage {
 }
 
 impl OneMessage {
-    /// Limits `body`, and puts its share of the memory budget into `share`.
+    /// Wraps `body` so that `limits` are enforced. If the message needs a memory reservation, the reservation is stored
+    /// in `share`.
     pub(super) fn new(body: Body, limits: MessageLimits, share: MemoryShare) -> Self {
         OneMessage {
             body,
@@ -83,7 +85,8 @@ impl OneMessage {
         }
     }
 
-    /// Checks received bytes. Returns the length of the message when these bytes must wait for a share of the budget.
+    /// Checks the next received bytes against the limits. If they complete the prefix of a large message, returns the
+    /// message's length; the caller must then reserve that much memory before passing the bytes on.
     fn receive(&mut self, bytes: &[u8]) -> Result<Option<usize>, Status> {
         let known = self.received >= PREFIX;
         if !known {

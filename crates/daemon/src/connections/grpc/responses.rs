@@ -76,8 +76,8 @@ pub(super) struct PerConnection {
     periods: Arc<Mutex<Periods>>,
 }
 
-/// Markers of the present and the previous period. Every unsent response holds the marker of the period in which it
-/// was made.
+/// Reference-counted markers for the current and the previous timeout period. Every unsent response holds the marker of
+/// the period in which it was created, so the reference counts show whether old responses are still waiting.
 #[derive(Debug, Default)]
 struct Periods {
     present: Arc<()>,

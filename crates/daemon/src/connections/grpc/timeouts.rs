@@ -25,10 +25,12 @@ pub(super) struct Timeouts {
     preface: Option<Instant>,
     verification: Option<Instant>,
     excess: Option<Instant>,
-    /// How long an excess connection may stay open. It becomes `None` once the deadline `excess` has been set from it.
+    /// How long a connection over the port's limit may stay open. This field becomes `None` once the deadline `excess`
+    /// has been set from it.
     excess_timeout: Option<Duration>,
     after_goaway: Option<Instant>,
-    /// The end of the present period of [`PerConnection::next_period`].
+    /// The time of the next check for responses that the client has not read in time. See
+    /// [`PerConnection::next_period`].
     response_period: Option<Instant>,
     response_timeout: Duration,
     responses: Option<PerConnection>,

@@ -52,7 +52,8 @@ pub fn decode_extents(bytes: &[u8]) -> Result<Vec<Extent>, StorageError> {
     extents.ok_or_else(|| StorageError::Corrupt("extents: invalid record".to_owned()))
 }
 
-/// Decodes a run that lists no DataServers. Only a run of patched blocks may do that, so any other run is corrupt.
+/// Decodes a block run that lists no DataServers. That is valid only for patched blocks, which consist of byte ranges
+/// of other blocks. For any other blocks the record is corrupt.
 pub(super) fn patched_run(run: &pb::BlockRun) -> Result<BlockRun, StorageError> {
     let (first, count) = (BlockId(run.first), run.count);
     if !first.is_patched() || count > ID_LIMIT.saturating_sub(first.0) {

@@ -64,7 +64,7 @@ struct EntryRecord {
     pieces: Vec<u64>,
     #[prost(bool, tag = "16")]
     uneven: bool,
-    /// Added in format 7.
+    /// The CRC-32C of the file's content, if it is known. Added in format 7.
     #[prost(fixed32, optional, tag = "17")]
     crc32c: Option<u32>,
     /// The stamp `Origin::stored`, encoded as its distance before `since`; 0 means `None`. This field and the next two
@@ -156,7 +156,7 @@ struct PastRecord {
     no_marker: bool,
     #[prost(bool, tag = "7")]
     null_marker: bool,
-    /// Added in format 15.
+    /// The stored value of `Role::by_restore`. Added in format 15.
     #[prost(bool, tag = "8")]
     by_restore: bool,
 }
@@ -214,10 +214,10 @@ struct DirectoryRecord {
     object_lock: Option<v1::BucketLock>,
     #[prost(message, optional, tag = "24")]
     locked_until: Option<LockRecord>,
-    /// Added in format 15.
+    /// The stored value of `Directory::arrived`. Added in format 15.
     #[prost(fixed64, tag = "25")]
     arrived: u64,
-    /// Added in format 16.
+    /// The stored value of `Directory::renamed`. Added in format 16.
     #[prost(fixed64, tag = "26")]
     renamed: u64,
 }

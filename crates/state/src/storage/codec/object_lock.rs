@@ -17,7 +17,7 @@ pub(super) struct LockRecord {
     mode: i32,
     #[prost(bool, optional, tag = "4")]
     legal_hold: Option<bool>,
-    /// Added in format 15.
+    /// The stored value of `ObjectLock::is_default`. Added in format 15.
     #[prost(bool, tag = "5")]
     is_default: bool,
 }

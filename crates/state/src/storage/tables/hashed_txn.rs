@@ -44,7 +44,8 @@ use crate::storage::StorageError;
 /// The number of recent log entries whose state hash is kept. That covers a few minutes at full load, and takes 2.7 MB.
 pub const HASHES_KEPT: u64 = 1 << 16;
 
-/// The key of the newest hash. The other keys of the table are slots of the ring.
+/// The key under which the table `hashes` stores the current state hash. Its other keys are the slots of a ring buffer
+/// with the hashes after recent log entries.
 const NEWEST: &[u8] = b"newest";
 
 pub(super) type Db = Database<'static, Bytes, Bytes>;
@@ -98,7 +99,8 @@ impl HashTable {
             .transpose()
     }
 
-    /// Returns the state hash after the log entry at `index`, or `None` if the ring does not hold that entry.
+    /// Returns the state hash after the log entry at `index`. Returns `None` if that entry is not applied yet, or if a
+    /// newer hash has overwritten its slot.
     pub(super) fn at(&self, txn: &RoTxn<'_>, index: u64) -> Result<Option<StateHash>, StorageError> {
         let found = self
             .0

@@ -12,8 +12,8 @@ use crate::storage::StorageError;
 /// Reading a record costs one unit of work, plus one unit per this many bytes. A unit takes about 0.3 µs.
 const BYTES_PER_UNIT: usize = 128;
 
-/// A record with more bytes than this counts as large. Such records contain extended attributes, many pieces or inline
-/// content.
+/// A record with more bytes than this counts as large. Examples are records with extended attributes, many block ranges
+/// or inline file content.
 const LARGE_RECORD: usize = 1 << 10;
 
 /// The deadline is checked once per this many units of work.
@@ -44,7 +44,7 @@ impl ReadBudget {
     }
 }
 
-/// What is left of a budget.
+/// The remaining read budget of one `StateView`.
 pub(super) struct Meter(Cell<ReadBudget>);
 
 impl Default for Meter {
@@ -59,7 +59,7 @@ impl StateView<'_> {
         self.meter.0.set(budget);
     }
 
-    /// What is left of the budget.
+    /// Returns the part of the read budget that is still unused.
     pub fn budget(&self) -> ReadBudget {
         self.meter.0.get()
     }

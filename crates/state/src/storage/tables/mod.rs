@@ -98,8 +98,8 @@ const EXPIRY_POSITION: &[u8] = b"expiry_position";
 /// and states of every format have `meta`.
 const USERS: &str = "user/";
 
-/// The key prefix in `meta` for lists of pieces whose block references have yet to be released. Usually no such list
-/// exists.
+/// The key prefix in the table `meta` for lists of block ranges (pieces) whose references have yet to be released.
+/// Usually no such list exists.
 const UNRELEASED: &[u8] = b"~unreleased/";
 
 /// The tables that the state hash covers. Their numbers, from 1 on in this order, are part of the hash: never change
@@ -377,7 +377,8 @@ fn unreleased_key(number: u64) -> Vec<u8> {
     [UNRELEASED, &number.to_be_bytes()].concat()
 }
 
-/// Returns the number and the record of the newest list of pieces whose block references have yet to be released.
+/// Returns the sequence number and the encoded value of the newest list of block ranges (pieces) whose references have
+/// yet to be released.
 fn last_unreleased<'t>(meta: Table, txn: &'t RoTxn<'_>) -> Result<Option<(u64, &'t [u8])>, StorageError> {
     let found = meta.get_lower_than_or_equal_to(txn, &unreleased_key(u64::MAX))?;
     let found = found.and_then(|(key, record)| Some((key.strip_prefix(UNRELEASED)?, record)));

@@ -19,7 +19,7 @@ pub(super) enum Kind {
     Answer = 2,
     /// A session's pin and locks on a file, keyed by inode and session.
     Hold = 3,
-    /// An index for finding the holds of a session, keyed by session and inode. The value is empty.
+    /// An index of the files on which a session has pins or locks, keyed by session and inode. The value is empty.
     HoldOfSession = 4,
     /// The names of a file, keyed by inode.
     Names = 5,

@@ -121,7 +121,7 @@ pub fn stored_run((table, key, value): Record<'_>) -> Result<Option<UsedRun>, St
     Ok(used.filter(|used| used.storage().is_stored()))
 }
 
-/// A sign that the operator wants encryption at rest. The variants are ordered from weaker to stricter.
+/// Evidence in the state that the operator wants encryption at rest. The variants are ordered from weaker to stricter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AskedEncryption {
     /// At least one DataServer was started with an encryption key.
@@ -130,7 +130,8 @@ pub enum AskedEncryption {
     Rule,
 }
 
-/// Returns the sign, if this record contains one, that the operator wants encryption at rest.
+/// Checks whether this record shows that the operator wants encryption at rest: either the cluster requires encryption,
+/// or a DataServer has a key. Returns `None` for any other record.
 ///
 /// # Errors
 /// The record cannot be decoded.
@@ -167,7 +168,7 @@ pub fn with_replication(
     }))
 }
 
-/// Writes records into a new state, in one transaction. Each is a table, a key and a value.
+/// Writes records into a new state, in one transaction. Each record consists of a table number, a key and a value.
 pub(in crate::storage) fn put_records<'r>(
     env: &Env<WithoutTls>,
     layout: Layout,

@@ -36,7 +36,7 @@ impl<'e> StateView<'e> {
         })
     }
 
-    /// Bytes of all pages that hold records.
+    /// Returns the total size in bytes of the LMDB pages that hold records.
     pub(in crate::storage) fn bytes(&self) -> Result<u64, StorageError> {
         let mut bytes = 0;
         let hashes = self.layout.hashes.stat(&self.txn);
@@ -109,7 +109,7 @@ impl<'e> StateView<'e> {
     /// Returns how much of the Raft log has been applied to the state.
     ///
     /// # Errors
-    /// When a record does not decode.
+    /// Fails if a record does not decode.
     pub fn progress(&self) -> Result<Progress, StorageError> {
         progress(self.layout.meta, &self.txn)
     }
@@ -209,7 +209,7 @@ impl<'e> StateView<'e> {
             .collect()
     }
 
-    /// The number of garbage records.
+    /// Returns the number of garbage records. Each describes a range of blocks that no file uses any more.
     ///
     /// # Errors
     /// Fails if LMDB returns an error.
@@ -229,7 +229,7 @@ impl<'e> StateView<'e> {
     /// whose hash is not kept any more.
     ///
     /// # Errors
-    /// When a record does not decode.
+    /// Fails if a record does not decode.
     pub fn hashes(&self, from: u64, limit: u64) -> Result<Hashes, StorageError> {
         let limit = limit.min(HASHES_KEPT);
         let mut found = Hashes::new();

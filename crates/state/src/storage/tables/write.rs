@@ -44,7 +44,7 @@ pub struct StateTxn<'e> {
     directories: BTreeMap<InodeId, ChangedDirectory>,
     /// The stack of open parts, innermost last. A part is a nested transaction that can be rolled back.
     parts: Vec<Part>,
-    /// The undo log of `directories`: the value before each change in the open parts, oldest first.
+    /// The undo log of `directories`: the value before each change in the open nested transactions, oldest first.
     old_directories: Vec<(InodeId, Option<ChangedDirectory>)>,
     /// The names that the present log entry has changed.
     changed: Vec<(InodeId, String)>,
@@ -114,7 +114,8 @@ impl<'e> StateTxn<'e> {
         }
     }
 
-    /// Discards the undo logs once the outermost part has ended, because nothing can be rolled back after that.
+    /// Discards the undo logs once the outermost nested transaction has ended, because nothing can be rolled back after
+    /// that.
     fn forget_if_outermost(&mut self) {
         if self.parts.is_empty() {
             self.old_directories.clear();
@@ -159,7 +160,7 @@ impl<'e> StateTxn<'e> {
         self.counters.format.max(OLDEST_FORMAT)
     }
 
-    /// The names that the transaction has changed.
+    /// Removes and returns the names that this transaction has changed, grouped by log entry.
     pub(in crate::storage) fn take_changes(&mut self) -> Vec<ChangedNames> {
         std::mem::take(&mut self.changes)
     }
@@ -183,9 +184,9 @@ impl<'e> StateTxn<'e> {
         }
     }
 
-    /// Records that the records of these blocks have changed, so that the leader's upkeep checks the blocks again. For
-    /// a removed record, callers pass only its first block: by then the other blocks either belong to another record or
-    /// are on no DataServer.
+    /// Notes that the metadata of these blocks has changed, so that the leader's background maintenance checks the
+    /// blocks again. When a block run or garbage record is removed, callers pass only its first block: by then the
+    /// other blocks either belong to another record or are on no DataServer.
     fn note_blocks(&mut self, first: BlockId, count: u64) {
         if !first.is_patched() {
             self.changed_blocks.push(first.0..first.0.saturating_add(count));

@@ -1,12 +1,16 @@
-//! A second, simple implementation of the rules. It follows the documentation of the commands and shares types with the
-//! domain, but no code.
+//! A second, simple implementation of the file system's rules, with which the tests compare the real state. The model
+//! follows the documentation of the commands. It shares types with `domain`, but no code.
 //!
-//! - [`tree`]: the tree, of which the model keeps a copy for every moment. A read of the past is a read of that copy.
-//! - [`changes`], [`writes`], [`restores`], [`forever`]: what clients ask for. [`upkeep`]: what the cluster does.
-//! - [`rights`]: who may do that. [`quotas`]: how much.
+//! Begin reading at [`Model`].
 //!
-//! The model has no records of the past, so it does not know how far the state has reclaimed it. [`Model::observe`] learns
-//! that from the tables, and checks that nothing went that is still needed.
+//! - [`tree`] defines the directory tree. The model keeps a copy of the tree for every moment, and answers reads of the
+//!   history from those copies.
+//! - [`changes`], [`writes`], [`restores`] and [`forever`] implement client operations. [`upkeep`] implements the
+//!   cluster's own maintenance commands.
+//! - [`rights`] checks permissions, and [`quotas`] checks quotas.
+//!
+//! The model has no history records, so it does not know how much history the real state has reclaimed.
+//! [`Model::observe`] reads that from the tables, and checks that no record that is still needed was removed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
