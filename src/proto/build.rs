@@ -35,7 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .codec_path("crate::codec::ContractCodec")
         .file_descriptor_set_path(out.join("contract.bin"))
-        // This message keeps its list of blocks encoded.
+        // Use the hand-written `HeartbeatRequest`, which keeps its list of block ids encoded.
         .extern_path(
             ".dfs_project.HeartbeatRequest",
             "crate::heartbeat::HeartbeatRequest",

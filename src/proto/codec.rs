@@ -55,7 +55,8 @@ impl<T: Message> Encoder for ContractEncoder<T> {
         // Reserve the full length first, because a growing buffer would copy the message's block data several times.
         let length = message.encoded_len();
         buf.reserve(length);
-        // A slice takes single bytes much faster than `buf`, which calls `memcpy` for each.
+        // Encode into a plain slice: writing single bytes to it is much faster than writing them to `buf`, which calls
+        // `memcpy` for each.
         // SAFETY: only initialized bytes are written to the slice.
         let mut rest = unsafe { buf.chunk_mut()[..length].as_uninit_slice_mut() };
         message.encode_raw(&mut rest);
@@ -103,8 +104,8 @@ fn first_text(mut message: Bytes) -> Option<Bytes> {
             if length > message.remaining() {
                 return None;
             }
-            // In protobuf the last value of a repeated field 1 wins. But an invalid earlier one makes
-            // decoding fail, too.
+            // If field 1 occurs several times, protobuf uses its last value. But invalid UTF-8 in an earlier value also
+            // makes decoding fail, so return that value at once.
             let text = message.split_to(length);
             if std::str::from_utf8(&text).is_err() {
                 return Some(text);

@@ -61,7 +61,7 @@ fn with_length(message: &impl Message) -> Vec<u8> {
     [&length.to_be_bytes()[..], &message.encode_to_vec()].concat()
 }
 
-/// Encodes all of a request that comes before its data.
+/// Encodes the part of a direct-write request that precedes the block's data: `metadata`, prefixed with its length.
 pub fn head(metadata: &WriteBlockMetadata) -> Vec<u8> {
     with_length(metadata)
 }
@@ -86,7 +86,7 @@ pub fn answer(result: &Result<WriteBlockResponse, Status>) -> Vec<u8> {
     [vec![ANSWER], with_length(&answer)].concat()
 }
 
-/// Decodes what follows the length of an answer.
+/// Decodes the server's response to a direct write. `rest` contains the bytes after the length prefix.
 ///
 /// # Errors
 /// Returns the server's status if it refused the write, and `INTERNAL` if the bytes cannot be decoded.

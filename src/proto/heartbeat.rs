@@ -37,8 +37,8 @@ pub struct HeartbeatRequest {
     pub corrupt_block_ids: Vec<u64>,
     /// The cluster that the blocks belong to. Empty if it is unknown.
     pub cluster_id: String,
-    /// The DataServer stops, or its connection has ended. Such a message contains no report. The DataServer
-    /// gets no new blocks until its next heartbeat.
+    /// Whether the DataServer is stopping, or its connection has ended. Such a message contains no block report. The
+    /// DataServer gets no new blocks until its next heartbeat.
     pub leaving: bool,
     /// The id of the connection on which the heartbeat arrived, or 0 if it is not set. The receiving MetaServer fills
     /// it in.
@@ -51,7 +51,8 @@ pub struct HeartbeatRequest {
     /// Whether the data directory is empty and no cluster has accepted it yet. Such a heartbeat does not register the
     /// DataServer. A successful response means that the cluster accepts the directory.
     pub blank: bool,
-    /// The DataServer serves patched blocks: it assembles them from their extents.
+    /// Whether the DataServer can serve patched blocks, by assembling them from their extents (byte ranges of stored
+    /// blocks).
     pub assembles: bool,
     /// A random id that changes at each start, or 0 if it is not set. It distinguishes a DataServer from a clone that
     /// advertises the same address.
@@ -319,8 +320,8 @@ pub const LACKS_SERVED_STATE: &str = "this DataServer has served a state of the 
     The MetaServer runs on an old data directory. If newer ones exist, stop it and use those. If none exists, stop it, run \
     `metaserver recover`, and start it (docs/guides/copies.md)";
 
-/// The first word of the service name that [`original_service`] builds. The original DataServer also sets this metadata
-/// key in its response.
+/// The first word of the health-check service name that [`original_service`] builds to detect a cloned DataServer. The
+/// DataServer that was cloned also sets this metadata key in its response.
 pub const ORIGINAL: &str = "minfs.original";
 
 /// Builds the service name for a health check that detects a cloned DataServer. Only a different process with the same

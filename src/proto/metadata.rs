@@ -1,6 +1,6 @@
 //! The metadata keys in gRPC requests and answers.
 
-/// From a client: the request id. A change that is repeated with the same id is executed once.
+/// The metadata key for a client's request id. A change that is repeated with the same id is executed only once.
 pub const REQUEST_ID: &str = "minfs-request-id";
 
 /// The name of the user, which the history records as the author of changes. A client sends its own user. A gateway, or
@@ -11,17 +11,19 @@ pub const USER: &str = "minfs-user";
 /// is an encoded [`admin::User`](crate::admin::User) with only its grants set.
 pub const WITHIN: &str = "minfs-within-bin";
 
-/// From a client: a token that proves who its user is.
+/// The metadata key for the token that authenticates a client's user.
 pub const TOKEN: &str = "minfs-token";
 
-/// Sent by a client that runs inside the server's process. The value is a secret of that process, which proves this.
+/// Sent by a client that runs inside the server's process. The value is a secret that only this process knows, and so
+/// proves where the client runs.
 pub const PROCESS: &str = "minfs-process";
 
-/// From a client, with any value: `Locate` and `LocateEach` may answer with the first blocks of a file. The client asks for
-/// the others with `LocatePage`.
+/// Sent by a client, with any value, to let `Locate` and `LocateEach` return only the first page of a file's blocks.
+/// The client fetches the remaining blocks with `LocatePage`.
 pub const PAGED: &str = "minfs-paged";
 
-/// From a client, with any value: the read sees every acknowledged change, whatever the server's setting `reads` says.
+/// Sent by a client, with any value, to make a read see every acknowledged change, regardless of the server's `reads`
+/// setting.
 pub const LINEARIZABLE: &str = "minfs-linearizable";
 
 /// Sent by a mount, with the id of its session. The read then does not wait for that session's own write leases.
@@ -52,7 +54,7 @@ pub const CAUSE: &str = "minfs-cause";
 /// convert stamps to real times.
 pub const CORRECTION: &str = "minfs-clock-correction-bin";
 
-/// Between MetaServers, with calls of Raft and with votes: the sender's clock, in Unix milliseconds.
+/// Sent between MetaServers with Raft calls and votes. The value is the sender's clock, in Unix milliseconds.
 pub const CLOCK: &str = "minfs-clock-ms";
 
 /// Between MetaServers: the name of the node that forwarded the request.
@@ -74,7 +76,8 @@ pub const FROM: &str = "minfs-from";
 /// Between MetaServers: the Raft node id that a call is for.
 pub const TARGET: &str = "minfs-target";
 
-/// Between MetaServers, with the responses to append requests: the length of the lease that each one grants, in milliseconds.
+/// Sent by a follower with its responses to append requests. The value is the duration, in milliseconds, of the lease
+/// that each response grants to the leader.
 pub const LEASE: &str = "minfs-lease-ms";
 
 /// The value of [`USER`] when a gateway acts under its own identity, for example to apply lifecycle rules. No real user
@@ -99,5 +102,6 @@ pub const BY_KEY: &str = "minfs-by-key-bin";
 /// Marks a stream of append requests between MetaServers that carries only heartbeats. Its responses say nothing about
 /// the follower's log.
 pub const HEARTBEATS: &str = "minfs-heartbeats";
-/// Between MetaServers, with log entries or a snapshot: the cluster requires encryption at rest.
+/// Sent between MetaServers with log entries or a snapshot, to tell the receiver that the cluster requires encryption
+/// at rest.
 pub const ENCRYPTION_REQUIRED: &str = "minfs-encryption-required";

@@ -90,12 +90,14 @@ pub const MARKED: &str = "s3.marked";
 /// The id of the version that was stored while versioning was not enabled.
 pub const NULL: &str = "null";
 
-/// The id of the version or delete marker that was made at this stamp.
+/// Returns the S3 version id of the object version or delete marker that was created by the change with this stamp
+/// (change number).
 pub fn version_id(stamp: u64) -> String {
     format!("{stamp:016x}")
 }
 
-/// The stamp in a [`version_id`].
+/// Extracts the stamp (change number) from an S3 version id. Returns `None` if `id` is not in the format of
+/// [`version_id`].
 pub fn stamp_of(id: &str) -> Option<u64> {
     let stamp = u64::from_str_radix(id, 16).ok();
     stamp.filter(|stamp| version_id(*stamp) == id)
@@ -112,7 +114,8 @@ const LONG: &str = "%~";
 /// The maximum length in bytes of one piece of an overlong key component.
 const PIECE: usize = 250;
 
-/// The minimum length of such a piece. Pieces are cut at character boundaries, and a character has up to four bytes.
+/// The minimum length in bytes of a piece that is cut off an overlong key component. Pieces are cut at character
+/// boundaries, and a character has up to four bytes.
 const LEAST_PIECE: usize = PIECE - 3;
 
 /// What a name in a directory means in a key.
@@ -129,7 +132,7 @@ pub enum Meaning<'n> {
 }
 
 impl Meaning<'_> {
-    /// The meaning of a name.
+    /// Decodes the name of a directory entry into the part of an S3 object key that it represents.
     pub fn of(name: &str) -> Meaning<'_> {
         match name {
             ITSELF => Meaning::Itself,

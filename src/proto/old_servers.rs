@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 /// After this time the newer call is tried again: the server may have been upgraded.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// Servers that answered a newer call with `UNIMPLEMENTED`, by address. Clones share them.
+/// The addresses of the servers that recently answered a newer call with `UNIMPLEMENTED`. Clones share this set.
 #[derive(Clone, Debug, Default)]
 pub struct OldServers(Arc<Mutex<HashMap<String, Instant>>>);
 

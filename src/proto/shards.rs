@@ -13,7 +13,7 @@ use crate::ids::{BlockId, ID_LIMIT};
 /// consecutive shards of a block.
 pub const CODED_BELOW: u64 = 1 << 55;
 
-/// The largest block that can be coded, in bytes.
+/// The size of the largest block that can be erasure-coded, in bytes.
 pub const MAX_CODED_BYTES: u64 = 16 << 20;
 
 /// A Reed-Solomon scheme, which splits a block into data shards and adds parity shards. Any [`Scheme::data`] of the
@@ -110,7 +110,7 @@ impl BlockId {
         self.shard().map_or(self, |shard| shard.block)
     }
 
-    /// Whether a block or a shard can have this number.
+    /// Returns whether this value is a possible id of a block or of a shard.
     pub fn is_valid(self) -> bool {
         (1..ID_LIMIT).contains(&self.whole().0)
     }

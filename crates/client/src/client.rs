@@ -24,7 +24,7 @@ use super::servers::{Server, Servers};
 use super::stand_ins::Observer;
 use super::{Error, Result};
 
-/// The minimum time between two discoveries in etcd while no server answers.
+/// The minimum time between two lookups of the MetaServers' addresses in etcd while no MetaServer answers.
 pub(super) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often an active client refreshes its list of MetaServers. A MetaServer that is removed from the cluster keeps
@@ -98,7 +98,8 @@ pub struct Client {
     pub(super) fails_when_full: bool,
     /// The id of the mount's session, which is sent with each request. Enabled by [`Client::for_mount`].
     session: Option<Arc<AtomicU64>>,
-    /// The position that a MetaServer's state must include before it may answer. Set by [`Client::for_data_server`].
+    /// The position in the cluster's history that this DataServer last received in a heartbeat response. Only a
+    /// MetaServer whose state includes that position may answer. Set by [`Client::for_data_server`].
     served: Option<watch::Receiver<String>>,
     /// The callback for reads that return a later version in place of an expired version. Set by
     /// [`Client::on_stand_in`].
@@ -112,10 +113,10 @@ struct Inner {
     source: Source,
     servers: Servers,
     user: Option<MetadataValue<Ascii>>,
-    /// The refusals that were logged in the last minute.
+    /// The "permission denied" messages that the client logged in the last minute, each with the time of logging.
     denials: Mutex<Vec<(Instant, String)>>,
-    /// The time of the last discovery in etcd. The lock is held during a discovery, so that concurrent
-    /// requests start only one.
+    /// When the client last looked up the MetaServers in etcd. The lock is held during a lookup, so that concurrent
+    /// requests start only one lookup.
     last_discovery: tokio::sync::Mutex<Instant>,
     /// When the client last requested the list of MetaServers.
     members_asked: Mutex<Instant>,
@@ -432,7 +433,8 @@ impl Client {
         self.moment
     }
 
-    /// Runs one operation. A write carries a request id and the name of the user.
+    /// Runs one call to the MetaServers, with retries; `send` makes a single attempt. If `kind` is a write, the request
+    /// carries a request id and the name of the user.
     pub(super) async fn call<Q, A, F>(&self, kind: OperationKind, message: Q, send: F) -> Result<A>
     where
         Q: Clone + Sync,
@@ -485,8 +487,8 @@ impl Client {
         &self.inner.servers
     }
 
-    /// The index of the server that another server named as the leader. A pinned client learns no new
-    /// servers.
+    /// Returns the index of the address `leader` in the list of known MetaServers, and adds the address if it is new.
+    /// With [`Options::pinned`], a new address is not added, and the result is `None`.
     pub(super) fn learn_leader(&self, leader: &str) -> Option<usize> {
         if self.options.pinned {
             return self.servers().find(leader);
@@ -535,7 +537,8 @@ impl Client {
     }
 }
 
-/// Reads the addresses of the MetaServers from etcd. Retries until there is one or `limit` has passed.
+/// Reads the addresses of the MetaServers from etcd. Retries until etcd lists at least one MetaServer, or until `limit`
+/// has passed.
 async fn discover(etcd: &[String], tls: &Tls, limit: Duration) -> Result<Vec<String>> {
     let deadline = Instant::now() + limit;
     let mut rounds = 0;

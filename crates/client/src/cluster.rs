@@ -89,7 +89,7 @@ impl Client {
         }
     }
 
-    /// The leader and the followers. Asks one server after the other until one of them knows a leader.
+    /// Returns the leader and the followers. Asks one MetaServer after the other until one of them knows a leader.
     ///
     /// # Errors
     /// Returns [`Error::Unavailable`] if no server names a leader within the timeout.
@@ -376,7 +376,8 @@ pub fn host_port(server: &MetaServerMsg) -> String {
     format!("{}:{}", server.host, server.port)
 }
 
-/// One attempt at one server, without a retry at another server.
+/// Waits up to `limit` for the call `asked` to one server, and does not retry. A timeout or a temporary failure becomes
+/// [`Error::Unavailable`].
 pub(super) async fn single_attempt<A>(
     limit: Duration,
     asked: impl Future<Output = std::result::Result<Response<A>, Status>>,

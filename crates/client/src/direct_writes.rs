@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use tonic::Status;
 
-/// Limit for opening a connection.
+/// The time limit for opening a connection to a DataServer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long an idle connection may still be reused. The server keeps idle connections open for longer than this.
@@ -31,7 +31,7 @@ const PIECES: usize = 4;
 /// The connections that wait for their next request, by address.
 type Idle = HashMap<String, Vec<(Watched, Instant)>>;
 
-/// The connections for direct writes. Clones share them.
+/// A pool of connections for direct writes, which send blocks to DataServers without gRPC. Clones share the pool.
 #[derive(Clone, Debug)]
 pub struct DirectWrites {
     tls: Tls,

@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use super::error::Error;
 
-/// Limit for one discovery in etcd.
+/// The time limit for one attempt to read the MetaServers' addresses from etcd.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Where the addresses of the MetaServers come from.
@@ -44,7 +44,7 @@ impl Source {
     }
 }
 
-/// The fields of a registration that the client reads.
+/// The fields that the client reads from the JSON value that a MetaServer registers in etcd.
 #[derive(Deserialize)]
 struct Registration {
     addr: String,
@@ -95,8 +95,8 @@ async fn read_nodes(etcd: &[String], tls: &Tls) -> Result<Vec<Vec<u8>>, etcd_cli
     Ok(answer.kvs().iter().map(|pair| pair.value().to_vec()).collect())
 }
 
-/// The addresses in `values`, leaders first, otherwise in key order. Skips invalid values: one broken key
-/// must not hide the other nodes.
+/// Returns the addresses in the etcd registrations `values`: leaders first, otherwise in key order. Skips invalid
+/// values, so that one broken registration does not hide the other MetaServers.
 pub(super) fn leader_first(values: &[Vec<u8>]) -> Vec<String> {
     let mut leaders = Vec::new();
     let mut others = Vec::new();

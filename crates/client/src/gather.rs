@@ -22,16 +22,16 @@ use tokio::sync::oneshot;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     pub(crate) calls: usize,
-    /// The maximum number of questions in one call.
+    /// The maximum number of requests that are batched into one call.
     pub(crate) questions: usize,
-    /// The maximum number of bytes in one call. A single larger question is sent in a call of its own.
+    /// The maximum number of bytes in one call. A single larger request is sent in a call of its own.
     pub(crate) bytes: usize,
     /// How long the next batch waits for a slow call before it is sent anyway. With `None`, it waits until that call
     /// ends.
     pub(crate) patience: Option<Duration>,
 }
 
-/// Batches questions of type `Q` for one destination, and hands each answer of type `A` to its caller.
+/// Batches requests (questions) of type `Q` for one destination, and hands each answer of type `A` to its caller.
 #[derive(Debug)]
 pub(crate) struct Gather<Q, A> {
     limits: Limits,
@@ -45,7 +45,7 @@ struct State<Q, A> {
 }
 
 impl<Q, A> State<Q, A> {
-    /// Whether the questions that wait fill a call.
+    /// Returns whether the waiting requests are enough to fill one batch, by count or by size.
     fn fill(&self, limits: Limits) -> bool {
         self.waiting.len() >= limits.questions
             || self.waiting.iter().map(|question| question.bytes).sum::<usize>() >= limits.bytes
@@ -103,8 +103,8 @@ impl<Q: Send + 'static, A: Send + 'static> Gather<Q, A> {
                 let _ = all_asked.await;
                 calls.await;
             });
-            // Yield before releasing the new task, because the caller's task may be about to add more questions.
-            // Otherwise another thread could start the call without them.
+            // Yield before letting the new task start, because the caller's task may be about to add more requests to
+            // the batch. Otherwise another thread could start the call without them.
             tokio::task::yield_now().await;
             drop(asked);
         }
@@ -116,7 +116,7 @@ fn lock<Q, A>(state: &Mutex<State<Q, A>>) -> MutexGuard<'_, State<Q, A>> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Makes one call after the other until no question waits.
+/// Sends one batch of waiting requests after the other, until `Calls::next` returns an empty batch.
 async fn make_calls<Q, A: Send + 'static, F>(mut calls: Calls<Q, A>, limits: Limits, send: F)
 where
     F: Fn(Vec<Q>) -> BoxFuture<'static, Vec<A>>,
@@ -154,14 +154,14 @@ async fn answer_all<A>(call: BoxFuture<'static, Vec<A>>, mut callers: Vec<onesho
     }
 }
 
-/// Occupies one of the slots for concurrent calls, until no question is left to send.
+/// Occupies one of the slots for concurrent calls, for as long as its task has batches to send.
 struct Calls<Q, A> {
     state: Arc<Mutex<State<Q, A>>>,
     ended: bool,
 }
 
 impl<Q, A> Calls<Q, A> {
-    /// Yields until other runnable tasks, on any thread, stop adding questions, so that their questions join the next
+    /// Yields until other runnable tasks, on any thread, stop adding requests, so that their requests join the next
     /// batch.
     async fn others_asked(&self) {
         let waiting = || lock(&self.state).waiting.len();
@@ -176,7 +176,7 @@ impl<Q, A> Calls<Q, A> {
         }
     }
 
-    /// Takes the next batch from the queue. Returns an empty batch and releases this call slot if no question is
+    /// Takes the next batch from the queue. Returns an empty batch and releases this call slot if no request is
     /// waiting, or if another call is running and the batch would not be full.
     fn next(&mut self, limits: Limits) -> Vec<(Q, oneshot::Sender<A>)> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
@@ -208,8 +208,8 @@ impl<Q, A> Drop for Calls<Q, A> {
         }
         let mut state = lock(&self.state);
         state.calls -= 1;
-        // `send` panicked, or the runtime is shutting down. If no other call is left to answer the waiting questions,
-        // drop them so that their callers wake up.
+        // `send` panicked, or the runtime is shutting down. If no other call is left to send the waiting requests, drop
+        // them so that their callers wake up.
         if state.calls == 0 {
             state.waiting.clear();
         }

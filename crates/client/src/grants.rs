@@ -89,8 +89,8 @@ impl Grants {
         self.0.iter().map(grant).collect()
     }
 
-    /// The changes that give `user` these rights at these paths. Those that lower a right come last, so that a right which moves
-    /// to another path is never missing.
+    /// Returns the changes that give `user` each grant in this set that the user does not have yet. Changes that lower
+    /// a right come last, so that a right which moves to another path is never missing.
     pub fn grants<'a>(&'a self, user: &'a User) -> impl Iterator<Item = Change> + 'a {
         let mut new = Vec::from_iter(
             self.to_vec()

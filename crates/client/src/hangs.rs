@@ -20,9 +20,10 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-/// The health service of the process.
+/// The gRPC health service name that checks only whether the DataServer's process responds.
 pub const PROCESS: &str = "";
-/// The health service of the disk. It is `NOT_SERVING` while the disk has flushed nothing for [`SILENCE`] and a write waits.
+/// The gRPC health service name that also checks the DataServer's disk. Its status is `NOT_SERVING` while a write is
+/// waiting and the disk has flushed nothing for [`SILENCE`].
 pub const DISK: &str = "minfs.disk";
 
 /// The delay before the first health check, and between further checks. Most writes finish before the first check.
@@ -52,7 +53,7 @@ struct Server {
 }
 
 impl HangDetector {
-    /// A detector that asks for `service`: [`PROCESS`] or [`DISK`].
+    /// Creates a detector that sends gRPC health checks for `service`, which is [`PROCESS`] or [`DISK`].
     pub fn new(tls: Tls, service: &'static str) -> Self {
         HangDetector {
             channels: Channels::new(tls, Role::DataServer, |endpoint| {
@@ -74,7 +75,8 @@ impl HangDetector {
         known.is_some_and(|server| server.hangs.load(Ordering::Relaxed))
     }
 
-    /// Returns when the DataServer at `addr` hangs: at once if that is known, otherwise after about a second.
+    /// Completes when the DataServer at `addr` is found to hang, and never while it passes its health checks. Detecting
+    /// a new hang takes about a second.
     pub async fn until_hanging(&self, addr: &str) {
         while !self.is_hanging(addr) {
             sleep(INTERVAL).await;
@@ -130,7 +132,7 @@ impl HangDetector {
         }
     }
 
-    /// Waits until a DataServer works again.
+    /// Keeps checking a hanging DataServer, and clears its `hangs` flag when it passes a check or after `WATCHED`.
     async fn watch(self, addr: String, server: Arc<Server>) {
         let began = Instant::now();
         while began.elapsed() < WATCHED && !self.ask(&addr).await {

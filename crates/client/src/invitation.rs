@@ -88,7 +88,8 @@ impl Client {
             };
             let members = statuses.answered().take(1).flat_map(|status| &status.members);
             let mut servers = Vec::from_iter(members.filter(|it| !it.leaving).map(|it| it.grpc_addr.clone()));
-            // Only administrators see the members.
+            // The MetaServers report their member list only to administrators. For other users, fall back to the
+            // addresses that this client knows.
             if servers.is_empty() {
                 servers = self.addresses();
             }

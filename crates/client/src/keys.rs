@@ -276,8 +276,8 @@ impl ClusterKeys {
         let shared = rules.tags.first().and_then(|tag| record.people.get(tag));
         let (person, name) = shared.map_or((&*record, &key.user), |it| (it, &it.identity));
         let scope = person.grants_of(rules.tags.iter().map(String::as_str));
-        // If a person with an unshared user has lost all grants, still return the temporary key. S3 can then explain
-        // why the request is denied.
+        // If a person has lost all grants, still return a short-lived key, so that the S3 gateway can explain why the
+        // request is denied. This does not apply if several people share the user.
         let has_ended = scope.is_empty() && (is_lasting || !record.people.is_empty())
             || is_over(person, set_for(name).unwrap_or(KEYS_LAST));
         let scope = Some(Arc::new(scope));
@@ -301,7 +301,8 @@ impl ClusterKeys {
             .filter(|(user, stored)| is_person(user) || !stored.people.is_empty());
         let person = found.map(|(user, mut membership)| {
             if !is_person(&user) {
-                // The keys that belong to a shared user itself never expire.
+                // Single sign-on did not create this user; people only sign in as it. The user's own keys therefore
+                // never expire.
                 membership.signed_in = u64::MAX;
             } else if membership.signed_in == 0 {
                 // Release 0.5.0 did not record sign-ins. Use the creation time of the person's newest key, since

@@ -13,7 +13,7 @@ use super::Result;
 use super::client::{Client, missing_content};
 use super::rpc;
 
-/// The size of a block in bytes. All clients of these servers use it.
+/// The size of a block in bytes. All clients of the earlier Go server use this size.
 const BLOCK_SIZE: u64 = 4 << 20;
 
 pub(super) fn stat<'a>(client: &'a Client, path: &'a str) -> BoxFuture<'a, Result<Node>> {

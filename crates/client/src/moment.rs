@@ -14,12 +14,12 @@ use tonic::metadata::MetadataMap;
 
 use crate::{Client, Result};
 
-/// The clock corrections that servers have sent in response headers, keyed by the first stamp that each covers. They
-/// are global because a `Moment` has no reference to its client. They affect only the time that is displayed for a
-/// stamp, and never which data is read.
+/// The clock corrections that servers have sent in response headers, keyed by the first stamp (change number) that each
+/// covers. They are global because a `Moment` has no reference to its client. They affect only the time that is
+/// displayed for a stamp, and never which data is read.
 static CORRECTIONS: RwLock<BTreeMap<u64, ClockCorrection>> = RwLock::new(BTreeMap::new());
 
-/// Records the corrections in the metadata of an answer.
+/// Adds the clock corrections from a response's gRPC headers to `CORRECTIONS`.
 pub(crate) fn learn_corrections(answer: &MetadataMap) {
     for value in answer.get_all_bin(metadata::CORRECTION) {
         if let Ok(Ok(correction)) = value.to_bytes().map(ClockCorrection::decode) {
@@ -36,11 +36,12 @@ pub(crate) fn now_ms() -> i64 {
     i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// The real time of a stamp, in Unix milliseconds.
+/// Converts a stamp (the number of a change) to Unix milliseconds, applying the known corrections for server clocks
+/// that ran ahead.
 fn time_of(stamp: u64) -> i64 {
     let all = CORRECTIONS.read().unwrap_or_else(PoisonError::into_inner);
-    // This client learns of a correction only at the start of a call. A long call, such as a watch, then delivers later stamps, which
-    // still belong to that correction.
+    // The client receives clock corrections only at the start of a call. A long call, such as a watch, may later
+    // deliver stamps beyond the correction's known end (`last`), to which that correction still applies.
     let goes_on = |it: &ClockCorrection| {
         uncorrected_ms(it.last) > now_ms() && it.time_of(stamp) <= now_ms().saturating_add(MAX_CLOCK_SKEW_MS)
     };

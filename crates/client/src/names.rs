@@ -16,9 +16,10 @@ use sha2::{Digest, Sha256};
 /// An escaped byte becomes the code point `BASE` plus its value. Only bytes from 0x80 upwards are escaped.
 const BASE: u32 = 0xEF00;
 
-/// The name in the cluster for a local name. A path, such as the target of a link, is escaped part by part.
+/// Converts a local name, which may contain any bytes, to its UTF-8 name in the cluster. A path, such as the target of
+/// a link, is escaped component by component.
 ///
-/// An escaped byte takes three bytes, so the result can be longer than a name may be.
+/// An escaped byte takes three bytes, so the result can exceed the maximum length of a name.
 ///
 /// ```
 /// use std::ffi::OsStr;
@@ -39,7 +40,7 @@ pub fn escape(local: &OsStr) -> String {
     parts.collect::<Vec<_>>().join("/")
 }
 
-/// The local name for a name or a path in the cluster.
+/// Converts a name or path in the cluster to its local form. This is the inverse of [`escape`].
 pub fn unescape(name: &str) -> OsString {
     let parts = name.split('/');
     let parts = parts.map(|part| original(part).unwrap_or_else(|| part.into()));

@@ -77,7 +77,7 @@ pub(crate) fn by_name(target: impl Into<Target>) -> Handle {
     }
 }
 
-/// Whether a block, or a stored block of its extents, needs a ticket.
+/// Returns whether `block`, or a stored block that its extents refer to, carries a ticket that authorizes access to it.
 pub(crate) fn has_tickets(block: &Block) -> bool {
     let mut stored = block.extents.iter().filter_map(|extent| extent.stored.as_ref());
     !block.ticket.is_empty() || stored.any(has_tickets)
@@ -297,7 +297,8 @@ impl Client {
         };
         let page = rpc::locate_page(self, request);
         match page.await {
-            // During an upgrade the first page may have come from a newer server.
+            // This server does not implement `LocatePage`; during an upgrade, the first page may have come from a newer
+            // server. Locate all blocks instead.
             Err(Error::Server {
                 code: Code::Unimplemented,
                 ..
@@ -524,8 +525,8 @@ impl Client {
         rpc::list_versions(self, request).await
     }
 
-    /// One version or delete marker of the object `key` in `bucket`. An empty `id` means the newest. To read its content, use
-    /// [`Moment::of_version`](crate::Moment::of_version).
+    /// Returns one version or delete marker of the object `key` in `bucket`. An empty `id` selects the newest version.
+    /// To read its content, use [`Moment::of_version`](crate::Moment::of_version).
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the bucket or the version does not exist.

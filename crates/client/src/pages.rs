@@ -154,7 +154,7 @@ impl Pages {
     }
 }
 
-/// The answer to a request that gets a stream of messages.
+/// The result of reading the next message from a streaming response.
 enum PagedResponse<A> {
     Page(A),
     /// The stream broke. The next call sends the request again, with any changes that the caller has made to it.

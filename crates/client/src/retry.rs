@@ -131,7 +131,7 @@ fn never_connected(status: &Status) -> bool {
     std::iter::successors(status.source(), |&error| error.source()).any(|error| error.is::<ConnectError>())
 }
 
-/// Whether the other end has said that it speaks no gRPC.
+/// Returns whether the peer has refused HTTP/2, which means that the address is a plain HTTP port and not a gRPC port.
 fn is_http_port(status: &Status) -> bool {
     let mut causes = std::iter::successors(status.source(), |&error| error.source());
     causes.any(|error| {
@@ -148,8 +148,8 @@ pub(super) fn describe(status: &Status) -> String {
     minfs_security::with_root_cause(status)
 }
 
-/// The order in which servers are tried: first the leader that an answer named, then the next server that was
-/// not asked in this round.
+/// Chooses the MetaServer for each retry: the leader that a response named, or else the next server in the list. Each
+/// server is tried once per pass (round) through the list.
 #[derive(Debug)]
 pub(super) struct ServerRotation {
     pub(super) current: usize,
@@ -167,7 +167,8 @@ impl ServerRotation {
         }
     }
 
-    /// Goes to the next of `count` servers. Returns true when a new round begins.
+    /// Selects the next of `count` servers, preferring `leader`. Returns `true` if all servers had been tried, so that
+    /// a new pass (round) begins.
     pub(super) fn advance(&mut self, count: usize, leader: Option<usize>) -> bool {
         let not_asked = |index: &usize| !self.asked.contains(index);
         let ahead = (1..count).map(|step| (self.current + step) % count);
@@ -179,15 +180,15 @@ impl ServerRotation {
             self.rounds += 1;
             self.asked.clear();
         }
-        // A new round begins with the leader that the last answer named.
+        // If all servers have been tried, start the next pass with the leader that the last response named.
         self.current = next.or(leader).unwrap_or((self.current + 1) % count);
         self.asked.insert(self.current);
         new_round
     }
 }
 
-/// The pause before the next attempt. Before another server of the same round it is at most 20 ms; after each
-/// round it doubles from 50 ms to 400 ms (an election takes about 1 s). `jitter` (0..1) spreads the retries
+/// Returns the pause before the next attempt. Within one pass (round) through the servers, it is at most 20 ms. Between
+/// passes, the maximum doubles from 50 ms to 400 ms (an election takes about 1 s). `jitter` (0..1) spreads the retries
 /// of concurrent requests.
 pub(super) fn backoff(rounds: u32, new_round: bool, jitter: f64) -> Duration {
     let longest = match new_round {
@@ -292,7 +293,7 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
         let leader = leader.and_then(|addr| client.learn_leader(&addr));
         let new_round = rotation.advance(servers.count(), leader);
         if new_round {
-            // Boxed, because it is rare and its future is large.
+            // Box this future, because it is large and rarely needed.
             Box::pin(client.rediscover(deadline)).await;
         }
         let backoff = backoff(rotation.rounds, new_round, rand::random());

@@ -26,7 +26,8 @@ use super::error::Error;
 
 /// The maximum size of a response in bytes. It is enough for the block list of a file of about 8 TiB.
 const MAX_ANSWER: usize = 256 << 20;
-/// Limit for opening a connection.
+/// The time limit for opening a connection to a MetaServer. It is five times as long for a client with a short attempt
+/// timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this time without a connection to one server, the next server is tried in parallel.
 const CONNECT_DELAY: Duration = Duration::from_millis(50);
@@ -47,9 +48,9 @@ pub(super) struct Server {
     pub(super) link: Link,
     endpoint: Endpoint,
     tls: Tls,
-    /// Opens its connection at the first request.
+    /// A gRPC channel that opens its connection at the first request.
     lazy: Channel,
-    /// Used instead of `lazy` after [`Self::connect`] has succeeded.
+    /// The channel that [`Self::connect`] has opened. Once it is set, requests use it instead of `lazy`.
     connected: Arc<OnceCell<Channel>>,
 }
 
@@ -111,7 +112,7 @@ impl Server {
     }
 }
 
-/// All known servers, and the preferred one.
+/// The MetaServers that a client knows, and the index of the server to try first.
 #[derive(Debug)]
 pub(super) struct Servers {
     known: Mutex<Vec<Server>>,
@@ -157,8 +158,8 @@ impl Servers {
         self.known().iter().position(|server| server.addr == addr)
     }
 
-    /// The index of `addr`. Adds a new address to the list. `None` when the address is invalid or the list is
-    /// full.
+    /// Returns the index of the server at `addr`, and adds the server if it is new. Returns `None` if the address is
+    /// invalid or the list is full.
     pub(super) fn learn(&self, addr: &str) -> Option<usize> {
         let mut known = self.known();
         if let Some(index) = known.iter().position(|server| server.addr == addr) {
@@ -171,7 +172,7 @@ impl Servers {
         Some(known.len() - 1)
     }
 
-    /// The server that answered last, or the known leader.
+    /// Returns the index of the server to try first: the server that answered last, or the known leader.
     pub(super) fn preferred(&self) -> usize {
         self.preferred.load(Ordering::Relaxed)
     }

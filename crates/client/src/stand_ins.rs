@@ -45,7 +45,8 @@ impl Client {
         client
     }
 
-    /// Tells the observer if `node`, which was just read, is a stand-in.
+    /// Calls the observer if `node`, which was just read, is a stand-in: a later version that was returned in place of
+    /// a discarded version.
     pub(super) fn check_for_stand_in(&self, node: &Node, target: impl FnOnce() -> Target) {
         if let Some(Observer(observer)) = &self.stand_ins
             && self.moment().stand_in(node).is_some()

@@ -149,7 +149,8 @@ fn watch(client: Client, target: Target, after: Moment) -> BoxFuture<'static, Re
             Kind::File | Kind::Symlink => target,
         };
         let (mut first, answers) = subscribe(&client, target.clone(), after.number()).await?;
-        // A cluster without any change has the stamp 0, which means "from now on" in a request.
+        // A cluster without any change has the stamp (change number) 0. Use 1 instead, because resuming the watch after
+        // 0 would mean "from now on".
         first.stamp = first.stamp.max(1);
         let moment = match after {
             Moment::PRESENT => Moment::of_change(first.stamp),

@@ -133,7 +133,8 @@ fn open_regular(local: &LocalPath) -> io::Result<(File, Metadata)> {
     Ok((file, metadata))
 }
 
-/// Reads a small regular file if the kernel has its name and all its bytes in memory. That needs no other thread.
+/// Reads a small regular file if the kernel has cached its path and all its bytes. Such a read does not block, so it
+/// needs no blocking thread.
 #[cfg(target_os = "linux")]
 fn read_cached(local: &LocalPath) -> Option<(Vec<u8>, Metadata)> {
     use rustix::fs::{AtFlags, FileType, OFlags, StatxFlags, statx};
@@ -213,7 +214,7 @@ pub fn plain_mode_of(path: &Path, mode: u32) -> u32 {
     }
 }
 
-/// The permissions and the modification time of a local file, for its copy in the cluster.
+/// Returns the permissions and the modification time of a local file, as attributes for its copy in the cluster.
 pub fn attributes_of(metadata: &Metadata) -> AttributeChange {
     AttributeChange {
         mode: Some(metadata.mode() & 0o7777),

@@ -31,7 +31,7 @@ use crate::direct_writes::DirectWrites;
 use crate::hangs::{self, HangDetector};
 use crate::retry::describe;
 
-/// Limit for opening a connection.
+/// The time limit for opening a connection to a DataServer.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a read may be silent before another source is tried, if no other read is receiving data. See
@@ -56,7 +56,7 @@ pub(super) enum ReadFailure {
     /// The DataServer has a damaged block.
     #[error("{0}")]
     Corrupt(String),
-    /// The ticket has expired.
+    /// The ticket that authorizes the read of the block has expired.
     #[error("{0}")]
     Expired(String),
     /// The DataServer cannot be reached, or stopped sending.
@@ -192,7 +192,7 @@ impl DataServers {
         Ok(get(connections.entry(addr.to_owned()).or_insert(connection)))
     }
 
-    /// Records a failure of `addr`. From now on it is tried last.
+    /// Marks the DataServer at `addr` as failed. It is then tried last until it passes a health check.
     pub(super) fn mark_failed(&self, addr: &str) {
         // Create the entry if it is missing, as it is when only direct writes have used this DataServer.
         let _ = self.with_connection(addr, |_| ());

@@ -94,7 +94,7 @@ impl BlockData {
         }
     }
 
-    /// Adds the next bytes.
+    /// Appends the bytes of `next` to this data, and updates the length and the CRC-32C.
     pub(super) fn append(&mut self, next: BlockData) {
         if next.length > 0 {
             self.crc32c = combined(self.crc32c, next.crc32c, next.length as usize);
@@ -122,7 +122,7 @@ impl BlockData {
     }
 }
 
-/// A CRC-32C, and an MD5 if it is needed. The MD5 takes ten times as long.
+/// A hasher that computes the CRC-32C of a file's content, and optionally its MD5. The MD5 takes ten times as long.
 #[derive(Debug)]
 pub(super) struct ContentHash {
     crc32c: u32,

@@ -74,7 +74,7 @@ impl LocalPath {
         Ok(Self { root, ..self })
     }
 
-    /// The entry `name` in this directory.
+    /// Returns the path of the entry `name` in this directory.
     pub fn join(&self, name: &OsStr) -> Self {
         Self {
             root: self.root.clone(),
@@ -82,7 +82,7 @@ impl LocalPath {
         }
     }
 
-    /// The whole path, for messages.
+    /// Returns the root joined with the names below it, for use in messages.
     pub fn path(&self) -> PathBuf {
         match self.is_root() {
             true => self.root.path.clone(),

@@ -18,8 +18,8 @@ const LANES: usize = 8;
 /// How many bytes of each job a worker hashes before it checks for new jobs.
 const SLICE: usize = 64 << 10;
 
-/// The number of workers (half the CPUs) from which new jobs share a worker. Below this number each job gets its own
-/// worker, because a job that is hashed alone is a third faster.
+/// Half the number of CPUs. Once this many workers are running, new hashing jobs share a worker. Until then each job
+/// gets its own worker, because a job that is hashed alone is a third faster.
 static SPARE_PROCESSORS: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, |count| count.get().div_ceil(2)));
 
@@ -31,7 +31,8 @@ struct Job {
 
 /// The hashing jobs and workers of the whole process.
 struct Work {
-    /// The jobs that running workers take after their present slice.
+    /// The hashing jobs that have no worker yet. A running worker picks them up after it has hashed its current slice
+    /// of data.
     waiting: Vec<Job>,
     workers: usize,
     /// The number of unfinished jobs, both waiting and running.
@@ -91,7 +92,8 @@ fn hash_slice(engine: Md5Many, jobs: &mut [Job]) {
     if let [job] = jobs {
         job.state.update(&job.data[..length]);
     } else {
-        // The fastest code needs all lanes, and slices of one length. Spare lanes repeat a job.
+        // The fastest vector code needs input of equal length in all SIMD lanes. So fill the unused lanes with copies
+        // of the jobs, and ignore those results.
         let lane = |lane: usize| &jobs[lane % jobs.len()];
         let mut states: [Md5State; LANES] = std::array::from_fn(|at| lane(at).state);
         let slices: [&[u8]; LANES] = std::array::from_fn(|at| &lane(at).data[..length]);

@@ -8,6 +8,7 @@
 //!
 //! - A file becomes visible, locally or in the cluster, only when it is complete.
 //! - At most [`TransferOptions::jobs`] blocks are in memory at a time, plus up to 256 KiB for each file in transfer.
+//!   An upload of unknown size buffers up to 16 MiB, and a [`Writer`] up to 16 MiB or one block.
 //!
 //! The private modules:
 //!
@@ -76,8 +77,9 @@ pub struct TransferOptions {
     /// The maximum number of blocks in transfer at once, across all files. Whole files of up to 256 KiB do not count.
     /// Default: 8.
     pub jobs: usize,
-    /// The memory budget of one job, in bytes. A larger block counts as several jobs. Blocks therefore use at most
-    /// `jobs * job_bytes` bytes of memory, unless a single block is larger than that. Default: 32 MiB.
+    /// The memory budget, in bytes, for each of the `jobs` concurrent block transfers. A larger block counts as several
+    /// jobs. Blocks therefore use at most `jobs * job_bytes` bytes of memory, unless a single block is larger than
+    /// that. Default: 32 MiB.
     pub job_bytes: u64,
     /// How long a DataServer may transfer no data before it counts as failed. Default: 20 s.
     pub stall: Duration,
@@ -104,8 +106,8 @@ impl Default for TransferOptions {
 /// again from the beginning.
 pub type Progress<'a> = &'a (dyn Fn(i64) + Sync);
 
-/// Reads and writes whole files. All transfers share what is known about failed DataServers. Small files that are
-/// transferred at the same time share requests, so one `Files` for all of them is fastest.
+/// Reads and writes the content of files. All transfers share what is known about failed DataServers. Small files that
+/// are transferred at the same time share requests, so it is fastest to use one `Files` for all transfers.
 #[derive(Debug, Clone)]
 pub struct Files {
     client: Client,
@@ -221,7 +223,7 @@ impl Files {
     }
 }
 
-/// The result of a blocking task. A panic becomes an error.
+/// Returns the result of a blocking task, or an I/O error if the task panicked or was cancelled.
 fn joined<T>(done: Result<io::Result<T>, tokio::task::JoinError>) -> io::Result<T> {
     done.unwrap_or_else(|died| Err(io::Error::other(died)))
 }

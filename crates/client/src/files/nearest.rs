@@ -1,9 +1,12 @@
-//! Orders the replicas of a block for a reader: those on its own host, then those in its zone, then those that answer fastest.
+//! Sorts the replicas of a block for a reader: first replicas on the reader's host, then replicas in its zone, then the
+//! rest by response time.
 //!
-//! The zone of a reader is `MINFS_ZONE`, or else that of a DataServer on its host. Replicas that are about equally near keep their
-//! order, which spreads the reads. A reader that has a replica on its own host asks and measures nothing.
+//! The reader's zone is the value of `MINFS_ZONE`, or else the zone of a DataServer on its host. Replicas that are
+//! about equally near keep their order, which spreads the reads. If a replica is on the reader's own host, the reader
+//! neither queries zones nor measures response times.
 //!
-//! Invariant: the order is only a hint, and no read waits for it for longer than [`PATIENCE`].
+//! Invariant: the order is only a hint. A read waits at most [`PATIENCE`] for host names to resolve, and at most as
+//! long again for zones and response times.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -42,7 +45,7 @@ pub(super) struct Nearest {
 struct ServerLatencies {
     /// For each DataServer, when it was last probed, and its response time if it answered.
     times: HashMap<String, (Instant, Option<Duration>)>,
-    /// When the zones were last asked for.
+    /// When the client last asked a MetaServer for the zones of the DataServers.
     asked: Option<Instant>,
     /// The DataServers in the reader's zone, or `None` until the first query for zones has finished.
     neighbours: Option<Vec<String>>,
@@ -206,7 +209,7 @@ impl Nearest {
     }
 }
 
-/// Moves `first` to the front, and returns the others.
+/// Moves the addresses listed in `first` to the front of `addresses`, and returns the remaining addresses.
 fn addresses_after<'a>(addresses: &'a mut [String], first: &[String]) -> &'a mut [String] {
     addresses.sort_by_key(|addr| !first.contains(addr));
     &mut addresses[first.len()..]

@@ -57,7 +57,8 @@ impl Drop for OpenWrite {
         if let (Some((client, abandon)), Ok(runtime)) = (open, Handle::try_current()) {
             let under_way = UNDER_WAY.subscribe();
             runtime.spawn(async move {
-                // If the write was finalized after all, the servers leave it as it is.
+                // If the write was finalized after all, the servers ignore this `Abandon`, and the file keeps its
+                // blocks.
                 if let Err(error) = client
                     .with_timeout(TIMEOUT)
                     .change(Operation::Abandon(abandon))

@@ -35,8 +35,8 @@ const LIMITS: Limits = Limits {
 /// would make them time out at the server.
 const LARGE: usize = 32 << 10;
 
-/// How long the client avoids inline content after the servers have refused it. The cause may be temporary, so the
-/// client tries again after this time.
+/// How long the client stops sending small files inline (inside the request) after the MetaServers have refused such a
+/// request. The cause may be temporary, so the client tries again after this time.
 const UNTIL_TAKEN: Duration = Duration::from_secs(1);
 
 /// A request, and the deadline of its caller.
@@ -45,7 +45,7 @@ type Timed<Q> = (Q, Instant);
 /// The request batchers that all transfers of one client share.
 #[derive(Debug)]
 pub(super) struct Requests {
-    /// The small files that are written together.
+    /// Groups concurrent writes of small files into batches (rounds).
     pub(super) rounds: Rounds,
     /// When the MetaServers last refused inline content that was then stored on DataServers instead.
     contents_refused: Mutex<Option<Instant>>,

@@ -45,21 +45,23 @@ use tokio::time::timeout;
 use super::hex;
 use crate::gather::{Gather, Limits};
 
-/// The next round begins after this time, also if a server does not answer.
+/// The longest time that a batch of small files (round) waits for the previous batch. After this time it starts even if
+/// the previous batch is still waiting for a server.
 const MAX_DELAY: Duration = Duration::from_millis(50);
 
-/// How long the next round waits for each further file after a round has finished. Programs usually start a new file as
-/// soon as the previous file is written.
+/// After a batch of small files (round) has finished, how long the next batch waits for each further file. Programs
+/// usually start a new file as soon as the previous file is written.
 const MAX_GAP: Duration = Duration::from_millis(1);
 
-/// For how long the thread that computes a round's digests keeps yielding the CPU. A limit is needed because other
-/// programs may keep the CPU busy forever.
+/// For how long the thread that computes the MD5 digests of a batch of small files keeps yielding the CPU. A limit is
+/// needed because other programs may keep the CPU busy forever.
 const MAX_YIELD: Duration = Duration::from_millis(8);
 
-/// A round is busy if at least this number of its files need a block on DataServers.
+/// A batch of small files (round) counts as busy if at least this many of its files need a block on DataServers. See
+/// [`Rounds::are_busy`].
 const BUSY: usize = 8;
 
-/// Schedules the small-file writes of one client in rounds.
+/// Groups the small-file writes of one client into batches (rounds), whose files start at the same time.
 #[derive(Debug)]
 pub(super) struct Rounds {
     /// The channel to the task that starts the rounds. It can be unbounded, because each caller has at most one write
@@ -69,7 +71,7 @@ pub(super) struct Rounds {
     digests: Gather<Bytes, String>,
 }
 
-/// The write of one file that is waiting for its round.
+/// The write of one small file that is waiting for the next batch (round) to start.
 struct Write {
     work: BoxFuture<'static, ()>,
     bytes: usize,
@@ -90,14 +92,16 @@ impl Rounds {
         }
     }
 
-    /// Returns whether the current round is so large that even files small enough to be sent inline should join the
-    /// rounds. Separate requests for those files would cost more than storing them as blocks.
+    /// Returns whether the current batch of small files (round) is so large that even files that could be sent inline
+    /// to the MetaServers should join a batch. Separate requests for those files would cost more than storing them as
+    /// blocks.
     pub(super) fn are_busy(&self) -> bool {
         self.is_busy.load(Ordering::Relaxed)
     }
 
-    /// Runs `write`, which sends `bytes` bytes, in the next round. `needs_block` is set if the file cannot be stored
-    /// inline in the MetaServers. Returns `None` if the runtime shuts down or the round panics.
+    /// Runs `write`, which sends `bytes` bytes, in the next batch of small files (round). `needs_block` is set if the
+    /// file cannot be stored inline in the MetaServers. Returns `None` if the runtime shuts down or the batch's task
+    /// panics.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         bytes: usize,
@@ -127,8 +131,8 @@ impl Rounds {
         result.await.ok()
     }
 
-    /// Computes the hexadecimal MD5 digest of `data`. A blocking thread computes the digests of a round while the
-    /// servers store the blocks. Returns `None` if the runtime shuts down.
+    /// Computes the hexadecimal MD5 digest of `data`. A blocking thread computes the digests of a whole batch of small
+    /// files while the servers store their blocks. Returns `None` if the runtime shuts down.
     pub(super) async fn md5(&self, data: Bytes) -> Option<String> {
         let compute = |all: Vec<Bytes>| {
             spawn_blocking(move || digests(&all))
@@ -140,8 +144,8 @@ impl Rounds {
     }
 }
 
-/// Computes the hexadecimal MD5 digest of each buffer. Yields the CPU between buffers, because the digests are not
-/// needed until the end of the round.
+/// Computes the hexadecimal MD5 digest of each buffer. Yields the CPU between buffers for up to `MAX_YIELD`, because
+/// the digests are not needed until the files are finalized.
 fn digests(all: &[Bytes]) -> Vec<String> {
     let begun = Instant::now();
     let mut digests = Vec::with_capacity(all.len());
@@ -154,7 +158,8 @@ fn digests(all: &[Bytes]) -> Vec<String> {
     digests
 }
 
-/// Begins one round after the other, until the client is dropped.
+/// Collects the writes from `coming` into batches (rounds), and starts one batch after the other until the channel is
+/// closed.
 async fn begin_rounds(mut coming: mpsc::UnboundedReceiver<Write>, is_busy: Arc<AtomicBool>) {
     let mut round: Vec<Write> = Vec::new();
     loop {
@@ -177,8 +182,8 @@ async fn begin_rounds(mut coming: mpsc::UnboundedReceiver<Write>, is_busy: Arc<A
         let gather = async {
             while !is_full(&round) {
                 tokio::select! {
-                    // Check for the end of the round first, so that files that were started in response to it count
-                    // towards `expected` in the loop below.
+                    // Check first whether the running batch has finished. Files that callers start after its end must
+                    // be received by the loop below, where they count towards `expected`.
                     biased;
                     _ = &mut running => break,
                     Some(write) = coming.recv() => round.push(write),
@@ -196,7 +201,7 @@ async fn begin_rounds(mut coming: mpsc::UnboundedReceiver<Write>, is_busy: Arc<A
     }
 }
 
-/// Returns whether `round` fills one call to a DataServer. A full round starts without waiting.
+/// Returns whether the batch of writes `round` fills one call to a DataServer. A full batch starts without waiting.
 fn is_full(round: &[Write]) -> bool {
     let bytes: usize = round.iter().map(|write| write.bytes).sum();
     // Count the round as full if one more file of average size would not fit.

@@ -27,9 +27,9 @@ pub enum Preserve {
     /// sticky bits. If an existing local file is replaced, its permissions are kept, and so is its owner if this
     /// process may set it.
     Time,
-    /// The modification time and the whole mode.
+    /// Keeps the modification time and the whole mode, including the setuid, setgid and sticky bits.
     Mode,
-    /// The modification time, the whole mode, the user and the group.
+    /// Keeps the modification time, the whole mode, the user and the group.
     Owner,
 }
 
@@ -91,8 +91,8 @@ impl TemporaryFile {
         self.file.try_clone()
     }
 
-    /// Gives the file attributes of `node`, and then its final name in one step. The data is not flushed to the disk: after
-    /// a crash of the machine the file may be incomplete.
+    /// Applies the attributes of `node` that `preserve` selects, and then atomically gives the file its final name. The
+    /// data is not flushed to the disk: after a crash of the machine the file may be incomplete.
     ///
     /// # Errors
     /// Returns the operating system's error, and removes the temporary file. If the only failure is that the owner

@@ -29,7 +29,7 @@ const STUCK: Duration = Duration::from_secs(2);
 pub(super) struct Window {
     least: u64,
     state: Mutex<State>,
-    /// Transfers begin in the order in which they came.
+    /// A fair lock that makes waiting transfers start in the order in which they arrived.
     queue: tokio::sync::Mutex<()>,
     ended: Notify,
 }

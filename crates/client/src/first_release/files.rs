@@ -68,7 +68,7 @@ impl std::fmt::Debug for Content {
 }
 
 impl Content {
-    /// The content of an ordinary local file.
+    /// Opens a regular local file for upload.
     pub async fn open(path: &Path) -> Result<Self, TransferError> {
         let present::Content {
             source, size, name, ..
@@ -144,7 +144,7 @@ impl Files {
         if stat.r#type() != FileType::File {
             return Err(Error::FailedPrecondition(format!("not a file: {path}")).into());
         }
-        // Replicas come and go while the content stays the same.
+        // Leave the replica locations out of the result, because they can change while the content stays the same.
         stat.replica_data.clear();
         Ok(stat)
     }

@@ -165,7 +165,7 @@ macro_rules! same {
     )*};
 }
 
-/// One call of the service for old clients, with the client's retries.
+/// Calls a method of the legacy gRPC service `MetaServerService`, with the client's retries.
 macro_rules! call {
     ($client:expr, $kind:expr, $method:ident, $request:expr) => {
         $client.0.call($kind, $request, |server, request| {

@@ -46,7 +46,7 @@ pub struct Membership {
     /// The person's identity at the provider. Inside the record of a shared user, this is instead the prefix that the
     /// person's own user name would have.
     pub identity: String,
-    /// When a rule last admitted the person, in Unix seconds.
+    /// When the person last signed in with a token that matched a single sign-on rule, in Unix seconds.
     pub signed_in: u64,
     /// The latest result of each rule, by tag. A tag identifies a rule together with the kind of token that was tested
     /// against it.
@@ -63,7 +63,7 @@ pub struct Membership {
 /// The result of testing a person's newest token against one single sign-on rule.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// When that token was issued, in Unix seconds.
+    /// When the identity provider issued the token that was tested against the rule, in Unix seconds.
     pub at: u64,
     /// When a token last showed that the rule had stopped matching the person, in Unix seconds, or 0 if that never
     /// happened.
@@ -89,7 +89,8 @@ fn prefix_of(user: &User) -> String {
     format!("{MEMBERSHIP_KEY}{}", minfs_security::hex(&hash.as_ref()[..10]))
 }
 
-/// The stored versions, each with the id of its key.
+/// Returns the version number of each membership record stored for `user`, with the id of the hidden access key that
+/// contains the record.
 fn versions_of(user: &User) -> impl Iterator<Item = (u32, &str)> {
     let prefix = prefix_of(user);
     let keys = user.keys.iter();

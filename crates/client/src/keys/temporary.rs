@@ -14,8 +14,8 @@ use minfs_proto::limits::is_membership_key;
 use super::membership::VERSION_DIGITS;
 use crate::NewKey;
 
-/// The id prefix of the origin key from which a user's session keys are derived. `OF_LASTING` is the prefix for the
-/// origin of a single lasting key.
+/// The id prefix of the stored key (origin) from which a user's expiring temporary keys are derived. `OF_LASTING` is
+/// the prefix of a stored key from which a single non-expiring key is derived.
 const PREFIX: &str = "SSO";
 const OF_LASTING: &str = "SSK";
 
@@ -29,9 +29,9 @@ const EXPIRY: usize = 10;
 /// Who has the secret of a temporary key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Holder {
-    /// A client of S3.
+    /// An S3 client program holds the secret.
     Program,
-    /// Only the console, which signs a cookie with it.
+    /// Only the console holds the secret, and signs a session cookie with it.
     Console,
 }
 
@@ -51,7 +51,8 @@ pub struct TemporaryId<'i> {
     rules: &'i str,
 }
 
-/// The rules of single sign-on that have admitted a session.
+/// The single sign-on rules that matched when a person signed in. They restrict the rights of the temporary key issued
+/// for that sign-in.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rules {
     /// The oldest version of the person's [`Membership`](super::Membership) that is known to contain these rules.

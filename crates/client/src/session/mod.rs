@@ -33,7 +33,7 @@ use crate::client::missing_content;
 use crate::files::{Files, Patch, Staged};
 use crate::{Client, Error, Operation, Outcome, Reason, Result, rpc};
 
-/// The time between two renewals, and between two tries while no server answers.
+/// The time between two renewals of a session, and the pause between attempts while no MetaServer answers.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// A session with the MetaServers, in which changes are applied exactly once and in order. Clones share the session. A
@@ -78,7 +78,8 @@ struct State {
 struct SessionProgress {
     committed: u64,
     has_ended: bool,
-    /// The MetaServers have no space for the next queued change, which its program already regards as done.
+    /// Whether the MetaServers lack the space for a queued change that the mount has already reported to its program as
+    /// done.
     is_full: bool,
 }
 

@@ -19,12 +19,14 @@ const ATTEMPT: Duration = Duration::from_millis(1500);
 /// The longest pause between renewals while a lease is being recalled. Giving a lease back ends the pause early.
 const WHILE_RECALLED: Duration = Duration::from_millis(50);
 
-/// The maximum number of renewal stamps that are kept until [`Session::acknowledge`] is called.
+/// The maximum number of stamps (positions in the cluster's history) from renewal responses that are kept until
+/// [`Session::acknowledge`] is called.
 const MAX_STAMPS: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Stamps {
-    /// The stamps of renewals, each with the time of its arrival.
+    /// For each renewal response that is not acknowledged yet, its arrival time and its stamp (position in the
+    /// cluster's history).
     answered: VecDeque<(Instant, u64)>,
     acknowledged: u64,
 }

@@ -236,7 +236,8 @@ impl State {
                 self.refuse_awaited(&error);
                 return sleep(INTERVAL).await;
             }
-            // Skip the fence: the request was certainly not applied, and the fence would also fail for lack of space.
+            // Do not call `fence` to learn the outcome: the request was certainly not applied, and that call would also
+            // fail for lack of space.
             Err(error) if error.reason() == Some(Reason::NoSpace) => (Vec::new(), Some(error)),
             Err(error) => match self.fence(number).await {
                 Ok(results) => (results, Some(error)),
@@ -327,8 +328,9 @@ impl State {
         .await;
     }
 
-    /// Repeats the request `number` without steps, and returns the results of the steps that were applied. An error
-    /// means that the outcome can never be determined.
+    /// Repeats the request `number` without any operations (steps), which prevents the failed request from being
+    /// applied later. Returns the results of the operations that were already applied. An error means that the outcome
+    /// can never be determined.
     async fn fence(&self, number: u64) -> Result<Vec<Result<Outcome>>> {
         loop {
             let token = self.token();

@@ -37,7 +37,8 @@ pub(super) struct QueuedChange {
     pub goes_alone: bool,
 }
 
-/// Whether `patch` is the whole content of an empty file, and too large for one inline `Write`.
+/// Returns whether `patch` writes the whole content of a file that is still empty, and is too large for one inline
+/// `Write`.
 pub(super) fn has_parts(patch: &Patch) -> bool {
     patch.ahead_in.is_some() && matches!(&patch.content[..], [(_, data)] if data.len() > MAX_INLINE_BYTES)
 }

@@ -20,12 +20,12 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{Answer, Cluster, ServerThread};
 
-/// A failure with one block.
+/// A failure that the mock DataServer simulates for the read or write of one block.
 #[derive(Debug, Clone)]
 pub enum DataFault {
     /// The answer is this status. The block is not stored.
     Refuse(Code),
-    /// No answer. A read sends its first chunk and then stops.
+    /// The mock never completes the request. A streaming read sends its first chunk and then stops.
     Hang,
     /// Write: the block is stored but not forwarded. The answer names these failed replicas.
     Failed(Vec<String>),
@@ -165,7 +165,7 @@ struct DataHandler {
     opened: Arc<Notify>,
 }
 
-/// Counts a running request.
+/// A guard that counts a request in `Held::running` until it is dropped.
 struct RunningRequest(DataHandler);
 
 impl Drop for RunningRequest {
@@ -255,7 +255,8 @@ impl DataHandler {
         }
     }
 
-    /// Begins a call with several blocks.
+    /// Records the size of a batched call from a client. Fails with UNIMPLEMENTED if the mock imitates an older
+    /// release.
     fn begin_call(&self, blocks: usize, from_client: bool) -> Result<(), Status> {
         let mut held = self.held();
         if held.is_old {

@@ -27,22 +27,22 @@ use tonic::{Response, Status, transport};
 pub use self::data_server::{DataFault, DataServer};
 pub use self::state::Cluster;
 
-/// A failure of one request.
+/// A failure that a mock MetaServer simulates for a request.
 #[derive(Debug, Clone)]
 pub enum Fault {
-    /// UNAVAILABLE, optionally with the leader's address in the trailer.
+    /// The mock responds with UNAVAILABLE, optionally with the leader's address in the trailer.
     Unavailable { leader: Option<String> },
-    /// RESOURCE_EXHAUSTED: the queue is full.
+    /// The mock responds with RESOURCE_EXHAUSTED, as a server with a full queue does.
     Overloaded,
     /// The request is executed, but the answer is DEADLINE_EXCEEDED.
     ExecutedButUnknown,
     /// The request is not executed, and the answer is DEADLINE_EXCEEDED.
     Lost,
-    /// No answer, ever.
+    /// The mock never responds.
     Hang,
     /// The response is the status INTERNAL.
     Broken,
-    /// UNIMPLEMENTED: the server has an older release.
+    /// The mock responds with UNIMPLEMENTED, as a server of an older release does.
     UnknownCall,
 }
 
@@ -60,7 +60,7 @@ struct Behaviour {
     next: VecDeque<Fault>,
     /// The fault for every request once `next` is empty.
     always: Option<Fault>,
-    /// The failure of every request of one RPC.
+    /// The name of an RPC, and the fault that every request of that RPC gets.
     of_rpc: Option<(&'static str, Fault)>,
     asked: Vec<ReceivedRequest>,
     status: Option<GetNodeStatusResponse>,

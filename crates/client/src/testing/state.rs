@@ -1,7 +1,7 @@
-//! What the test MetaServers share: a table of paths, and prepared answers.
+//! The state that the mock MetaServers share: a table of paths, and prepared responses.
 //!
-//! The table remembers what was written, so that a test can see what a failure left. It is no model of the namespace: it
-//! has no links, renames, past, rights or quotas.
+//! The table records what was written, so that a test can see what a failure left behind. It is not a full model of the
+//! namespace: it has no links, renames, history, rights or quotas.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::Server;
 
-/// The shared state.
+/// The entries, settings and prepared responses that all mock MetaServers of one cluster share.
 #[derive(Debug, Default)]
 pub struct State {
     pub(super) entries: BTreeMap<String, (Node, Vec<Block>)>,
@@ -33,7 +33,8 @@ pub struct State {
     pub block_size: i64,
     /// The maximum file size in bytes. Larger allocations are refused.
     pub max_file_size: u64,
-    /// Whether the MetaServers take small files with their content. Servers of the release 0.2.0 do not.
+    /// Whether the mock MetaServers accept the content of small files inline, in a `Put` operation. Servers of release
+    /// 0.2.0 do not.
     pub takes_contents: bool,
     /// The prepared responses to `CheckFiles`, keyed by the request's `after`. The following fields are prepared
     /// responses, too.
@@ -68,7 +69,7 @@ impl Cluster {
         self.0.lock().unwrap()
     }
 
-    /// Starts a server over this state.
+    /// Starts a mock MetaServer that serves this cluster's state.
     pub fn serve(&self) -> Server {
         Server::start(self.clone())
     }
@@ -78,7 +79,7 @@ impl Cluster {
         self.state().entries.keys().skip(1).cloned().collect()
     }
 
-    /// Adds a node without a request.
+    /// Adds a file or directory directly to the mock's state, without sending a request.
     pub fn put(&self, path: &str, kind: impl Into<Kind>) {
         self.state().insert(path, kind.into(), &None);
     }
@@ -249,7 +250,7 @@ impl State {
         })
     }
 
-    /// The blocks with the first `size` bytes of an open write.
+    /// Ends the open write that starts with `first_block`, and returns the blocks that contain its first `size` bytes.
     fn written(&mut self, first_block: u64, mut size: u64) -> Vec<Block> {
         let mut blocks = self.writes.remove(&first_block).unwrap_or_default();
         blocks.retain_mut(|block| {

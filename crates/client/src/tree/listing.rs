@@ -109,7 +109,7 @@ fn is_same(then: &Node, now: &Node) -> bool {
     has_same_bytes && rest(then) == rest(now) && then.link_to == now.link_to && then.extended == now.extended
 }
 
-/// The names of a folder at one moment.
+/// One of the two sides of a [`Listing`]: reads the entries of a directory at one moment, page by page.
 struct Side {
     /// The client and the directory to list, or `None` once all names have been read.
     folder: Option<(Client, Target)>,

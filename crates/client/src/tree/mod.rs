@@ -130,7 +130,7 @@ pub enum Mode {
     },
     /// Returns a tree to the state that it had at an earlier moment.
     Restore {
-        /// Whether entries that were added after that moment are deleted.
+        /// Whether entries that were added after the restored moment are deleted.
         deletes: bool,
         /// Whether a file is restored even if the history has discarded its exact version, by using a later version (a
         /// [stand-in](Moment::stand_in)).
@@ -236,7 +236,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// The summary, if nothing has failed.
+    /// Returns this summary if no entry has failed.
     ///
     /// # Errors
     /// Returns the first error in [`Self::failed`].

@@ -52,7 +52,7 @@ struct Run<'p, O> {
     present: Client,
     observe: O,
     /// Set only in a preview: the first changes, which are tried in a request that is rolled back. Each has a rank that
-    /// sorts it into the order of a real run.
+    /// sorts it into the order in which `Plan::apply` would send it.
     trial: Option<Vec<(u8, Operation)>>,
     folders: Vec<Folder>,
     /// The steps that are ready to be sent, because their parent directories exist.
@@ -64,13 +64,14 @@ struct Run<'p, O> {
     /// source. This happens at the end, because every new entry changes the time.
     times: Vec<(TreePath, u64, i64)>,
     /// The buckets that deny all access during the restore, each with the access settings to apply at the end. `None`
-    /// means that the bucket must stay closed: an earlier run closed it, and this run may leave newer files in it.
+    /// means that the bucket must stay closed: an earlier restore closed it, and this restore may leave newer files in
+    /// it.
     closed: Vec<(TreePath, Option<Vec<u8>>)>,
     /// The files that were replaced by a directory, each with the version to put back if restoring that directory
     /// fails.
     displaced: Vec<(TreePath, Moment)>,
     summary: Summary,
-    /// Whether the run has stopped sending requests because the cluster is unavailable.
+    /// Whether the copy or restore has stopped sending requests because the cluster is unavailable.
     is_stopped: bool,
 }
 
@@ -269,7 +270,7 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         let has_more = pairs.len() == MAX_OPERATIONS;
         for pair in pairs {
             let node = pair.node();
-            // The parts of multipart uploads belong to the S3 gateway.
+            // Skip the directory in which the S3 gateway keeps the parts of unfinished multipart uploads.
             if node.name == UPLOADS && node.extended.contains_key(IMPLICIT) {
                 continue;
             }
@@ -393,7 +394,7 @@ impl<O: FnMut(&Step)> Run<'_, O> {
             Some(Outcome::Created(created)) => Some(created.inode),
             _ => None,
         };
-        // In a preview a new directory has no inode.
+        // A preview creates nothing, so a new directory has no inode and is still addressed by name.
         let to = created
             .or(existing)
             .map_or_else(|| step.to.clone(), |inode| step.to.entered(inode));

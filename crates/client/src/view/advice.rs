@@ -13,7 +13,7 @@ use super::Statuses;
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Advice {
-    /// A DataServer was refused: its id or address belongs to another one.
+    /// The leader has refused a DataServer, because another DataServer already uses its id or address.
     Conflict { description: String },
     /// A DataServer holds `blocks` of another cluster. See [`Client::admit_data_server`](crate::Client::admit_data_server).
     NotAdmitted {
@@ -23,13 +23,13 @@ pub enum Advice {
     },
     /// A DataServer has started with an empty data directory. Its disk may not be mounted.
     EmptyDirectory { id: String, address: String },
-    /// The disk of a DataServer takes no blocks.
+    /// The disk of a DataServer has failed, and accepts no new blocks.
     DiskFailed {
         id: String,
         address: String,
         why: String,
     },
-    /// The key file of a server does not open its data directory any more.
+    /// A server's key file cannot unlock its encrypted data directory any more, so the server will not start again.
     KeyLost { server: String, why: String },
     /// A DataServer is not encrypted, although the cluster requires encryption at rest.
     NotEncrypted { id: String },
@@ -39,7 +39,7 @@ pub enum Advice {
     OldClients { networks: Vec<String>, user: String },
     /// These DataServers serve their blocks to everybody.
     OldDataServers { ids: Vec<String> },
-    /// The leader is new, and not all DataServers have reported.
+    /// The leader is new, and not all DataServers have sent it their block reports yet.
     WaitingForReports,
     /// DataServers hold `blocks` blocks that belong to another cluster.
     ForeignBlocks { blocks: u64 },

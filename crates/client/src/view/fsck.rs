@@ -21,7 +21,7 @@ pub struct FileCheck {
     pub counts: FileCounts,
     /// The counts for files that exist only in snapshots, and for noncurrent versions of objects.
     pub kept: FileCounts,
-    /// The first unhealthy files.
+    /// The reports for the first unhealthy files, up to the limit `max_problems`.
     pub problems: Vec<FileReport>,
 }
 

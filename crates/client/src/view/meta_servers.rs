@@ -10,7 +10,8 @@ use serde::Serialize;
 
 use crate::{Client, Error, Result, host_port};
 
-/// Timeout for the status of one MetaServer. A running one answers within it, with or without a leader.
+/// The timeout for a status request to one MetaServer. A running MetaServer answers within this time, even if the
+/// cluster has no leader.
 pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for requests that need a leader: a bit longer than an election.
 const INFO_TIMEOUT: Duration = Duration::from_secs(4);
@@ -41,7 +42,7 @@ pub struct MetaServer {
     pub voter: Option<bool>,
     /// Whether the server answers.
     pub reachable: bool,
-    /// Free space on its disk, in bytes.
+    /// The free space on the MetaServer's disk, in bytes.
     pub free_space: Option<u64>,
     /// The server's encryption at rest, or `None` if it is not encrypted or does not answer.
     pub encryption: Option<admin::Encryption>,
@@ -139,7 +140,7 @@ impl Statuses {
         })
     }
 
-    /// The addresses of the members in all answers.
+    /// Returns the client addresses of all cluster members that the collected statuses list.
     fn named(&self) -> Vec<String> {
         let members = self.answered().flat_map(|status| &status.members);
         members.map(|member| member.grpc_addr.clone()).collect()

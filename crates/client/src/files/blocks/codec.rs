@@ -25,9 +25,9 @@ const VERSION: u8 = 1;
 /// a write's CPU time.
 const SAMPLE: usize = 2 << 10;
 
-/// A shard that was just made.
+/// A freshly encoded shard of an erasure-coded block.
 pub(in crate::files) struct NewShard {
-    /// Data or parity.
+    /// The shard's bytes without the trailer: either a part of the block's data, or parity.
     pub part: Bytes,
     pub trailer: Bytes,
     /// The CRC-32C of `part` followed by `trailer`.
@@ -41,7 +41,8 @@ impl NewShard {
     }
 }
 
-/// A coder with the best instructions of this processor, and one without any vector instructions.
+/// Returns two Reed-Solomon coders for `scheme`. The first uses the fastest instructions of this CPU, and the second
+/// uses no vector instructions.
 fn coders(scheme: Scheme) -> Option<(Coder, Coder)> {
     let matrix = Matrix::cauchy(scheme.data(), scheme.parity()).ok()?;
     Some((
@@ -173,7 +174,8 @@ pub(in crate::files) fn decode(scheme: Scheme, size: u64, shards: &[Option<Bytes
             let found =
                 Vec::from_iter((0..scheme.data()).map(|index| verified(index, agrees(index)?.clone())));
             let missing = Vec::from_iter((0..scheme.data()).filter(|index| found[*index].is_none()));
-            // Wrong parity shows only in the result, so each choice of parity shards is tried.
+            // A corrupt parity shard is detected only when the decoded data fails its checksum. So try each combination
+            // of parity shards.
             let mut choices =
                 (0..1_u32 << scheme.parity()).filter(|set| set.count_ones() as usize == missing.len());
             choices.find_map(|set| {

@@ -173,7 +173,7 @@ impl Stripe {
 /// A read in progress of a byte range in an erasure-coded block.
 pub(super) struct CodedRead {
     pub(super) stripe: Stripe,
-    /// The reads of the data shards that have the rest of the range, in order.
+    /// The index and the read of each data shard that contains undelivered bytes of the range, in order.
     parts: VecDeque<(usize, StoredRead)>,
     /// The indexes of the shards that could not be read. If there are any, the whole block must be decoded.
     pub(super) failed: Vec<usize>,

@@ -123,7 +123,7 @@ pub(super) struct DirectRead {
     stream: Option<Stream>,
     /// The checksums of the chunks that have not been read yet.
     checksums: Bytes,
-    /// The bytes of the block that are left.
+    /// The byte range of the block that has not been read from the connection yet.
     range: Range<u64>,
     stall: Duration,
     /// The remaining time that this read may spend waiting for the DataServer. Time between calls of `next` does not

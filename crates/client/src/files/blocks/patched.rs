@@ -140,7 +140,8 @@ impl PatchedRead {
         let mut data = BlockData::default();
         for slice in slices {
             data.push_zeros(slice.at - window.start - data.length);
-            // The fetches are sorted and do not overlap, so the last one that begins early enough has the slice.
+            // The fetched ranges are sorted and do not overlap, so the last range that starts at or before this slice
+            // contains it.
             let index = fetches.partition_point(|fetch| fetch.place() <= slice.place()) - 1;
             let whole = fetched[index].data.clone();
             data.append(whole.part(fetches[index].bytes.start, &slice.bytes));

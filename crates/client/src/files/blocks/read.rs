@@ -51,7 +51,7 @@ pub(in crate::files) struct StoredRead {
     wanted: Range<u64>,
     /// The memory permit that covers all of `wanted`, if one was reserved.
     permit: Option<Permit>,
-    /// The caller accounts for the memory, so no permit is needed.
+    /// Whether the caller has already accounted for the memory of this read, so that the read takes no memory permit.
     is_within_memory: bool,
     /// The size in bytes up to which a whole block is read in a batched call with other blocks.
     most_shared: usize,
@@ -59,7 +59,8 @@ pub(in crate::files) struct StoredRead {
     local: Option<Box<dyn LocalBlock>>,
     /// The direct read in progress from the first address in `replicas`.
     direct: Option<DirectRead>,
-    /// The replicas that have not failed in this round. The errors of the other replicas are in `failures`.
+    /// The addresses of the replicas that have not failed in the current pass through the replicas. The errors of the
+    /// other replicas are in `failures`.
     replicas: VecDeque<String>,
     failures: Vec<(String, ReadFailure)>,
     /// The number of the current pass through the replicas, from 1. It is 0 until `replicas` has been filled.
@@ -132,7 +133,7 @@ impl StoredRead {
         }
     }
 
-    /// The next bytes, from any replica.
+    /// Reads the next bytes of the range. If a replica fails, continues with another replica.
     pub(in crate::files) async fn next(&mut self) -> Result<Piece, TransferError> {
         if !self.block.content.is_empty() {
             let mut data = BlockData::default();
@@ -209,7 +210,7 @@ impl StoredRead {
         }
     }
 
-    /// All bytes that are left, from any replica.
+    /// Reads all remaining bytes of the range into one `Piece`. If a replica fails, continues with another replica.
     pub(in crate::files) async fn rest(&mut self) -> Result<Piece, TransferError> {
         let (mut rest, servers) = (Piece::default(), self.files.data_servers.clone());
         let turn = match self.left() > MAX_BLOCK_BYTES as u64 {
@@ -275,7 +276,8 @@ impl StoredRead {
         begun.inspect_err(|failure| self.note(addr, failure))
     }
 
-    /// Whether a DataServer has the block, and has begun to send it.
+    /// Returns whether a direct read (a read without gRPC) is in progress, which means that a DataServer has found the
+    /// block and has begun to send it.
     pub(super) fn is_direct(&self) -> bool {
         self.direct.is_some()
     }
@@ -333,8 +335,9 @@ impl StoredRead {
         })
     }
 
-    /// Completes when the replica at `addr` hangs and the read should switch to another. Never completes if this is the
-    /// only replica, or after the first round: the read then waits for its normal timeout.
+    /// Completes when the replica at `addr` hangs and the read should switch to another replica. Never completes if
+    /// this is the only replica, or after the first pass through the replicas: the read then waits for its normal
+    /// timeout.
     fn hangs(&self, addr: &str) -> impl Future<Output = ()> + use<> {
         self.hangs_with(addr, self.round == 1 && self.block.locations.len() > 1)
     }
@@ -366,7 +369,8 @@ impl StoredRead {
         log::debug!("block {} from {addr}: {failure}", self.block.id);
     }
 
-    /// The next bytes from one replica. Renews a ticket that has expired.
+    /// Reads the next bytes from the replica at `addr`. If the block's access ticket has expired, renews the ticket and
+    /// tries once more.
     fn next_from<'r>(&'r mut self, addr: &'r str) -> BoxFuture<'r, Result<BlockData, ReadFailure>> {
         Box::pin(async move {
             let mut read = self.transfer(addr).await;
@@ -442,7 +446,7 @@ impl StoredRead {
         (length == self.block.size && data.length == range.end - start).then_some(data)
     }
 
-    /// Whether the block is read in a call that it shares with others.
+    /// Returns whether the block is small enough to be read in a batched call together with other blocks.
     fn is_small(&self) -> bool {
         let size = self.block.size;
         // A read of most of a shard counts as a whole read, because readers skip the shard's trailer.

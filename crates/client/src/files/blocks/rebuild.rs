@@ -18,7 +18,7 @@ use super::{StoredRead, Stripe, codec};
 use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
 
-/// A shard that one DataServer makes for another one.
+/// The destination of a shard that one DataServer encodes and sends to another DataServer.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {

@@ -34,7 +34,7 @@ use crate::retry::describe;
 /// How many times a write goes through all DataServers of a block before it fails.
 const ROUNDS: u32 = 3;
 
-/// One block before it is sent.
+/// The data of a block that is about to be sent to DataServers, and its CRC-32C.
 #[derive(Clone)]
 pub(in crate::files) struct Payload {
     pub(in crate::files) data: Bytes,
@@ -51,7 +51,7 @@ impl Payload {
 /// Why a block was not stored.
 pub(in crate::files) struct NotStored {
     pub(in crate::files) error: TransferError,
-    /// A DataServer has said that its disk is full, so waiting will probably not help.
+    /// Whether a DataServer has reported that its disk is full. If so, a later retry will probably fail, too.
     pub(in crate::files) is_full: bool,
     /// The addresses of the DataServers that did not store the block.
     pub(in crate::files) failed: Vec<String>,
@@ -210,9 +210,9 @@ struct BlockWrite<'a> {
     payload: &'a Payload,
     /// The DataServers that have confirmed the block.
     stored_on: BTreeSet<String>,
-    /// The errors of the last round.
+    /// The error messages from the latest pass through the block's DataServers.
     errors: Vec<String>,
-    /// Whether one of those errors is a full disk.
+    /// Whether a DataServer reported a full disk in the latest pass through the block's DataServers.
     is_full: bool,
 }
 
@@ -227,7 +227,8 @@ impl BlockWrite<'_> {
         if is_first && waiting.iter().filter(|addr| !hangs.is_hanging(addr)).count() >= quorum {
             waiting.retain(|addr| !hangs.is_hanging(addr));
         }
-        // Put old DataServers last, because they cannot forward a block to DataServers that require TLS.
+        // Put legacy DataServers (`old_locations`) last, because they cannot forward a block to DataServers that
+        // require TLS.
         waiting.sort_by_key(|addr| self.block.old_locations.contains(addr));
         self.files.data_servers.failed_last(&mut waiting);
         // Send the block to the first DataServer, which forwards it to the others in `waiting`. If that DataServer
@@ -277,8 +278,8 @@ impl BlockWrite<'_> {
         }
     }
 
-    /// Sends the block to `addr`. Returns whether all replicas have it and which ones failed; `None` when
-    /// there was no answer.
+    /// Sends the block to `addr`, which forwards it to the other `replicas`. Returns whether all of them have stored
+    /// it, and the addresses that failed. If the call itself fails, records the error and returns `None`.
     async fn send(&mut self, addr: &str, replicas: &[String]) -> Option<(bool, Vec<String>)> {
         let data_servers = &self.files.data_servers;
         match data_servers.write(addr, self.block, replicas, self.payload).await {

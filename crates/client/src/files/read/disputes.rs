@@ -31,7 +31,7 @@ use crate::files::hash::BlockData;
 /// The maximum number of times that a file is read to find the replicas that match its checksum.
 const MAX_ATTEMPTS: usize = 16;
 
-/// A replica or a shard that differs from the chosen one.
+/// A replica or shard whose bytes differ from the content that the verifier has chosen as correct.
 #[derive(Debug, Clone)]
 pub(super) struct DivergentReplica {
     /// The id under which the DataServer stores this replica or shard.
@@ -39,17 +39,19 @@ pub(super) struct DivergentReplica {
     pub(super) address: String,
 }
 
-/// The disputes of one attempt to read a file.
+/// Records the disputes (blocks whose replicas differ) that one attempt to read a file has found.
 #[derive(Debug, Default)]
 pub(super) struct Disputes {
-    /// Which version is chosen in each dispute. The version with the most replicas is number 0.
+    /// For each block whose replicas differ, the index of the content that this attempt uses. Index 0 is the content
+    /// that the most replicas have.
     choices: Vec<usize>,
-    /// How many versions each dispute has.
+    /// For each block whose replicas differ, the number of distinct contents among its replicas.
     versions: Vec<usize>,
     pub(super) wrong: Vec<DivergentReplica>,
-    /// The description of the first dispute.
+    /// A description of the first block whose replicas or shards differ, for the error message.
     pub(super) first: Option<String>,
-    /// Whether any chosen version lacks a majority of the replicas, so that only the file's checksum can confirm it.
+    /// Whether the content chosen for some block is not shared by a majority of its replicas, so that only the file's
+    /// checksum can confirm the choice.
     pub(super) needs_checksum: bool,
 }
 

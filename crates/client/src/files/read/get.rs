@@ -36,7 +36,8 @@ type Fetching<'f> = BoxFuture<'f, Result<Fetched, TransferError>>;
 pub struct Fetched {
     /// The size in bytes.
     pub size: u64,
-    /// The MD5 digest of the content, in hex.
+    /// The MD5 digest of the content, in hex. With [`Files::without_digests`], it is empty if the cluster stores no MD5
+    /// for the file.
     pub md5: String,
     /// Whether the content was compared with a checksum. False when the cluster has none for the file.
     pub verified: bool,
@@ -331,7 +332,8 @@ pub(super) fn verified(file: &Located, hash: ContentHash) -> Result<Fetched, Tra
     })
 }
 
-/// Writes the pieces of a file. Returns their checksums.
+/// Writes `pieces`, which are consecutive parts of a file's content, to `sink`. Returns `hash` with the written bytes
+/// added.
 fn write_all(
     sink: &mut dyn Write,
     mut hash: ContentHash,

@@ -32,7 +32,7 @@ pub(super) struct Located {
     pub(super) needs_rewrite: bool,
     /// The page of blocks that arrived when the file was opened.
     pub(super) first: Arc<Page>,
-    /// The page that was asked for last.
+    /// The most recently fetched page of the file's block list.
     recent: Mutex<Arc<Page>>,
     /// The client and the file handle for fetching further pages. The handle's inode is 0 if the file was opened by
     /// name.
@@ -51,7 +51,7 @@ pub(super) struct Page {
     ticketed: Option<Instant>,
 }
 
-/// A block and its place in the file.
+/// A block, with its index and its byte offset in the file.
 pub(super) struct Placed<'p> {
     pub(super) block: &'p Block,
     pub(super) index: u64,

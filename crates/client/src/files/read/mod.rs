@@ -67,7 +67,7 @@ impl std::fmt::Debug for Opened {
     }
 }
 
-/// A block and its place in a file, see [`Opened::block_at`].
+/// The id of a block and the byte range that it covers in a file. [`Opened::block_at`] returns it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BlockPlace {
@@ -84,10 +84,10 @@ pub struct BlockPlace {
     pub is_hole: bool,
 }
 
-/// Which blocks are located when a file is opened. The remaining blocks are located when they are read.
+/// Selects the blocks that are located when a file is opened. The remaining blocks are located when they are read.
 #[derive(Clone, Copy)]
 pub(super) enum Listing {
-    /// All blocks if the file has at most about this many, and otherwise only the first page of blocks.
+    /// Locates all blocks if the file has at most about this many, and otherwise only the first page of the block list.
     UpTo(u64),
     Range(ByteRange),
 }
@@ -217,7 +217,7 @@ fn blocks_of_paged(answer: &LocateResponse) -> Option<u64> {
         .map(|block| block.size)
         .fold(0, u64::saturating_add);
     let size = answer.node.as_ref()?.size;
-    // A page with many extents has fewer blocks.
+    // If the blocks have extents, the response can be full with fewer than `PAGE_BLOCKS` blocks.
     let count = answer.blocks.len();
     let is_full = count == PAGE_BLOCKS || answer.blocks.iter().any(|block| !block.extents.is_empty());
     (is_full && listed < size).then(|| (size / listed.max(1)).saturating_mul(count as u64))

@@ -49,7 +49,7 @@ type Result<T> = std::result::Result<T, TransferError>;
 pub(super) enum ReadAhead {
     /// Only the request for the next block is sent. Its data waits in the socket.
     Request,
-    /// Up to `jobs` blocks are read into memory. A piece is a whole block.
+    /// Up to `jobs` blocks are read into memory in parallel. The caller receives each block as a single `Piece`.
     Blocks,
 }
 

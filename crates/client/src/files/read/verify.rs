@@ -27,8 +27,8 @@ use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
 use crate::namespace::{Extent, FileToLocate, by_name};
 
-/// How long the verifier waits until a wrong replica is deleted. The leader can send that order only when the DataServer sends its
-/// next heartbeat.
+/// How long the verifier waits until a wrong replica is deleted. The leader can tell a DataServer to delete the replica
+/// only in the response to that DataServer's next heartbeat.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for a new replica to appear in the block reports that the leader receives.
@@ -66,7 +66,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// A verifier with the connections of `files`.
+    /// Creates a verifier that uses the connections of `files`.
     pub fn new(files: Files) -> Self {
         Verifier {
             files: Arc::new(files),
@@ -125,7 +125,8 @@ impl Verifier {
         }
     }
 
-    /// Reads the file until no replicas differ, or it is clear that they cannot be repaired.
+    /// Compares the replicas of `file`. If repairs are enabled, has the wrong replicas deleted and reads the file
+    /// again, until no replicas differ or it is clear that they cannot be repaired.
     async fn settle(&self, file: &Located, read: impl AsyncFn(u64, u64)) -> Result<Verified, TransferError> {
         let (mut discarded, mut deadline) = (Vec::<DivergentReplica>::new(), None);
         loop {
@@ -182,7 +183,8 @@ impl Verifier {
                 answer.map_err(|error| damaged(&format!("; it cannot be replaced: {error}")))?;
             }
             discarded.extend(disputes.wrong);
-            // The file is read again, because the repair may have copied a wrong replica meanwhile.
+            // Wait for the deletions, and then read the file again: the cluster may have copied a wrong replica to
+            // another DataServer in the meantime.
             self.await_heartbeats(&discarded).await?;
         }
     }

@@ -87,7 +87,8 @@ impl Files {
             && self.requests.contents_are_taken()
     }
 
-    /// Uploads and commits a small file, either inline or in a round with other small files.
+    /// Uploads and commits a small file, either inline in the request to the MetaServers, or in a batch of small files
+    /// (round).
     pub(super) async fn publish_small(self: Arc<Self>, commit: Commit, data: Bytes) -> Result<Committed> {
         let (bytes, rounds) = (data.len(), &self.requests.rounds);
         let needs_block = !self.goes_inline(bytes as u64);

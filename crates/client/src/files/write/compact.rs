@@ -24,11 +24,12 @@ use crate::files::read::Listing;
 use crate::files::{Files, Opened, TransferError};
 use crate::{Error, Reason, Session};
 
-/// The maximum number of consecutive blocks that one compaction rewrites in a file with too many pieces.
+/// The maximum number of consecutive blocks that one compaction rewrites in a file with too many pieces (ranges of
+/// consecutive block ids).
 const STRETCH: usize = 64;
 
-/// How many times the client asks the servers to fold pieces together before it rewrites blocks. A patch with the
-/// maximum number of ranges needs several folds.
+/// How many times the client asks the servers to fold a file's pieces (ranges of consecutive block ids) together before
+/// it rewrites blocks. A patch with the maximum number of byte ranges needs several folds.
 const MAX_FOLDS: u32 = 8;
 
 /// The maximum number of stored blocks that a merge leaves untouched in a patched block.
@@ -37,7 +38,8 @@ const UNMERGED: usize = MAX_LAYERS / 2;
 /// Records which cheap compactions were already tried for one patch.
 #[derive(Default)]
 pub(super) struct Tried {
-    /// The file offsets of the patched blocks whose layers were merged.
+    /// The file offsets of the patched blocks for which the client has already tried to merge the small underlying
+    /// stored blocks into one.
     merged: BTreeSet<u64>,
     folds: u32,
 }
@@ -215,8 +217,8 @@ fn small_extents(block: &Block) -> Vec<Extent> {
         merged.insert(id);
         sum += bytes;
     }
-    // If the block has few layers, it was refused for too many extents or too many overwritten bytes. Merging layers
-    // fixes neither.
+    // If the patched block refers to few stored blocks (layers), the servers refused the patch because of too many
+    // extents or too many overwritten bytes. Merging layers fixes neither.
     let helps = layers.len() > UNMERGED && sum < block.size / 2;
     let small = block
         .extents
@@ -225,8 +227,9 @@ fn small_extents(block: &Block) -> Vec<Extent> {
     small.cloned().collect()
 }
 
-/// Finds the stretch of blocks that is split into the most pieces, and returns its byte range. Returns `None` if
-/// rewriting would not reduce the pieces of any stretch.
+/// Examines the file in groups of `STRETCH` blocks, and returns the byte range to rewrite in the group with the most
+/// pieces (ranges of consecutive block ids). Stops early at a group that is fragmented enough. Returns `None` if no
+/// rewrite would reduce the number of pieces.
 async fn most_broken(opened: &Opened) -> Result<Option<Range<u64>>> {
     let (mut best, mut most) = (None, 1);
     let (mut at, mut last_id) = (0, 0);

@@ -21,7 +21,8 @@ use crate::{Error, Operation, Reason, Result};
 /// The maximum number of commit attempts while other clients keep replacing the file.
 const ATTEMPTS: usize = 20;
 
-/// Where a new file goes.
+/// The destination of an upload: its location in the cluster, and whether a symbolic link there is followed or
+/// replaced.
 #[derive(Debug, Clone)]
 pub struct Destination {
     pub(super) target: Target,
@@ -34,7 +35,7 @@ enum ExpectedDestination {
     Anything,
     Nothing,
     Link,
-    /// A file or a directory in this version.
+    /// The caller saw a file or directory with this version number at the destination.
     Version(u64),
 }
 

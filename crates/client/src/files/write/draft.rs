@@ -57,7 +57,8 @@ pub(super) struct Draft<'p> {
     ended_log: Option<EndedLog>,
 }
 
-/// The draft's log after the last write, ready to be read back from memory or from DataServers.
+/// All bytes that were written to a draft (its log), after the last write. They can be read back from memory or from
+/// DataServers.
 enum EndedLog {
     Held(Bytes),
     Sent { opened: Box<Opened>, _blocks: Written },
@@ -113,7 +114,8 @@ impl<'p> Draft<'p> {
         std::mem::replace(&mut self.log, empty)
     }
 
-    /// Prepares a write at `offset` as [`Upload::reserve`] does.
+    /// Prepares a write at `offset`: waits for memory for the next block, and returns how many more bytes fit into that
+    /// block. See [`Upload::reserve`].
     pub(super) fn reserve(&mut self, offset: u64) -> Work<'_, usize> {
         Box::pin(async move {
             self.begin_at(offset).await?;
@@ -136,9 +138,9 @@ impl<'p> Draft<'p> {
         })
     }
 
-    /// Before the first write of an edit, copies the base's bytes from the start of the block up to `offset` into the
-    /// log. This aligns the log with the file's block boundaries, so that the commit can use the log's blocks as they
-    /// are.
+    /// Before the first write of an edit, copies the existing file's bytes from the start of the block up to `offset`
+    /// into `log`, the upload that receives all written bytes. This aligns that upload with the file's block
+    /// boundaries, so that the commit can use its blocks as they are.
     async fn begin_at(&mut self, offset: u64) -> Result<()> {
         if self.base.is_none() || self.log.len() > 0 || offset > self.extents.len() {
             return Ok(());
@@ -176,7 +178,8 @@ impl<'p> Draft<'p> {
         })
     }
 
-    /// Commits an edit, by composing the new version from unchanged blocks of the base and newly uploaded blocks.
+    /// Commits an edit, by composing the new version from the unchanged blocks of the existing file and newly uploaded
+    /// blocks.
     async fn compose(mut self) -> Result<Committed> {
         let target = self.commit.to.target.clone();
         let (mut parts, mut all) = (Vec::new(), Vec::new());
@@ -220,8 +223,8 @@ impl<'p> Draft<'p> {
         })
     }
 
-    /// Returns an upload that contains the range `bytes` of the file. If the range starts with the entire log, the log
-    /// itself is reused as that upload.
+    /// Returns an upload that contains the range `bytes` of the file. If the range starts with the entire content of
+    /// `log` (the upload of all bytes written so far), that upload is reused.
     async fn upload_of(&mut self, bytes: Range<u64>, before: u64) -> Result<Upload<'p>> {
         let logged = 0..self.log.len();
         let is_log = |first: Extent| first.origin == Origin::Log && first.bytes == logged;

@@ -8,7 +8,7 @@ use std::ops::Range;
 /// The source from which the bytes of an extent are read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// The version that is being changed.
+    /// The existing version of the file that is being edited.
     Base,
     /// The draft's log, which contains all written bytes in the order of the writes.
     Log,
@@ -22,7 +22,7 @@ pub(super) struct Extent {
     pub(super) bytes: Range<u64>,
 }
 
-/// A part of the new version.
+/// A part of an edited file's new version, which either reuses existing blocks or needs new blocks.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Span {
     /// Blocks of the base version that are reused, as a range of block indexes.

@@ -52,15 +52,15 @@ use crate::{Operation, Outcome, Reason, Session};
 /// The maximum number of bytes that a patch sends inline through the Raft log instead of to DataServers.
 const MAX_INLINE: u64 = 16 << 10;
 
-/// The pause before something is tried again.
+/// The pause before a failed upload or compaction of a patch is retried.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// How many times staging is tried while DataServers report full disks. The leader learns of a full disk only with the
 /// DataServer's next heartbeat.
 const TRIES_WHEN_FULL: u32 = 2;
 
-/// The maximum number of compactions for one patch. Each compaction removes at least one piece of the file, or the
-/// extents of one block.
+/// The maximum number of compactions (defragmentation steps) for one patch. Each compaction reduces the number of the
+/// file's pieces (ranges of consecutive block ids), or simplifies one patched block.
 const MAX_COMPACTIONS: u32 = 2048;
 
 /// A change of a file's content that happens in one step.
@@ -73,7 +73,8 @@ pub struct Patch {
     pub content: Vec<(u64, Bytes)>,
     /// Whether `content` is appended to the file. Its offsets are then only an estimate of where the file ends.
     pub appends: bool,
-    /// The cluster's block size, in bytes. Any other value fragments the file more.
+    /// The cluster's block size, in bytes. A value that differs from the cluster's setting still works, but fragments
+    /// the file more.
     pub block_size: u64,
     /// The time of the change.
     pub time: Time,

@@ -130,7 +130,8 @@ impl Written {
     }
 }
 
-/// The MD5 of what was sent. Each block is hashed while the next one arrives.
+/// The state of the MD5 computation over an upload's bytes. A large block is hashed on another thread (`There`) while
+/// the next block arrives.
 enum Hashing {
     Off,
     Here(Md5State),
@@ -233,7 +234,7 @@ impl<'p> Upload<'p> {
         Self { md5, ..self }
     }
 
-    /// An empty upload of the same kind for the same file.
+    /// Returns a new, empty upload for the same file, with the same settings for `edits` and for computing the MD5.
     pub(super) fn another(&self) -> Self {
         let mut another = Self::new(self.files.clone(), self.target.clone(), self.progress);
         another.edits = self.edits;
@@ -346,7 +347,8 @@ impl<'p> Upload<'p> {
         Ok(self.limit().saturating_sub(self.held.len()).max(1))
     }
 
-    /// Takes the next bytes. Copies them only if a block arrives in several pieces.
+    /// Appends `data` to the upload, and sends each block that becomes full. The bytes are buffered if they do not fill
+    /// a block.
     pub(super) async fn push(&mut self, mut data: Bytes) -> Result<()> {
         while !data.is_empty() {
             let missing = self.limit().saturating_sub(self.held.len());
@@ -458,7 +460,8 @@ impl<'p> Upload<'p> {
                 }),
             }
         };
-        // The only block of a small file needs no task.
+        // If this is the last block and no other block is in transfer, write it in the current task instead of spawning
+        // a task.
         match is_last && self.sending.is_empty() {
             true => self.settle(write.await).await?,
             false => drop(self.sending.spawn(write)),
@@ -513,7 +516,8 @@ impl<'p> Upload<'p> {
         } = failure.unwrap_or_else(|| died("a block was given up").into());
         (self.last_stored, self.permit) = (None, None);
         for tries in 1..=NEW_PLACES.0 {
-            // A DataServer that takes no shards may take replicas.
+            // For an erasure-coded block, retry even if no DataServer is listed as failed: a DataServer that does not
+            // accept shards may still accept replicas.
             let was_coded = self.sent.allocations[at.0]
                 .blocks
                 .get(at.1)

@@ -77,7 +77,7 @@ pub struct Writer {
 #[derive(Debug)]
 enum State {
     Idle(Box<Draft<'static>>),
-    /// A step is running in a task. Dropping the `JoinSet` cancels that task.
+    /// A `WriterCommand` is running in a task. Dropping the `JoinSet` cancels that task.
     Busy(JoinSet<Result<State>>),
     Committed(Committed),
     Failed(String),
@@ -215,7 +215,7 @@ impl Writer {
         }
     }
 
-    /// Waits until no step is under way.
+    /// Waits until no `WriterCommand` is running. Returns an error if a command has failed.
     fn poll_idle(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         Poll::Ready(match &mut self.state {
             State::Idle(_) | State::Committed(_) => Ok(()),

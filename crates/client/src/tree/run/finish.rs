@@ -87,7 +87,7 @@ impl<O: FnMut(&Step)> Run<'_, O> {
             let results = results.unwrap_or_else(|error| vec![Err(error)]);
             for ((to, ..), result) in times.iter().zip(results) {
                 match result {
-                    // A directory that another client deleted meanwhile needs no time.
+                    // If another client has deleted the directory meanwhile, there is no modification time to set.
                     Ok(_) | Err(Error::NotFound(_)) => (),
                     Err(error) => self.fail(to, error),
                 }
