@@ -43,7 +43,8 @@ pub struct Schedule {
     pub to: String,
     /// The `backup` section of the configuration.
     pub settings: Backup,
-    /// The directory for temporary files. It is the node's data directory, which has room for a copy of the state.
+    /// The directory for temporary files. It is the MetaServer's data directory, which has room for a copy of the
+    /// metadata.
     pub scratch: PathBuf,
     /// How connections are secured.
     pub tls: Tls,
@@ -56,7 +57,7 @@ pub struct Schedule {
 pub struct BackupStatus {
     /// The configured time between two backups, from `backup.every`.
     pub every: Duration,
-    /// When the newest backup began; `None`: no backup is known.
+    /// The time at which the newest backup began, or `None` if no backup is known.
     pub newest: Option<Instant>,
     /// Whether backups need attention: the last attempt failed, the newest backup is incomplete, or another cluster
     /// writes to the same backup location.
@@ -137,14 +138,15 @@ pub async fn make_backups(
     }
 }
 
-/// What a leader remembers about its own backups during one Raft term. A copy of this server has the same cluster id,
-/// so only this memory can tell the copy's backups apart.
+/// What a leader remembers about its own backups during one Raft term. A server that runs on a copy of this server's
+/// data has the same cluster id, so the leader needs this information to tell that server's backups from its own.
 #[derive(Clone)]
 struct Tenure {
     term: u64,
     /// A random id that this leader writes into each of its backups, as [`Manifest::schedule`].
     id: String,
-    /// The sequence number of the first backup that this leader made or found in this term.
+    /// The sequence number of the backup that this leader made, or accepted as recent, in its first successful attempt
+    /// of this term.
     since: Option<u64>,
     /// The start time and the name of this leader's latest backup.
     last: Option<(Instant, String)>,
@@ -179,8 +181,8 @@ struct Newest {
     names: (String, Vec<String>),
 }
 
-/// Runs one scheduled attempt on a background thread, because hashing and encryption would take CPU time from the
-/// actors' thread.
+/// Makes a backup if one is due. The work runs on a background thread, because hashing and encryption would take CPU
+/// time from the actors' thread.
 async fn in_background(schedule: Schedule, tenure: Tenure) -> Result<Newest, String> {
     let made = background::block_on("backups", move || async move { schedule.keep_up(&tenure).await }).await;
     made.map_err(|error| error.to_string())?
@@ -237,8 +239,8 @@ impl Schedule {
         let cluster = client.node_status(&self.server, NODE_TIMEOUT).await?.cluster_id;
         let seen = place.names().await?;
         let all = place.manifests_of(&cluster).await?;
-        // Confirm that this node's term is still current. A leader that was paused would otherwise mistake its
-        // successor's backups for those of a rival server.
+        // Confirm that this node's Raft term is still current. A leader that was paused would otherwise mistake the
+        // next leader's backups for those of a foreign server that uses the same backup location.
         client.leader().await?;
         if client.node_status(&self.server, NODE_TIMEOUT).await?.term != tenure.term {
             return Err(Error::NotMoved("there was an election meanwhile".to_owned()));

@@ -19,7 +19,7 @@ fn listed_modules(lib: &str) -> Vec<&str> {
     items.collect()
 }
 
-/// The modules that a source file names behind `prefix`, with their line numbers. Ignores comments.
+/// Returns the module names that follow `prefix` in a source file, with their line numbers. Ignores comments.
 fn imported_modules(source: &str, prefix: &str) -> Vec<(usize, String)> {
     let code = source
         .lines()

@@ -71,8 +71,9 @@ pub struct Monitor {
 }
 
 impl Monitored for Monitor {
-    /// A node is ready when it knows a leader and Raft permits it to serve a read. That shows that a majority is
-    /// reachable, and that this node has caught up with the majority.
+    /// A MetaServer is ready when its certificate has not expired, it knows a leader, and the Raft node actor permits a
+    /// read. With the default `reads: linearizable`, that shows that a majority is reachable, and that this node has
+    /// caught up with the majority.
     fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
             self.tls.check_expiry()?;
@@ -123,7 +124,7 @@ impl Monitored for Monitor {
                 raft(&mut registry, &status.raft);
                 disk(&mut registry, &status);
             }
-            // A node that does not lead has no reports.
+            // Only the leader has the DataServers' reports, so other nodes omit the cluster-wide metrics.
             let reports = reports.filter(|reports| reports.generation > 0);
             if let (Some(reports), Some(orders), Some(upkeep)) = (reports, orders, upkeep) {
                 data_servers(&mut registry, &reports);
@@ -148,7 +149,8 @@ impl Monitor {
         let help = "Size of all files, without their replicas";
         bytes(registry, "live", help, live.bytes);
         if let Some(fsck) = upkeep.fsck {
-            // Files that share blocks count more than once in `live`.
+            // This can underestimate the size of the history, because `live` counts a shared block once for each file
+            // that uses it.
             let past = fsck.bytes.saturating_sub(live.bytes);
             let help = "Size of deleted and replaced files that can be brought back";
             bytes(registry, "past", help, past);

@@ -120,9 +120,9 @@ pub struct Node {
     store: Addr<StoreActor>,
     gateway: Addr<GatewayActor>,
     registrar: Addr<Registrar>,
-    /// Serves the other MetaServers.
+    /// The task that serves requests from the other MetaServers.
     peer_server: JoinHandle<()>,
-    /// Serves `/metrics`, `/live` and `/ready`.
+    /// The task that serves `/metrics`, `/live` and `/ready`.
     monitoring: JoinHandle<()>,
     /// The background tasks that use Raft. They are aborted before Raft shuts down.
     tasks: Vec<JoinHandle<()>>,
@@ -321,8 +321,8 @@ impl Node {
 }
 
 /// Creates the check that stops this node if its directory is a copy of another node's. Returns `None` for a
-/// self-contained `minfs server`: its copy can safely run next to the original, because it contacts no server outside
-/// its own process.
+/// self-contained `minfs server`: its copy can safely run next to the server that it was copied from, because it
+/// contacts no server outside its own process.
 async fn copy_check(core: &Core, standalone: bool) -> io::Result<Option<CopyCheck>> {
     let check = CopyCheck::new(core.raft.clone(), core.peers.clone(), &core.settings).await?;
     if standalone && check.is_alone() && core.settings.config.etcd.endpoints.is_empty() {
@@ -344,10 +344,11 @@ async fn stop_if_copy(
     }
 }
 
-/// Sends every change of leadership to the actors that act on it.
+/// Subscribes the actors that depend on leadership to its changes.
 ///
-/// The scheduler comes last, when the whole state is verified. Until then it does not know that this node leads and plans
-/// nothing. So no block is deleted because of a damaged record.
+/// If the state is still being verified in the background, the scheduler is subscribed only after that has succeeded.
+/// Until then the scheduler does not know that this node leads, and plans nothing. So no block is deleted because of a
+/// damaged metadata record.
 fn subscribe_to_leadership(
     actors: &Actors,
     unverified: Option<UnverifiedState>,
@@ -382,7 +383,7 @@ async fn verify(
     let _ = failed.send(why).await;
 }
 
-/// Starts the server for the other MetaServers.
+/// Starts the gRPC server that answers requests from the other MetaServers.
 fn serve_peers(
     core: &Core,
     raft_node: &Addr<RaftNodeActor>,

@@ -25,7 +25,7 @@ use crate::node::{Node, NodeError};
 /// space.
 const DISK_FULL: u8 = 75;
 
-/// Reads the command line, and runs a node or a command.
+/// Reads the command line, and runs a MetaServer or a maintenance command such as `recover`.
 pub fn main() -> ExitCode {
     let Arguments {
         node,

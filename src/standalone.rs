@@ -191,7 +191,8 @@ async fn serve(
     if let ([path], true) = (&*paths, arguments.as_disk) {
         return disks::serve_one((path, encryption), is_ready, stop).await;
     }
-    // Read the options' files first, so that an invalid file does not leave a half-initialized data directory behind.
+    // Read the files of options such as `--apply` and `--sign-on` first, so that an invalid file does not leave a
+    // half-initialized data directory behind.
     let startup = arguments.startup()?;
     let secret = Restore::prepare(arguments, &paths).await?;
     match &*paths {
@@ -211,8 +212,8 @@ async fn serve(
     }
 }
 
-/// Runs the server with a single data directory. If a part of an existing directory is missing, fails without
-/// recreating it. A new directory adopts `secret`, the `secrets.key` of the backup being restored.
+/// Runs the server with a single data directory. If an existing directory lacks a part such as `meta/` or `blocks/`,
+/// fails without recreating that part. A new directory adopts `secret`, the `secrets.key` of the backup being restored.
 async fn serve_single(
     arguments: &ServerArguments,
     startup: Startup,

@@ -22,8 +22,8 @@ fn main() -> ExitCode {
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     minfs_daemon::private::set_umask();
     let encryption = arguments.encryption.clone();
-    // Check the key before opening the log, which may be inside the data directory. A start with a wrong key must
-    // change nothing there.
+    // Check the encryption key before opening the log file, which may be inside the data directory. A start with a
+    // wrong key must change nothing there.
     match encryption.unlock(&arguments.data_dir) {
         Ok(data) if arguments.unpack => return unpack(&data),
         Ok(_) => {}

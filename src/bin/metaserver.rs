@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// Makes reads about 20 % faster than the system's allocator.
+/// With mimalloc, metadata reads are about 20 % faster than with the system's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -32,12 +32,12 @@ pub struct Overrides {
     pub monitoring_port: Option<u16>,
 }
 
-/// The settings of one node. From [`Config::for_node`].
+/// The settings of one MetaServer, as [`Config::for_node`] derives them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeSettings {
     /// The node's name, equal to the `id` of [`NodeSettings::peer`].
     pub name: String,
-    /// The node's own entry in `raft.peers`, with the addresses that others use.
+    /// This MetaServer's own entry in `raft.peers`, with the addresses at which clients and peers reach it.
     pub peer: Peer,
     /// `address:port` to listen on for clients and DataServers.
     pub grpc_listen: String,
@@ -45,7 +45,7 @@ pub struct NodeSettings {
     pub raft_listen: String,
     /// The data directory.
     pub data_dir: PathBuf,
-    /// All other settings. `logging.file` is the file of this node.
+    /// The remaining settings. Here, `logging.file` and `logging.record` already name this MetaServer's own log files.
     pub config: Config,
     /// The Unix account that, like root, may connect without a token. If `None`, all accounts are treated alike.
     pub owner: Option<Owner>,
@@ -150,8 +150,8 @@ impl NodeSettings {
         })
     }
 
-    /// A warning for each port that differs from the node's entry in `raft.peers`. Such a port is correct behind a port
-    /// mapping. Otherwise it is a mistake on the command line, and nobody can reach the node.
+    /// Returns a warning for each listen port that differs from the node's entry in `raft.peers`. Such a port is
+    /// correct behind a port mapping. Otherwise it is a mistake on the command line, and nobody can reach the node.
     pub fn warnings(&self) -> Vec<String> {
         let pairs = [
             ("grpc_addr", "--port", &self.peer.grpc_addr, &self.grpc_listen),
@@ -192,16 +192,17 @@ fn same_machine(a: &Peer, b: &Peer) -> bool {
         .is_some_and(|(a, b)| a.host.eq_ignore_ascii_case(b.host) || (a.is_loopback() && b.is_loopback()))
 }
 
-/// The listen address for the advertised address: see [`Config::for_node`].
+/// Returns the address to listen on: a loopback address if the `advertised` host is loopback, and otherwise all
+/// interfaces. `port` overrides the advertised port.
 fn listen_on(advertised: &str, port: Option<u16>) -> String {
     match HostPort::split(advertised) {
         Some(address) => SocketAddr::new(address.listen_ip(), port.unwrap_or(address.port)).to_string(),
-        // An invalid address. Binding to it fails with an error that names it.
+        // Pass an invalid address on unchanged. Binding to it then fails with an error that names it.
         None => advertised.to_owned(),
     }
 }
 
-/// `logs/metaServer.log` → `logs/metaServer-meta-9090.log`.
+/// Inserts the node's name into a file name: `logs/metaServer.log` becomes `logs/metaServer-meta-9090.log`.
 fn with_name(file: &Path, name: &str) -> PathBuf {
     let mut own = file.file_stem().unwrap_or_default().to_owned();
     own.push(format!("-{name}"));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::Config;
 
-/// A path that begins with this starts at the directory of the configuration file.
+/// A placeholder at the start of a path setting, which stands for the directory of the configuration file.
 pub(crate) const CONFIG_DIR: &str = "${config_dir}";
 
 /// The first words of a configuration file that `minfs server` has generated.
@@ -18,8 +18,8 @@ impl Config {
     pub(super) fn resolve_paths(&mut self, path: &Path, text: &str) {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let dir = path.parent().unwrap_or(&path);
-        // Leave the paths alone if an operator has moved the file out of the data directory, or moved the metadata to
-        // another disk.
+        // Keep the absolute paths unchanged if an operator has moved the configuration file out of the data directory,
+        // or moved the metadata to another disk.
         let is_in_place = ["meta", "blocks"].iter().all(|part| dir.join(part).is_dir());
         let has_state = |origin: PathBuf| self.database.dir == origin.join("meta");
         if text.starts_with(STANDALONE_TITLE) && is_in_place && self.origin().is_some_and(has_state) {
@@ -36,8 +36,9 @@ impl Config {
         }
     }
 
-    /// Returns the original location of the data directory: the parent that at least two of three generated paths
-    /// share. An operator may have changed the third path.
+    /// Returns where the data directory was when `minfs server` generated this configuration: the parent directory that
+    /// at least two of `database.dir`, `logging.file` and `security.dir` share. An operator may have changed the third
+    /// setting.
     fn origin(&self) -> Option<PathBuf> {
         let written = [
             (Some(&self.database.dir), "meta"),

@@ -56,7 +56,7 @@ macro_rules! section {
                 Self { $($key,)* }
             }
 
-            /// Adds the section to the text of a file.
+            /// Appends this section to `text` as YAML, for `--check-config`.
             fn show(&self, text: &mut String) {
                 text.push_str(concat!($name, ":\n"));
                 $(
@@ -263,7 +263,8 @@ impl From<String> for InvalidValue {
     }
 }
 
-/// One table of the file. Reading a key removes it.
+/// One YAML mapping of the configuration file. Reading a key removes it, so the keys that remain are unknown or
+/// obsolete.
 pub(super) struct Section {
     name: String,
     table: Table,
@@ -279,7 +280,7 @@ impl Section {
         }
     }
 
-    /// Removes a table inside this one. Returns an empty table if it is missing or has no keys.
+    /// Removes and returns the nested section `key`. Returns an empty section if it is missing or has no keys.
     fn section(&mut self, key: &str, diagnostics: &mut Diagnostics) -> Section {
         let name = self.full_name(key);
         let table = match self.table.remove(key).map(|value| value.kind) {

@@ -44,7 +44,7 @@ impl<T: Shown> Shown for Vec<T> {
     }
 }
 
-/// Adds one setting of a section.
+/// Appends one setting to `text` as a YAML line. If `is_bytes` is set, the value is printed as a size with a unit.
 pub(super) fn setting(text: &mut String, key: &str, value: &dyn Shown, is_bytes: bool) {
     let value = match value.shown() {
         Value::Number(bytes) if is_bytes => format!(" {}", exact_bytes(bytes.as_u64().unwrap_or_default())),

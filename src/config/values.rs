@@ -121,12 +121,12 @@ fn check_range(number: u64, range: &RangeInclusive<u64>) -> Result<u64, String> 
     }
 }
 
-/// A share: at least 0, at most 1.
+/// Parses a number that is at least 0 and at most 1.
 pub(super) fn share(value: &Value) -> Result<f64, String> {
     float(value, 0.0..=1.0, "at least 0 and at most 1")
 }
 
-/// A fraction: more than 0, at most 1.
+/// Parses a number that is more than 0 and at most 1.
 pub(super) fn fraction(value: &Value) -> Result<f64, String> {
     let range = (Bound::Excluded(0.0), Bound::Included(1.0));
     float(value, range, "more than 0 and at most 1")
@@ -153,8 +153,8 @@ pub(super) fn text(value: &Value) -> Result<String, String> {
             Err("has a character in another encoding: save the file as UTF-8".into())
         }
         ValueKind::String(text) => Ok(text.clone()),
-        // Converting back gives exactly the typed text, because `Document` has put quotes around all other words before
-        // parsing.
+        // Converting this integer or boolean back to a string gives exactly the text in the file. Before parsing,
+        // `Document` has put quotes around all values for which that would not hold.
         ValueKind::I64(_) | ValueKind::Boolean(_) => Ok(value.kind.to_string()),
         _ => Err(format!("must be text, is {}", display(value))),
     }
@@ -210,7 +210,7 @@ pub(super) fn read_mode(value: &Value) -> Result<ReadMode, String> {
     }
 }
 
-/// A number of threads, or `auto`.
+/// Parses a number of threads. Returns `None` for `auto`.
 pub(super) fn threads(value: &Value) -> Result<Option<usize>, String> {
     match unquoted(value) {
         ValueKind::String(text) if text.eq_ignore_ascii_case("auto") => Ok(None),
@@ -222,7 +222,7 @@ pub(super) fn threads(value: &Value) -> Result<Option<usize>, String> {
     }
 }
 
-/// A port, 0 for none, or `auto`.
+/// Parses a port number, where 0 turns the port off. Returns `None` for `auto`.
 pub(super) fn port_or_auto(value: &Value) -> Result<Option<u16>, String> {
     let port = match unquoted(value) {
         ValueKind::String(text) if text.eq_ignore_ascii_case("auto") => return Ok(None),
@@ -237,7 +237,8 @@ pub(super) fn node_id(value: &Value) -> Result<String, String> {
     parse_id(&text(value)?)
 }
 
-/// An address to which others connect, as `host:port`.
+/// Parses an address in `raft.peers` into `host:port`. Rejects a wildcard host such as `0.0.0.0`, because other
+/// machines must connect to the address.
 pub(super) fn peer_addr(value: &Value, default_port: u16) -> Result<String, String> {
     let addr = parse_server(&text(value)?, default_port)?;
     match HostPort::split(&addr).filter(HostPort::is_unspecified) {

@@ -44,7 +44,7 @@ pub struct OldDirectory {
     /// The newest cluster membership in the Raft log or snapshot.
     pub membership: pb::Membership,
     snapshot: Option<(PathBuf, pb::SnapshotMeta)>,
-    /// The entries after the snapshot.
+    /// The Raft log entries that are newer than the Raft snapshot.
     entries: Vec<log::Entry>,
     _lock: Option<File>,
 }
@@ -102,7 +102,7 @@ impl OldDirectory {
         })
     }
 
-    /// The state after the last log entry.
+    /// Loads the Raft snapshot, replays the log entries after it, and returns the resulting metadata.
     pub fn state(&self) -> io::Result<State> {
         let mut state = State::new();
         if let Some((path, meta)) = &self.snapshot {
@@ -253,7 +253,8 @@ fn load(path: &Path, state: &mut State) -> Result<(), Box<dyn std::error::Error>
     Ok(())
 }
 
-/// Adds a record to the state. Numbers in keys are big-endian.
+/// Decodes one key and value of the snapshot's `table`, and adds the record to `state`. Returns `None` if the record is
+/// malformed. Integers in keys are big-endian.
 fn put(state: &mut State, table: &str, key: &[u8], value: &[u8]) -> Option<()> {
     /// Decodes a value that consists of a version byte and a protobuf message.
     fn decode<M: Message + Default>(value: &[u8]) -> Option<M> {

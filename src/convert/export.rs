@@ -162,7 +162,8 @@ fn cut_by(size: u64, blocks: u64) -> Option<u64> {
     powers.find(|block_size| blocks > 1 && size.div_ceil(*block_size) == blocks)
 }
 
-/// Writes garbage records for the old garbage, and for the block runs that no file uses.
+/// Marks block runs for deletion in the new state: the runs that were already garbage in format 3, and the runs that no
+/// file uses.
 fn write_garbage(txn: &mut StateTxn<'_>, state: &mut State, since_ms: i64) -> Result<()> {
     let garbage = std::mem::take(&mut state.garbage)
         .into_values()
@@ -184,7 +185,8 @@ fn write_garbage(txn: &mut StateTxn<'_>, state: &mut State, since_ms: i64) -> Re
     Ok(())
 }
 
-/// Decodes a run, and writes where its moved replicas are.
+/// Decodes and returns a block run. For each of its blocks whose replicas were moved, also writes the list of
+/// DataServers that hold the block.
 fn write_moved(txn: &mut StateTxn<'_>, state: &State, run: Option<pb::BlockRun>) -> Result<BlockRun> {
     let run = run.ok_or_else(|| StorageError::Corrupt("the record of some blocks is missing".to_owned()))?;
     let run = run_from_proto(run).map_err(|error| StorageError::Corrupt(error.to_string()))?;

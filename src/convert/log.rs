@@ -18,8 +18,9 @@ use minfs_daemon::durable::with_path;
 
 use super::damaged;
 
-/// The kinds of entries that have content.
+/// The `kind` of a Raft log entry that contains a batch of commands.
 pub const COMMANDS: u8 = 1;
+/// The `kind` of a Raft log entry that contains a new cluster membership.
 pub const MEMBERSHIP: u8 = 2;
 
 /// The id of a log entry. Ids compare as in Raft, so the greater id is the newer one.
@@ -38,9 +39,9 @@ pub struct Entry {
 
 enum Record {
     Entry(Entry),
-    /// The entries after this one are removed.
+    /// Removes the log entries after the given id, or all entries if the id is `None`.
     Truncate(Option<LogId>),
-    /// The entries up to this one are removed: a snapshot has them.
+    /// Removes the log entries up to the given id, because a Raft snapshot covers them.
     Purge(Option<LogId>),
     Other,
 }
@@ -65,7 +66,7 @@ pub struct Log {
 
 impl Log {
     pub fn read(dir: &Path) -> io::Result<Log> {
-        // The name of a file is the position of its first record.
+        // The name of each log file contains the byte offset of its first record within the whole log.
         let mut files = BTreeMap::new();
         for file in fs::read_dir(dir).map_err(|e| with_path(dir, &e))? {
             let path = file?.path();
@@ -148,7 +149,8 @@ fn record(rest: &mut Bytes) -> Result<Record, Unreadable> {
         2 => log_id(rest).map(|_| Record::Other)?,
         3 => Record::Truncate(option(rest, log_id)?),
         4 => Record::Purge(Some(log_id(rest)?)),
-        // A summary of the records before it: version, vote, last, committed and purged entry, format.
+        // This record summarizes all earlier records. Its fields are a version, the vote, the ids of the last, the
+        // committed and the purged entry, and the format.
         5 => {
             rest.try_get_u8()?;
             option(rest, vote)?;
@@ -177,7 +179,7 @@ fn log_id(rest: &mut Bytes) -> Result<LogId, Unreadable> {
     })
 }
 
-/// Skips a term, a node, and whether a majority has granted the vote.
+/// Skips an encoded Raft vote: a term, a node id, and a flag that tells whether a majority has granted the vote.
 fn vote(rest: &mut Bytes) -> Result<(), Unreadable> {
     rest.try_get_u128()?;
     rest.try_get_u8()?;

@@ -7,7 +7,7 @@
 use minfs_proto::raft::BlockRun;
 use prost::{Message, Oneof};
 
-/// A file or directory. `blocks` is the first block of its run, or 0.
+/// A file or directory. `blocks` is the first block number of the file's block run, or 0 if it has no blocks.
 #[derive(Clone, PartialEq, Message)]
 pub struct Entry {
     #[prost(uint64, tag = "1")]
@@ -24,7 +24,7 @@ pub struct Entry {
     pub blocks: u64,
 }
 
-/// The blocks of a file.
+/// The block run of a file: its consecutively numbered blocks.
 #[derive(Clone, PartialEq, Message)]
 pub struct Run {
     #[prost(uint64, tag = "1")]

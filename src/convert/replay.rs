@@ -15,7 +15,8 @@ use super::messages::{
     Allocate, Command, Counters, Entry, Finalize, Garbage, MoveReplica, Moved, Op, OpenWrite, Run, Server,
 };
 
-/// How long request ids are remembered to detect retries, in milliseconds. The next constant limits their number.
+/// How long request ids are remembered to detect retries, in milliseconds. `REMEMBER_MAX` limits how many ids are
+/// remembered.
 const REMEMBER_MS: i64 = 10 * 60 * 1000;
 const REMEMBER_MAX: usize = 200_000;
 

@@ -33,7 +33,8 @@ use crate::domain::blocks::placement::Replicas;
 use crate::domain::upkeep::tolerance::{Backup, Defect};
 use crate::monitoring::Monitor;
 
-/// How often the leader's upkeep checks for work that cannot wait for the next pass.
+/// How often the leader's scheduler checks for work that cannot wait for the next periodic repair or garbage collection
+/// pass.
 const UPKEEP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The addresses of the running actors. The store actor is in [`Core`]. The auditor is omitted, because the node sends
@@ -48,7 +49,7 @@ pub(super) struct Actors {
 }
 
 impl Actors {
-    /// Starts all actors. The gateway actor starts last, because it immediately begins to serve clients on `listeners`.
+    /// Starts all actors. The gateway actor starts last, because it immediately begins to serve clients on `listener`.
     /// An actor reports a fatal error by sending it to `failed`.
     pub fn start(
         core: &Core,
@@ -212,7 +213,8 @@ fn start_scheduler(
         fsck_interval: config.scheduler.fsck_interval,
         gc_interval: config.scheduler.gc_interval,
         write_lease: config.scheduler.write_lease,
-        // Allow twice a ticket's lifetime, to cover a slow upload and clock skew on the DataServers.
+        // A client may write a block for as long as its block ticket is valid. Allow twice that lifetime, to cover a
+        // slow upload and clock skew on the DataServers.
         late_writes: core
             .tickets
             .period()

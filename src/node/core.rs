@@ -47,7 +47,7 @@ pub(super) struct Core {
     pub channels: Channels,
     /// Issues the tickets with which clients may read or write blocks on DataServers.
     pub tickets: TicketOffice,
-    /// The members that serve clients.
+    /// Publishes which MetaServers of the cluster currently serve clients.
     pub members: MembersWatch,
     pub peers: GrpcPeers,
     pub raft: Raft,

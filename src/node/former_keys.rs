@@ -19,8 +19,8 @@ use crate::domain::state::User;
 use crate::domain::tables::ReadTables;
 use crate::storage::StateReader;
 
-/// The pause between passes: short while keys remain to be re-encrypted, and long otherwise. The passes never end,
-/// because a lagging node may receive more keys later.
+/// The pause between two scans of the users' access keys: short while keys remain to be re-encrypted, and long
+/// otherwise. The scans never end, because a lagging node may receive more keys later.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
 /// Returns the task that re-encrypts the users' keys, or `None` if this node has no secret of a former `minfs server`.

@@ -53,7 +53,8 @@ fn replication(own: u32, old: u32, new: u32) -> u32 {
 pub(super) fn leave_behind(storage: &mut Storage, are_lost: bool) -> Result<(), StorageError> {
     let applied = storage.progress()?.applied.unwrap_or_default();
     storage.fill(&applied, |txn| {
-        // A snapshot of the state's last change keeps no deleted entries alive, so it can simply be removed.
+        // A snapshot taken at the backup's last change protects no deleted files, because nothing was deleted after it.
+        // So its record can simply be removed.
         let now = txn.counters()?.last_stamp;
         for snapshot in txn.snapshots()? {
             if snapshot.at == now && Hold::parse(&snapshot.name).is_some() {
@@ -62,8 +63,8 @@ pub(super) fn leave_behind(storage: &mut Storage, are_lost: bool) -> Result<(), 
         }
         for server in txn.servers()?.into_iter().filter(|_| are_lost) {
             txn.put_server(&DataServer {
-                // Clear the address. At this site it may belong to another cluster's DataServer, which stores different
-                // blocks under the same numbers.
+                // Clear the DataServer's address. At the new site, that address may belong to another cluster's
+                // DataServer, which stores different data under the same block numbers.
                 addr: String::new(),
                 status: ServerStatus::Down,
                 mode: ServerMode::Forgotten,

@@ -74,7 +74,7 @@ pub struct Remains {
     committed: Option<LogId>,
     members: BTreeMap<NodeId, Node>,
     voters: BTreeSet<NodeId>,
-    /// The time of the last command, Unix milliseconds.
+    /// The time of the last command in the Raft log, in Unix milliseconds.
     last_change_ms: Option<i64>,
 }
 
@@ -172,7 +172,7 @@ impl Remains {
         self.members = nodes.map(|(id, node)| (*id, node.clone())).collect();
     }
 
-    /// Finds the last membership, and the time of the last change.
+    /// Reads the end of the Raft log to find the latest cluster membership and the time of the last change.
     async fn read_log(&mut self) -> io::Result<()> {
         let purged = self.log.get_log_state().await?.last_purged_log_id;
         let first = purged.map_or(0, |purged| purged.index + 1);

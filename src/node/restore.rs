@@ -369,7 +369,7 @@ impl FirstNode {
             verify: false,
         })?;
         fill(&mut storage).await?;
-        // This reads the whole state again and compares it with its hash.
+        // Building the Raft snapshot also reads the whole state again, and checks it against the state hash.
         let snapshot = storage.build_snapshot().run()?;
         let counters = storage.reader().read(|view| view.counters())?;
         storage.close()?;

@@ -34,7 +34,8 @@ enum Origin {
 }
 
 impl Credentials {
-    /// The key in the environment, if it has one.
+    /// Returns the S3 key from MinFS's environment variables, or else from MinIO's. Returns `None` if neither set
+    /// defines a key.
     pub(super) fn from_environment() -> Result<Option<Credentials>, String> {
         let of = |names| {
             let found = AccessKey::from_variables(names)?;
@@ -76,7 +77,8 @@ impl Credentials {
         }
     }
 
-    /// The keys for the gateway. They have the rights of `user`.
+    /// Returns the server's own access keys in the form that the S3 gateway needs. Requests with these keys have the
+    /// rights of `user`.
     pub(super) fn keys(&self, user: &str) -> impl Iterator<Item = OneKey> {
         let keys = [&self.key].into_iter().chain(&self.second);
         keys.map(move |key| OneKey::new(&key.id, &key.secret, user))
@@ -180,7 +182,7 @@ fn read(path: &Path) -> io::Result<AccessKey> {
     AccessKey::from_text(&text).map_err(|why| in_file(path, &why))
 }
 
-/// Writes a new key that only the owner of the file can read.
+/// Generates an S3 key, and saves it in a file that only its owner can read. Returns the text of that file.
 fn create(path: &Path) -> io::Result<String> {
     let secret_key = Alphanumeric.sample_string(&mut rand::rng(), 40);
     let text = format!("[default]\n{ACCESS_KEY} = minfs\n{SECRET_KEY} = {secret_key}\n");

@@ -42,7 +42,8 @@ pub(super) const ONE_REPLICA: &str = "cluster: { default_replication: 1 }\n";
 /// The marker file that exists while a backup is being restored.
 pub(super) const RESTORING: &str = "restoring";
 
-/// One file for each part of the data directory. If the file exists, the part is present.
+/// The files that show which parts of the data directory are present: the settings, the metadata, the blocks,
+/// `secrets.key` and the S3 key.
 pub(super) const PARTS: [&str; 5] = [CONFIG, IDENTITY, DATA_SERVER_ID, SECRET, CREDENTIALS];
 
 /// The names of the top-level entries that the server may create in its data directory.
@@ -131,7 +132,7 @@ impl Directory {
         private::close_data_directory(&self.path, &ENTRIES);
     }
 
-    /// Whether this file exists and is not empty.
+    /// Returns whether the file `part` in the data directory exists and is not empty.
     fn has(&self, part: &str) -> io::Result<bool> {
         let path = self.path.join(part);
         match fs::metadata(&path) {
@@ -162,14 +163,14 @@ impl Directory {
         self.read(OWNING_CLUSTER)
     }
 
-    /// Returns the newest position of the metadata that the DataServer has seen, or an empty string if it has recorded
-    /// none.
+    /// Returns the newest version of the metadata (including its Raft log index) that the DataServer has seen, or an
+    /// empty string if it has recorded none.
     pub fn served(&self) -> io::Result<String> {
         self.read(SERVED)
     }
 
-    /// Deletes the DataServer's record of the newest metadata position, so that it accepts a MetaServer with older
-    /// metadata.
+    /// Deletes the DataServer's record of the newest metadata version that it has seen, so that it accepts a MetaServer
+    /// with older metadata.
     pub fn forget_served(&self) -> io::Result<()> {
         let path = self.path.join(SERVED);
         fs::remove_file(&path).map_err(|error| durable::with_path(&path, &error))
@@ -191,13 +192,13 @@ impl Directory {
         )
     }
 
-    /// Checks that every part that this directory once had is still there. The `credentials` file is required only if
-    /// `needs_credentials` is set, which means that the environment has no S3 key.
+    /// Checks that every file of `PARTS` that this directory once had is still there. The `credentials` file is
+    /// required only if `needs_credentials` is set, which means that the environment has no S3 key.
     pub fn check_parts(&self, needs_credentials: bool) -> Result<()> {
         let list = self.read(LIST)?;
         let mut needed: Vec<_> = list.lines().collect();
-        // Also infer the needed parts from other files, because the `parts` file is missing after release 0.3.0 or an
-        // interrupted first start.
+        // Also infer from other files what the directory must contain. The `parts` file is missing if release 0.3.0
+        // created the directory, or if the first start was interrupted.
         if self.has(DATA_SERVER_ID)? || self.read(LOG)?.contains("This node is LEADER") {
             needed.push(IDENTITY);
         }
@@ -287,7 +288,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Adds the parts that exist now to the `parts` file.
+    /// Adds the files of `PARTS` that exist now to the list in the file `parts`, so that a later start notices if one
+    /// is missing.
     pub fn record_parts(&self) -> io::Result<()> {
         let listed = self.read(LIST)?;
         let mut parts = Vec::new();
@@ -346,7 +348,7 @@ impl Directory {
     }
 
     /// Stores a backup's `secrets.key` in a new directory. The server's CA is derived from this secret, so machines
-    /// that trusted the original server also trust the restored one.
+    /// that trusted the backed-up server also trust the restored server.
     pub fn adopt_secret(&self, secret: Option<&[u8]>) -> io::Result<()> {
         match secret {
             Some(secret) if !self.has(IDENTITY)? => self.store_secret(secret),

@@ -24,7 +24,7 @@ const RESERVE_SHARE: u64 = 8;
 /// The number of inodes to keep in reserve.
 const INODES: u64 = 4 * NEEDED_INODES;
 
-/// The number of bytes that the reserve releases at a time.
+/// The number of bytes by which the reserve file shrinks at a time when the disk is full.
 const STEP: u64 = 1 << 20;
 
 /// The default of `database.min_free_space` is limited to the disk's size divided by this number. The DataServer leaves
@@ -131,7 +131,7 @@ impl Reserve {
         released.map_err(|error| durable::with_path(&self.file, &error))
     }
 
-    /// Fills the reserve up, if that leaves enough space.
+    /// Grows the reserve file back to its full size, if enough disk space remains free afterwards.
     pub fn refill(&self) -> io::Result<()> {
         let (free, size) = self.space()?;
         let wanted = RESERVE.min(size / RESERVE_SHARE);

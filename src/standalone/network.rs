@@ -99,8 +99,8 @@ impl Network {
             https,
             entrance,
             ca_file: stored.is_ok().then_some(file),
-            // The certificate names no host, so it works at any address, even behind port forwarding. That is safe
-            // because only this server has certificates from this CA.
+            // The relay's certificate names no host, so it works at any address, even behind port forwarding. That is
+            // safe because only this server has certificates from this CA.
             certificate: authority.certificate(Role::MetaServer, Vec::new())?,
             listener,
         }))

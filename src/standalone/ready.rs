@@ -32,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// How long the start waits before it prints what it is waiting for.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// How long the other members of a cluster may take to answer.
+/// How long the start waits for a leader if the data directory belongs to a cluster of several MetaServers.
 const ELECTION: Duration = Duration::from_secs(3);
 
 const NO_MAJORITY: &str = "this directory belongs to a cluster of several MetaServers, and no majority of them answers: \
@@ -83,7 +83,8 @@ impl Servers<'_> {
     /// Waits until the MetaServer has applied its log, and accepts every kind of command.
     pub async fn wait_for_meta_server(&self) -> Result<()> {
         let began = Instant::now();
-        // Wait only for the log entries that exist at first, because clients may keep adding more.
+        // Wait only for the Raft log entries that existed when a leader was first seen, because clients may keep adding
+        // more.
         let end_of_log = OnceCell::new();
         let lacks = async |status: GetNodeStatusResponse| {
             let alone = status.members.len().max(self.settings.config.raft.peers.len()) <= 1;
@@ -98,8 +99,8 @@ impl Servers<'_> {
             let lacks = if status.applied_index < *end_of_log.get_or_init(|| status.last_log_index) {
                 "the MetaServer has not applied its log"
             } else if alone && status.members.iter().any(|member| member.grpc_addr != *own) {
-                // A copied directory with new ports still has the original's address in its membership, and would send
-                // clients to the original.
+                // If this data directory is a copy with new ports, its Raft membership still lists the address of the
+                // server that it was copied from. Clients would be sent to that server.
                 "the MetaServer has not recorded its new address"
             } else if alone && (counters.format < FORMAT || counters.adoption.is_pending()) {
                 "the state is being converted to the format of this release"

@@ -173,7 +173,7 @@ impl Command {
         }
         for place in self.places() {
             if let Some(remote) = place.to_str().and_then(|place| place.strip_prefix(REMOTE)) {
-                // Cleaning removes a final `.`, but it means "the content of the directory": put it back.
+                // `resolve` removes a final `.`, but that dot means "the content of the directory", so put it back.
                 let content = if copy::names_content(remote.as_bytes()) {
                     "/."
                 } else {

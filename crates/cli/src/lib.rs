@@ -174,11 +174,12 @@ fn in_runtime(arguments: Arguments, out: &mut Output, beside: Beside) -> Exit {
             return Exit::LocalIo;
         }
     };
-    // An interrupted command still removes its temporary files and gives up its writes. In an interactive shell SIGINT ends the
-    // command, not the shell.
+    // An interrupted command still removes its temporary files and aborts its unfinished uploads. In an interactive
+    // shell, SIGINT ends only the running command, not the shell.
     let interactive = matches!(arguments.command, Command::Shell) && shell::is_interactive();
     let environment = Environment::read();
-    // A server command handles signals itself, so that it can let running requests finish.
+    // The S3 gateway, the console and the CSI driver handle signals themselves, so that they can let running requests
+    // finish.
     let exit = runtime.block_on(async {
         let exit = tokio::select! {
             done = run_command(arguments, &environment, out, beside) => print_failure(done, out),

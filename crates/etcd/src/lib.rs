@@ -113,15 +113,15 @@ pub enum EtcdError {
     /// etcd did not answer. It may have executed the request.
     #[error("{asked}: no answer within {timeout:?}")]
     Timeout {
-        /// The request, such as `listing`.
+        /// A short description of the request for the error message, such as `listing`.
         asked: &'static str,
-        /// The timeout.
+        /// How long the client waited for an answer.
         timeout: Duration,
     },
     /// etcd refused the request or cannot be reached.
     #[error("{asked}: {}", reason(.source))]
     Failed {
-        /// The request, such as `listing`.
+        /// A short description of the request for the error message, such as `listing`.
         asked: &'static str,
         /// The error of etcd or of the connection.
         source: etcd_client::Error,
@@ -150,11 +150,11 @@ fn reason(error: &etcd_client::Error) -> String {
 pub struct Key {
     /// The name of the key, including its prefix.
     pub name: Vec<u8>,
-    /// The value.
+    /// The value that etcd stores under this key.
     pub value: Vec<u8>,
-    /// The revision of the last write.
+    /// The etcd revision at which the key was last written.
     pub mod_revision: i64,
-    /// The lease id; 0 if there is none.
+    /// The id of the etcd lease to which the key is attached, or 0 if it has no lease.
     pub lease: i64,
 }
 
@@ -193,11 +193,11 @@ pub struct Write {
     pub value: String,
     /// The expected modification revision of the key (0: the key does not exist).
     pub seen: i64,
-    /// The lease of the key. `None` keeps the current one.
+    /// The id of the etcd lease to attach the key to. If `None`, the key keeps its current lease.
     pub lease: Option<i64>,
 }
 
-/// The keys with a prefix at one revision.
+/// All keys that begin with a given prefix, as read at one etcd revision.
 #[derive(Debug)]
 pub struct Listing {
     /// The keys in order of their names.
@@ -246,7 +246,7 @@ impl Link {
         })
     }
 
-    /// Reads one key; `None` if it does not exist.
+    /// Reads one key. Returns `None` if the key does not exist.
     pub async fn get(&self, name: &str) -> Result<Option<Key>, EtcdError> {
         let mut kv = self.client.kv_client();
         let got = self.bounded("reading", kv.get(name, None)).await?;
@@ -275,7 +275,7 @@ impl Link {
         })
     }
 
-    /// Creates a lease.
+    /// Creates an etcd lease that expires after `ttl` unless it is renewed. Returns the lease's id.
     pub async fn grant(&self, ttl: Duration) -> Result<i64, EtcdError> {
         let mut leases = self.client.lease_client();
         let granted = self

@@ -138,7 +138,7 @@ struct Parser {
     open: Option<Open>,
     /// The number of the line at which the free text after the previous block began.
     text_since: Option<usize>,
-    /// Whether that free text contains the heading that `openssl crl -text` prints.
+    /// Whether the free text after the previous PEM block contains the heading that `openssl crl -text` prints.
     is_described: bool,
 }
 

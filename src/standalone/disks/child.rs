@@ -56,7 +56,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of block runs whose replication factor is changed in one Raft command.
 const RUNS_PER_COMMAND: usize = 512;
 
-/// The configuration that the parent sends to a child: at its start, and again whenever the label changes.
+/// The configuration that the parent sends to a disk's child process: when the child starts, and again whenever the
+/// disk's label (`disks.json`) must change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct DiskAssignment {
     pub label: Label,
@@ -68,8 +69,8 @@ pub(super) struct DiskAssignment {
     /// which may act on behalf of users.
     pub process: String,
     pub meta_servers: Vec<String>,
-    /// How to prepare the MetaServer before starting it. If `None`, the child runs a MetaServer only if the disk
-    /// already has one's data.
+    /// How to prepare the MetaServer's data before starting it. If `None`, the child runs a MetaServer only if the disk
+    /// already holds a MetaServer's data, or is the first disk of a new server.
     pub preparation: Option<Preparation>,
     pub tuning: Tuning,
 }
@@ -162,8 +163,8 @@ fn tell(event: &Event) {
     );
 }
 
-/// Reads the parent's orders from stdin on a new thread. An empty line closes the channel. The end of stdin exits the
-/// process.
+/// Reads the parent's `DiskAssignment` messages from stdin on a new thread. An empty line closes the returned channel.
+/// When stdin ends, the process exits.
 fn orders() -> mpsc::UnboundedReceiver<DiskAssignment> {
     let (sender, orders) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
@@ -185,7 +186,8 @@ fn give_up_ports() {
     let numbers = open.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
     // Skip stdin, stdout and stderr, because they are shared with the parent.
     for number in numbers.filter(|number| *number > 2) {
-        // SAFETY: If another thread closes the descriptor meanwhile, the calls fail, or shut another socket down that must end, too.
+        // SAFETY: Another thread may close the descriptor meanwhile. The calls below then fail, or, if the descriptor
+        // was reused, shut down another socket of this process, which must be closed anyway.
         let socket = unsafe { BorrowedFd::borrow_raw(number) };
         if getsockname(socket).is_ok_and(|address| SocketAddr::try_from(address).is_ok()) {
             let _ = shutdown(socket, Shutdown::Both);
@@ -337,8 +339,8 @@ async fn run(
     let obey = async {
         while let Some(DiskAssignment { label, files, .. }) = orders.recv().await {
             siblings.send_replace(addresses(&label));
-            // Apply only the label and the shared files now. The rest of the order takes effect at the child's next
-            // start.
+            // Store only the disk's label and the shared files, such as `config.yaml`, now. The other fields of the
+            // `DiskAssignment` take effect at the child's next start.
             if label.set.recoveries == set.recoveries {
                 tokio::task::block_in_place(|| match DirectoryKind::of_data(&dir.path)? {
                     DirectoryKind::Disk(stored) if stored.own == label.own => label.store(&dir, &files),
@@ -456,8 +458,8 @@ async fn set_factors((state, proposer): &(StateReader, Proposer), factors: Range
     loop {
         let (state, factors) = (state.clone(), factors.clone());
         let runs = spawn_blocking(move || state.read(|view| runs_with(view, &factors, next))).await??;
-        // Stop only after a full pass finds nothing. A concurrent in-place write can pass the old factor on to new runs
-        // that lie before `next`.
+        // Stop only after a scan of all block runs finds nothing. A concurrent in-place write can pass the old
+        // replication factor on to new block runs that lie before `next`.
         next = match runs.last() {
             Some(last) => BlockId(last.blocks().end),
             None if next == BlockId(0) => return Ok(()),
@@ -473,7 +475,8 @@ async fn set_factors((state, proposer): &(StateReader, Proposer), factors: Range
 }
 
 /// Returns the next batch of block runs, starting at `next`, whose replication factor is in `factors`. Runs of patched
-/// blocks have no replicas but are included, because later writes inherit their factor.
+/// blocks (blocks composed of ranges of other blocks) have no replicas of their own. They are included anyway, because
+/// later writes inherit their factor.
 fn runs_with<T: ReadTables>(
     tables: &T,
     factors: &Range<u32>,

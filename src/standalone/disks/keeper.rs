@@ -24,8 +24,9 @@ use crate::standalone::{REQUESTS_END_WITHIN, Result, STOP_WITHIN, say};
 /// of consecutive failures, up to 20.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// After this many consecutive failures, a MetaServer's data is replaced with a fresh copy from the leader, provided
-/// that the other disks have a leader.
+/// After this many consecutive failures of a disk's child process, its MetaServer's data is replaced with a fresh copy
+/// from the leader. This happens only once, and only if the MetaServer caused the last failure and the other disks have
+/// a leader.
 const REFILL_AFTER: u32 = 3;
 
 /// The key under which a lack of space for more replicas is reported as a problem.
@@ -42,7 +43,7 @@ struct DiskSupervisor {
     shared: Shared,
     at: usize,
     path: PathBuf,
-    /// The number of times that the child process has failed since its last stable run.
+    /// The number of times that the child process has failed since it last ran for longer than `HANGS_AFTER`.
     failures: u32,
     /// Whether the operator was told that the disk is not used.
     is_down: bool,
@@ -171,8 +172,8 @@ impl DiskSupervisor {
             .map(|slot| slot.path.clone());
         let mut look = spawn_blocking(move || {
             let found = DirectoryKind::at(&path, &encryption).and_then(|found| {
-                // Check the key against a running disk first. A blank disk would accept any key, but the next start
-                // needs one key that opens all disks.
+                // Check the encryption key against a running disk first. A blank disk would accept any key, but the
+                // next start needs one key that opens all disks.
                 if let (DirectoryKind::Blank { .. }, Some(other)) = (&found, other) {
                     encryption.unlock(&other)?;
                 }
@@ -276,7 +277,7 @@ impl DiskSupervisor {
             .ok_or("the directory has no disk")?)
     }
 
-    /// Starts the child process, and exchanges orders and events with it until it ends.
+    /// Starts the child process, sends it `DiskAssignment` messages, and handles its events until it ends.
     async fn run(&mut self, owner: Option<Owner>) -> Result<Ended> {
         let mut preparation = None;
         self.shared

@@ -84,7 +84,8 @@ struct State {
     tuning: Tuning,
     /// The record of which of two disks is up to date, or `None` if there is no such record.
     witness: Option<Witness>,
-    /// Whether the witness file is unwritable, in which case neither of two disks may serve alone.
+    /// Whether the witness file, which records which of two disks is up to date, is unwritable. In that case neither
+    /// disk may serve alone.
     needs_both_disks: bool,
     /// Whether `--alone` allows a possibly outdated disk to serve. It is reset once the cluster is serving.
     may_be_outdated: bool,
@@ -175,7 +176,7 @@ impl State {
         }
     }
 
-    /// The first directory on the device of `slot`.
+    /// Returns the first data directory that is on the same block device as `slot`. That may be `slot` itself.
     fn first_on_device<'s>(&'s self, slot: &'s Slot) -> &'s Slot {
         let same = self
             .slots
@@ -271,7 +272,7 @@ impl State {
         }
     }
 
-    /// The disks that the command line does not name.
+    /// Returns the disks that the labels list as in use, but that belong to no directory on the command line.
     fn absent(&self) -> impl Iterator<Item = &Disk> {
         let is_named = |disk: &Disk| self.slots.iter().any(|slot| slot.token == Some(disk.token));
         self.set

@@ -28,8 +28,8 @@ use crate::standalone::{Result, say};
 /// The pause between two calls of `step`: short while there is work to do, and long when all is well.
 const INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 
-/// The pause between two calls of `step` when there are two voters. The witness file lags behind the Raft log by at
-/// most this time.
+/// The pause between two calls of `step` when there are two voters. Each call updates the witness file, which records
+/// which disk is up to date, so that file lags behind the Raft log by about this time.
 const WITNESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The timeout of a request to a MetaServer.

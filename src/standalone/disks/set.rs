@@ -36,7 +36,8 @@ pub(super) struct DiskSet {
     pub recoveries: Vec<u64>,
     /// The lowest default replication factor that files may still have.
     pub replication: u32,
-    /// The hash of each shared file, used to detect edited or damaged copies.
+    /// The hash of each file that all disks have a copy of, such as `config.yaml`. It is used to detect edited or
+    /// damaged copies.
     pub digests: BTreeMap<String, u64>,
     pub disks: Vec<Disk>,
     /// The paths at which disks were mounted earlier. An empty directory at such a path may be a mount point without
@@ -110,7 +111,7 @@ impl DiskSet {
         self.disks.iter().find(|disk| disk.token == token)
     }
 
-    /// The disks that were last at `path`, the newest first.
+    /// Returns the disks that were last seen in the directory `path`, the most recently added disk first.
     pub fn at(&self, path: &Path) -> impl Iterator<Item = &Disk> {
         self.disks
             .iter()
@@ -123,7 +124,7 @@ impl DiskSet {
         self.at(path).next().is_some() || self.former_paths.iter().any(|former| Path::new(former) == path)
     }
 
-    /// Records where a disk is.
+    /// Records that the disk with the id `token` is in the directory `path`, and remembers its previous path.
     pub fn move_to(&mut self, token: u64, path: &Path) {
         let mut former = path.display().to_string();
         self.change(token, |disk| std::mem::swap(&mut disk.path, &mut former));
@@ -141,7 +142,7 @@ impl DiskSet {
         }
     }
 
-    /// Adds a disk without ports. Returns its token.
+    /// Adds a disk for the directory `path`, without choosing its ports yet. Returns the disk's random id (`token`).
     pub fn add(&mut self, path: &Path) -> u64 {
         let token = rand::random();
         self.disks.push(Disk {
@@ -154,7 +155,7 @@ impl DiskSet {
         token
     }
 
-    /// Gives a disk ports that are free now.
+    /// Assigns free TCP ports to the servers of the disk `token`, and names its MetaServer after the client port.
     pub fn choose_ports(&mut self, token: u64) -> Result<()> {
         let others = self.disks.iter().filter(|disk| disk.token != token);
         let known = others.filter_map(|disk| Some(HostPort::split(&disk.grpc_addr)?.port));
@@ -265,8 +266,8 @@ impl Label {
             .filter(|config| is_text(config) && self.set.digests.get(CONFIG) != Some(&xxh3_64(config))))
     }
 
-    /// Updates the shared files and then the label on this disk, where they differ. An edited `config.yaml` is not
-    /// overwritten, so that the next start can adopt it.
+    /// Updates this disk's copies of `config.yaml`, `secrets.key` and `credentials`, and then its label, where they
+    /// differ. An edited `config.yaml` is not overwritten, so that the next start can adopt it.
     pub fn store(&self, Directory { top, path: dir, .. }: &Directory, files: &SharedFiles) -> Result<()> {
         let before = match DirectoryKind::of_data(dir)? {
             DirectoryKind::Disk(before) => Some(before),
@@ -290,8 +291,9 @@ impl Label {
             }
         }
         if before.as_ref() != Some(self) {
-            // If the disk is too full for the new label, it may keep its old one, provided that these fields agree. A
-            // disk that was offline has an old label too.
+            // If the disk is too full for the new label, it may keep its old label, provided that the disk id, the
+            // recoveries and the file hashes are unchanged. The server must cope with old labels anyway, because a disk
+            // that was offline has one too.
             let is_enough = |before: Label| {
                 (before.own, &before.set.recoveries, &before.set.digests)
                     == (self.own, &self.set.recoveries, &self.set.digests)
@@ -301,7 +303,8 @@ impl Label {
                 stored => stored?,
             }
         }
-        // A leftover marker file is harmless, because it matters only in a directory without data.
+        // Ignore errors. A leftover marker of `minfs replace-disk` is harmless, because it matters only in a directory
+        // without data.
         let _ = fs::remove_file(top.join(NEW_DISK));
         Ok(())
     }

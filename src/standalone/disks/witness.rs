@@ -39,7 +39,7 @@ use tokio::time::timeout;
 use super::set::DiskSet;
 use super::{Shared, State};
 
-/// How long a write of the file may take.
+/// How long writing or deleting the witness file may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The key under which an unwritable witness file is reported as a problem.

@@ -1,4 +1,4 @@
-//! `csi`: the driver for volumes of Kubernetes.
+//! `minfs csi`: starts the Container Storage Interface (CSI) driver, which provides volumes to Kubernetes.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

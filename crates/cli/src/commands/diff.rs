@@ -19,7 +19,7 @@ use crate::shared::options::Jobs;
 use crate::shared::output::{Output, join, printable};
 use crate::shared::walk;
 
-/// One difference. The path is relative to both roots.
+/// One difference between the local tree and the tree in the cluster. `path` is relative to the roots of the trees.
 #[derive(Debug, Serialize)]
 struct Difference {
     path: String,
@@ -56,7 +56,7 @@ struct Location {
     there: bool,
 }
 
-/// The result for one directory.
+/// The result of comparing one local directory with its counterpart in the cluster.
 #[derive(Default)]
 struct Compared {
     names: u64,
@@ -178,7 +178,7 @@ async fn list_remote(client: &Client, root: &str, path: &str) -> Result<Vec<(Str
             (node.name, kind)
         })
         .collect();
-    // Servers list in this order already, but the comparison must not depend on it.
+    // The MetaServers already sort listings by name, but the comparison must not depend on that.
     nodes.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
     Ok(nodes)
 }

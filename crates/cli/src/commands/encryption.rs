@@ -68,7 +68,8 @@ async fn show(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         return Err(error.into());
     }
     if view.data_servers.is_none() {
-        // Repeat the request that failed, to return its error, such as a missing right.
+        // `view::cluster` could not list the DataServers. Repeat that request to return its error, such as a missing
+        // right.
         client.upkeep().await?;
     }
     let unknown = || Error::Unavailable("the leader does not answer".to_owned());

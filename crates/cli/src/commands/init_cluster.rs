@@ -128,7 +128,7 @@ struct ClusterLayout<'a> {
     dir: &'a Path,
     hosts: Vec<Host>,
     metaservers: usize,
-    /// The instances of `dataserver@.service`.
+    /// The instance names of the systemd unit `dataserver@.service`: the escaped path of each data disk.
     disks: Vec<String>,
     s3_listen: Option<String>,
     authority: Authority,
@@ -328,7 +328,7 @@ impl ClusterLayout<'_> {
         let (dir, servers, address) = (self.dir.join(&host.id), self.servers(), &host.address);
         let setting = |name: &str, text: String| write(&dir.join("etc/minfs").join(name), &text);
         let unit = |name: &str, text| write(&dir.join("systemd").join(name), text);
-        // Returns the name of the certificate.
+        // This closure issues a certificate for one server of this host, and returns the certificate's name.
         let issue = |role, suffix: &str| {
             let name = host.name(number, suffix);
             let hosts = [address.trim_matches(['[', ']']).to_owned()];

@@ -1,7 +1,8 @@
-//! `mirror`: creates the names of a local tree in the cluster, with many concurrent requests.
+//! `minfs mirror`: recreates the directories of a local tree in the cluster, with an empty file for each local file. It
+//! sends many requests concurrently.
 //!
-//! An entry is created after its directory was acknowledged; there is no other order. The work list is a
-//! stack, so it holds little more than the siblings of the current path.
+//! An entry is created only after the MetaServers have confirmed its parent directory; otherwise the order is
+//! arbitrary. The work list is a stack, so it holds little more than the siblings of the current path.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -18,10 +19,10 @@ use crate::shared::local::{self, Kind, Listing, Skipped};
 use crate::shared::options::Jobs;
 use crate::shared::output::{Output, join, kind_name, printable};
 
-/// The result of a mirror, also as JSON.
+/// The totals and problems of `minfs mirror`. `--json` prints this struct.
 #[derive(Debug, Default, Serialize)]
 struct Report {
-    /// Directories and files that exist in the cluster now, without the root.
+    /// The number of directories and files that were created or already existed in the cluster, not counting the root.
     entries: u64,
     directories: u64,
     files: u64,
@@ -39,7 +40,7 @@ struct Report {
     refusal: Option<Exit>,
 }
 
-/// The path exists with another type. Nothing below it was created.
+/// A path that exists in the cluster with another type than the local entry. Nothing below it was created.
 #[derive(Debug, Serialize)]
 struct Conflict {
     path: String,
@@ -65,7 +66,8 @@ struct Task {
 struct Finished {
     task: Task,
     outcome: Result<CreateOutcome, Error>,
-    /// The local content of a directory that exists in the cluster now.
+    /// The listing of the local directory. It is set only if the entry is a directory that was created or found in the
+    /// cluster.
     below: Option<std::io::Result<Listing>>,
 }
 
@@ -140,7 +142,7 @@ impl Mirror {
     }
 }
 
-/// The bar is hidden when stderr is not a terminal.
+/// Creates the progress bar, which is hidden when stderr is not a terminal.
 fn progress_bar() -> ProgressBar {
     let style = "{bar:30} {pos}/{len} entries, {per_sec}, {elapsed}";
     let bar = ProgressBar::new(0);
@@ -228,7 +230,8 @@ impl Report {
         Ok(())
     }
 
-    /// Adds the entries of a directory to the work list, except those that MinFS cannot store.
+    /// Adds the files and subdirectories of a local directory to the work list. Symbolic links, special files and names
+    /// that are not UTF-8 are counted as skipped.
     fn take(&mut self, listing: Listing, local: &Path, remote: &str, waiting: &mut Vec<Task>) {
         self.skipped.non_utf8_names.extend(listing.non_utf8);
         for (name, kind) in listing.entries {

@@ -199,7 +199,8 @@ impl Restore {
                 summary?
             }
         };
-        // If nothing at all was restored, return a failure as an error instead of as a partial result.
+        // If nothing at all was restored, and `--in-place` was not given, return a failure as an error instead of as a
+        // partial result.
         match summary.created + summary.replaced == 0 && !self.in_place {
             true => summary.into_result(),
             false => Ok(summary),

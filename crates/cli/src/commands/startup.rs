@@ -1,8 +1,9 @@
 //! The startup work of an S3 gateway for the options `--bucket`, `--apply`, `--https-cert`, `--webhooks` and
 //! `--sign-on`. Both `minfs s3` and `minfs server` use it.
 //!
-//! Invariant: a step that fails is reported as a problem and retried, while the gateway serves. The exception is a step
-//! that should take access away: if it fails, the gateway does not start.
+//! Most steps that fail are reported as problems and retried while the gateway serves. But the gateway does not start
+//! if a YAML file of these options is invalid, if the MetaServers do not answer while the `--apply` file is applied, or
+//! if a step that should take access away fails.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -103,8 +104,8 @@ impl Startup {
             if self.pending.as_ref().is_some_and(Vec::is_empty) {
                 return Ok(());
             }
-            // Read the file again on each attempt: an operator may have corrected it, or a missing secret may have
-            // appeared.
+            // Read the `--apply` file again on each attempt: an operator may have corrected it, or a missing secret may
+            // have appeared.
             let pending = match Setup::of_gateway(&self.files, &self.root).map_err(Failure::Usage)? {
                 Some(setup) => {
                     let hidden = self.own_key.as_deref().and_then(|id| {

@@ -182,7 +182,7 @@ pub(crate) enum Right {
     Administer,
 }
 
-/// Runs `user`.
+/// Runs a subcommand of `minfs user`.
 pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand) -> Result<Exit, Failure> {
     let (name, change) = match command {
         UserCommand::List => return list(client, out).await,
@@ -249,8 +249,8 @@ async fn token(client: &Client, out: &mut Output, to: &SecretFile, name: &str) -
     Ok(Exit::Ok)
 }
 
-/// Parses a `list` of addresses that replace the site's own. An address without a port gets the port of the first
-/// server in `entrance`.
+/// Parses a `list` of addresses that replace the server addresses in an invitation. An address without a port gets the
+/// port of the first server in `entrance`.
 pub(super) fn servers_in_place_of(entrance: &Entrance, list: &str) -> Result<Vec<String>, Failure> {
     let usual = entrance.servers.first().and_then(|it| HostPort::split(it));
     parse_servers(list, usual.map_or(META_SERVER, |usual| usual.port)).map_err(Failure::Usage)

@@ -22,7 +22,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// prints the file even if it is still open.
 const QUIET: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(600));
 
-/// The maximum number of files whose output is delayed. Changes of further files are printed immediately.
+/// The maximum number of changed files that `watch` holds back until a mount has closed them. Changes of further files
+/// are printed immediately.
 const MAX_WAITING: usize = 100_000;
 
 /// Print the changes below a directory as they happen
@@ -48,7 +49,8 @@ impl Watch {
         let mut watch = client.watch(&self.path).await?;
         // A script can wait for this line to be sure that the watch has begun.
         print_error(&printable(&format!("watching {}", self.path)));
-        // The files whose output is delayed, each with the time of its last change and the time of its next check.
+        // The changed files that are not printed yet because a mount may still be writing them. Each has the time of
+        // its last change and the time of its next check.
         let mut waiting = BTreeMap::<String, (Instant, Instant)>::new();
         while !out.closed() {
             let next = timeout(

@@ -15,7 +15,7 @@ pub(crate) struct Accounts {
 pub(crate) struct Names {
     /// The database to query with `getent`: `passwd` or `group`.
     database: &'static str,
-    /// The names and ids, in the order in which the file lists them.
+    /// The names and ids, in the order in which `/etc/passwd` or `/etc/group` lists them.
     known: Vec<(String, u32)>,
     by_number: HashMap<u32, usize>,
 }
@@ -85,7 +85,7 @@ impl Names {
     }
 }
 
-/// The name and the number in a line such as `anna:x:1000:…`.
+/// Returns the name and the numeric id from a passwd or group line such as `anna:x:1000:…`.
 fn entry(line: &str) -> Option<(&str, u32)> {
     let mut fields = line.split(':');
     let name = fields.next()?;

@@ -33,7 +33,8 @@ impl Problem {
     }
 }
 
-/// Changes that are sent together. If one is refused, the others still happen.
+/// A queue of changes that are sent in shared requests. If the MetaServers refuse one change, they still apply the
+/// other changes.
 pub(crate) struct Batch<'a> {
     client: &'a Client,
     /// The verb for a successful change, such as `removed`. `--json` uses it as the key for the list of changed paths.

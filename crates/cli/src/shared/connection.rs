@@ -83,7 +83,8 @@ impl Connection {
 }
 
 impl Profile {
-    /// Connects to the cluster. Also returns where its servers are found.
+    /// Connects to the cluster. Returns the source of the MetaServers' addresses (a fixed list or etcd), and the
+    /// client.
     pub(crate) async fn connect(&self, environment: &Environment) -> Result<(Source, Client), Failure> {
         let source = self.source()?;
         let options = Options {
@@ -152,7 +153,7 @@ impl Profile {
     }
 }
 
-/// A list of addresses to connect to.
+/// Parses a comma-separated list of server addresses. An address without a port gets `default_port`.
 pub(crate) fn servers(list: &str, default_port: u16) -> Result<Vec<String>, Failure> {
     find_servers(list, default_port).map_err(Failure::Usage)
 }

@@ -15,7 +15,7 @@ use minfs_client::files::{
 use super::failure::{Exit, Failure, local_failure};
 use super::output::Output;
 
-/// The note for a file without an MD5 digest.
+/// The note that is printed after downloading a file for which the cluster has no checksum.
 pub(crate) const UNVERIFIED: &str = "the cluster has no MD5 of this file: only its length was verified";
 
 pub(crate) fn files(client: &Client, jobs: usize) -> Files {

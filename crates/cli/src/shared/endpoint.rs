@@ -13,7 +13,7 @@ use super::failure::Failure;
 /// The scheme and address of an S3 gateway.
 pub(crate) struct Endpoint {
     pub(crate) is_https: bool,
-    /// `host:port`.
+    /// The gateway's address, as `host:port`.
     pub(crate) address: String,
 }
 
@@ -56,7 +56,7 @@ impl Endpoint {
     }
 }
 
-/// The time limit of a request.
+/// The default time limit for an HTTP request of `minfs share` or `minfs ready`.
 pub(crate) const WITHIN: Duration = Duration::from_secs(5);
 
 /// Sends an HTTP GET without TLS, and returns the status code and the first part of the body. Each line in `headers`

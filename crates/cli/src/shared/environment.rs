@@ -42,7 +42,7 @@ impl Environment {
     }
 }
 
-/// A variable of the environment. An empty one counts as unset.
+/// Returns the value of an environment variable, or `None` if it is unset or empty.
 pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }

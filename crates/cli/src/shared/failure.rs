@@ -29,13 +29,13 @@ pub enum Exit {
     Mistake = 5,
     /// The cluster was unavailable and nothing was changed, so it is safe to try again.
     Unavailable = 6,
-    /// The request may have been executed.
+    /// The client got no definite answer, so the requested change may or may not have been made.
     OutcomeUnknown = 7,
     /// A local file or directory, or the output, cannot be read or written.
     LocalIo = 8,
-    /// The server failed in another way.
+    /// A server reported an error that no other exit code covers.
     Server = 9,
-    /// The content of a file, or with `cluster --verify` the state of a node, is damaged.
+    /// The content of a file or backup is damaged, or `cluster --verify` found damaged metadata on a MetaServer.
     Damaged = 10,
     /// The user lacks the necessary right, or could not be authenticated.
     Denied = 11,
@@ -66,7 +66,7 @@ pub enum Failure {
     /// safe.
     #[error("{0}")]
     NotMoved(String),
-    /// The content of a file, or with `cluster --verify` the state of a node, is damaged.
+    /// The content of a file or backup is damaged.
     #[error("{0}")]
     Damaged(String),
     /// This machine cannot mount, or a mount has lost writes.

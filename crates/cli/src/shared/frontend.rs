@@ -34,8 +34,8 @@ pub(crate) fn keys(
     let key = match (security, of(VARIABLES)) {
         (Mode::Off, Ok(None)) => of(MINIO_VARIABLES)?,
         (Mode::Off, key) => key?,
-        // In a secured cluster this key is optional. Ignore MinIO's variables, so that a key meant for MinIO does not
-        // grant access.
+        // In a secured cluster, the access key from the environment is optional. Ignore MinIO's variables, so that a
+        // key meant for MinIO does not grant access.
         (Mode::Optional | Mode::Required, key) => key.unwrap_or_else(|why| {
             log::warn!("{why}");
             None

@@ -14,8 +14,8 @@ use super::pattern::{WILDCARDS, translate, whole};
 /// Replaces each pattern by the paths that match it, in byte order.
 pub(crate) async fn expand(client: &Client, paths: &[String]) -> Result<Vec<String>, Failure> {
     let mut expanded = Vec::new();
-    // Suppress the warnings about thinned-out versions while listing. They matter only for the matching files, which
-    // the command reads afterwards.
+    // While listing, suppress the warnings about file versions that have expired early from the history. They matter
+    // only for the matching files, which the command reads afterwards.
     let client = &client.on_stand_in(|_, _| ());
     for path in paths {
         match matches(client, path).await? {

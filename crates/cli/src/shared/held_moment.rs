@@ -8,7 +8,7 @@ use minfs_client::{Client, Error, Moment, Options, Source};
 /// A temporary snapshot.
 pub(crate) struct HeldMoment {
     client: Client,
-    /// `None` once the snapshot is deleted.
+    /// The name of the temporary snapshot, or `None` if it was not created or is already deleted.
     name: Option<String>,
 }
 

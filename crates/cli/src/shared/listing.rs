@@ -1,4 +1,4 @@
-//! The entries of a list, as `ls` and `find` print them.
+//! Formats files, directories and links for the output of `ls`, `find` and `stat`.
 
 use minfs_client::{Kind, Moment, Node};
 use rustix::fs::{major, minor};
@@ -77,7 +77,7 @@ impl ListingRow {
         }
     }
 
-    /// An entry from the listing of `directory`.
+    /// Builds the output row for `node`, an entry from the listing of `directory`.
     pub(crate) fn child(directory: &str, node: Node, at: Moment) -> Self {
         Self::new(join(directory, &node.name), node, at)
     }

@@ -52,7 +52,7 @@ impl Kind {
     }
 }
 
-/// One local directory.
+/// The contents of one local directory.
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
     /// The entries, sorted by the bytes of their names like the servers' listings.
@@ -61,7 +61,7 @@ pub(crate) struct Listing {
     pub(crate) non_utf8: Vec<String>,
 }
 
-/// The entries that were skipped.
+/// The entries that a command skipped because of their type, or because their names are not UTF-8.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Skipped {
     pub(crate) symlinks: u64,

@@ -20,7 +20,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     Ok(time)
 }
 
-/// The id or the address of a server of the cluster, which may be written as a URL.
+/// Parses an argument that names a server by id or address. A URL is converted to `host:port`.
 pub(crate) fn server_name(text: &str) -> Result<String, String> {
     match text.contains("://") {
         true => parse_server(text, DATA_SERVER),

@@ -55,7 +55,7 @@ struct Sink {
 }
 
 impl Output {
-    /// Prints to `sink`. The output is buffered here.
+    /// Creates an `Output` that buffers its text and writes it to `sink`.
     pub fn new(sink: Box<dyn Write + Send>) -> Self {
         let sink = Sink {
             writer: BufWriter::with_capacity(64 << 10, sink),
@@ -102,7 +102,7 @@ impl Output {
         table(rows).into_iter().for_each(|line| self.line(line));
     }
 
-    /// Adds the options of a command line to the style.
+    /// Applies the options `--json`, `--quiet` and `--verbose` of a command line on top of the current style.
     pub(crate) fn follow(&mut self, typed: Style) {
         self.style.json |= typed.json;
         if typed.quiet || typed.verbose {
@@ -259,7 +259,7 @@ pub(crate) fn type_of(node: &Node) -> (char, Option<&'static str>) {
     }
 }
 
-/// The number of names of a file or symbolic link, if it has several.
+/// Returns the number of hard links of a file or symbolic link, if there is more than one.
 pub(crate) fn hard_links(node: &Node) -> Option<u64> {
     node.links
         .filter(|links| *links > 1 && node.kind() != Kind::Directory)
@@ -320,7 +320,8 @@ pub(crate) fn parent_of(path: &str) -> &str {
     }
 }
 
-/// The last part of a path. Servers may list entries by path or by name.
+/// Returns the last component of a path. A bare name is returned unchanged, because servers may list entries by path or
+/// by name.
 pub(crate) fn name_of(path: &str) -> &str {
     let path = path.trim_end_matches('/');
     path.rsplit_once('/').map_or(path, |(_, name)| name)
@@ -336,7 +337,7 @@ pub(crate) fn fields(value: impl Serialize, names: &str) -> Value {
     document
 }
 
-/// The name of an enum's variant, as `--json` has it.
+/// Returns the name of an enum variant as it appears in `--json` output.
 pub(crate) fn word(variant: impl Serialize) -> String {
     json!(variant).as_str().unwrap_or("-").to_owned()
 }
@@ -385,7 +386,7 @@ impl Units {
     }
 }
 
-/// The size with at most three digits, rounded up, as coreutils prints it.
+/// Formats a size with a binary unit, such as `3.4K` or `120M`. It rounds up, as coreutils does.
 pub(crate) fn human(bytes: u64) -> String {
     let mut unit: u64 = 1;
     for letter in ["", "K", "M", "G", "T", "P"] {

@@ -67,7 +67,8 @@ fn length_of_set(text: &str) -> Option<usize> {
     Some(text.len() - members.len() + first + members[first..].find(']')? + 1)
 }
 
-/// globset matches bytes, so `?` would not match `ü`. This turns its escaped bytes back into characters.
+/// Converts the `\xNN` byte escapes in a regular expression from the globset crate back into characters. globset
+/// matches single bytes, so `?` would otherwise not match `ü`.
 fn with_characters(regex: &str) -> String {
     let (mut bytes, mut rest) = (Vec::new(), regex.as_bytes());
     while let [first, behind @ ..] = rest {

@@ -122,7 +122,7 @@ pub(crate) fn read(name: &str, environment: &Environment) -> Result<Profile, Fai
     })
 }
 
-/// The profile `default`, or an empty one.
+/// Reads the profile `default`. Returns an empty profile if it does not exist.
 pub(crate) fn read_default(environment: &Environment) -> Result<Profile, Failure> {
     // `exists` is also false if access is denied. That is intended: a service may have no access to its home directory.
     match file_of(DEFAULT, environment).ok().filter(|path| path.exists()) {

@@ -8,8 +8,8 @@ use indicatif::{HumanDuration, ProgressBar, ProgressState, ProgressStyle};
 
 use super::output::{Output, Raw};
 
-/// No remaining time is shown before this many bytes were transferred. It is the size of a block, and the bar
-/// moves once per block.
+/// The progress bar shows no remaining time until this many bytes have been transferred. This is the default size of a
+/// block, and the bar moves once per block.
 const MIN_BYTES_FOR_ESTIMATE: u64 = 4 << 20;
 
 /// A bar that counts bytes. It is hidden with `--json` and `--quiet`, and when stderr is not a terminal.

@@ -21,7 +21,8 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// The next entries, and the directory in which they are. Links are not followed.
+    /// Returns the path of a directory and the next page of its entries, or `None` at the end of the walk. Symbolic
+    /// links are not followed.
     pub(crate) async fn next(&mut self) -> Result<Option<(String, Vec<Node>)>, Error> {
         loop {
             let Some((directory, pages)) = &mut self.current else {

@@ -28,7 +28,7 @@ const LIST_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The name of an entry, and whether it is a directory.
 pub(super) type CompletionEntry = (String, bool);
 
-/// The type of a command argument.
+/// The kind of path that a command expects as an argument, which decides how the argument is completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ArgumentKind {
     Local,
@@ -38,7 +38,7 @@ enum ArgumentKind {
     Neither,
 }
 
-/// The type of argument `number` (from 0, without options) of a command.
+/// Returns the kind of path that `command` expects as its positional argument `number`, counted from 0.
 fn argument_kind(command: &str, number: usize) -> ArgumentKind {
     match (command, number) {
         ("put" | "append" | "mirror" | "diff", 0) | ("get", 1) => ArgumentKind::Local,
@@ -134,12 +134,12 @@ pub(super) struct LineCompleter {
     client: Client,
     runtime: Handle,
     at: Arc<Mutex<String>>,
-    /// The last listing: time, directory, entries.
+    /// The cached listing of a cluster directory: when it was fetched, the directory's path, and its entries.
     last_listing: Mutex<Option<(Instant, String, Vec<CompletionEntry>)>>,
 }
 
 impl LineCompleter {
-    /// `at` holds the current directory of the shell.
+    /// Creates the completer. `at` holds the shell's current directory in the cluster.
     pub(super) fn new(client: Client, at: Arc<Mutex<String>>) -> Self {
         Self {
             client,

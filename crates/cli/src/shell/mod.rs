@@ -141,7 +141,8 @@ impl Input {
             }
             Input::Interactive { editor, history } => match editor.readline(prompt) {
                 Ok(line) => {
-                    // Save every line at once: several shells can share a history, and a shell can be killed.
+                    // Append each line to the history file immediately, because several shells can share that file, and
+                    // a shell can be killed.
                     if let Some(history) = history
                         && let Err(error) = editor.append_history(history)
                     {
@@ -201,7 +202,7 @@ async fn interrupted() {
     }
 }
 
-/// The result of a line.
+/// The result of running one line in the shell: the command's exit code, or a request to leave the shell.
 enum LineOutcome {
     Done(Exit),
     Exit,

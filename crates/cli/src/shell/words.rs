@@ -7,7 +7,7 @@
 /// One word of a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Word {
-    /// The position of the word in the line, in bytes, including its quote.
+    /// The byte offset in the line at which the word begins, including any opening quote.
     pub(super) start: usize,
     /// The word without quotes.
     pub(super) text: String,

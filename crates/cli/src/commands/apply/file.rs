@@ -98,9 +98,11 @@ pub(super) struct Directory {
     bytes: Option<Option<u64>>,
     files: Option<Option<u64>>,
     pub(super) bucket: Option<Wanted>,
-    /// The error from reading the bucket's lifecycle rules, if any; the next field is for the policy. A server skips
-    /// such an entry and starts anyway, unless the bucket would then keep its old policy.
+    /// The error from reading the bucket's lifecycle rules, if any. A server with `--apply` reports the error and
+    /// starts anyway.
     pub(super) unreadable_rules: Option<String>,
+    /// The error from reading the bucket's policy, if any. If the bucket exists, a server with `--apply` does not
+    /// start, because the old policy would stay in force.
     pub(super) unreadable_policy: Option<String>,
 }
 
@@ -120,7 +122,8 @@ impl Directory {
         })
     }
 
-    /// Returns the quota that the file asks for. A limit that the file does not mention is taken from `other`.
+    /// Returns the quota that the setup file asks for. A limit that the setup file does not mention is taken from
+    /// `other`.
     pub(super) fn quota(&self, other: Quota) -> Quota {
         Quota {
             bytes: self.bytes.unwrap_or(other.bytes),
@@ -138,7 +141,8 @@ impl Setup {
         read.transpose().map_err(|why| format!("{why} (--apply)"))
     }
 
-    /// Reads a file whose buckets are the directories below `root`. An error names the file, and the line or the entry.
+    /// Reads the setup file at `path`. Its buckets are directories directly below `root`. An error names the file, and
+    /// the line or the entry.
     pub(super) fn read(path: &Path, root: &str, prune: bool) -> Result<Self, String> {
         let (
             File {

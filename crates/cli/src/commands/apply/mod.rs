@@ -25,7 +25,8 @@ pub(crate) use self::file::Setup;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, parent_of, printable};
 
-/// The maximum number of attempts that a server makes when it conflicts with other servers that apply the same file.
+/// The maximum number of times that a server tries to apply the setup file when it conflicts with other servers that
+/// apply the same file.
 const TRIES: usize = 20;
 
 /// Make users, keys and buckets match a YAML file
@@ -52,10 +53,10 @@ pub(crate) struct Apply {
 struct ApplyStep {
     subject: String,
     what: String,
-    /// Whether the step removes something that the file does not list. Such a step runs only with `--prune`.
+    /// Whether the step removes something that the setup file does not list. Such a step runs only with `--prune`.
     prunes: bool,
-    /// Whether the step may take access away. A server executes such a step even if the rest of the file's entry is
-    /// refused.
+    /// Whether the step may take access away. A server that starts with `--apply` executes such a step even if the rest
+    /// of that user's or bucket's entry in the setup file cannot be applied.
     closes: bool,
     action: Action,
 }
@@ -83,7 +84,8 @@ struct ApplyPlan {
     steps: Vec<ApplyStep>,
     kept: Vec<ApplyStep>,
     refused: Pending,
-    /// Whether the new policy of an existing bucket was refused, so that the old policy would stay in force.
+    /// Whether the setup file's policy for an existing bucket cannot be applied, so that the old policy would stay in
+    /// force.
     leaves_open: bool,
 }
 
@@ -135,7 +137,7 @@ impl Apply {
     }
 }
 
-/// The entries of a file that a server could not apply, such as `user anna`, each with the reason.
+/// The entries of a setup file that a server could not apply, such as `user anna`, each with the reason.
 pub(crate) type Pending = Vec<(String, Failure)>;
 
 impl Setup {

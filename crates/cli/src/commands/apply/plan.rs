@@ -35,8 +35,8 @@ impl Setup {
             tokio::time::sleep(Duration::from_millis(100)).await;
             present = client.users().await?;
         }
-        // The comparison needs all users, but the servers show a caller who does not administer / only that caller's
-        // own user.
+        // The comparison needs the list of all users. The MetaServers return that list only to an administrator of /;
+        // other callers see only themselves.
         let administers = |user: &User| {
             user.grants
                 .iter()

@@ -33,7 +33,7 @@ fn step(user: &str, change: Change, prunes: bool) -> ApplyStep {
     }
 }
 
-/// How long the MetaServers may take to decrypt a key.
+/// How long the MetaServers may take to decrypt the stored secret of an access key.
 const DECRYPTS_WITHIN: Duration = Duration::from_secs(5);
 
 /// Returns whether the cluster stores the same secret for this access key as `key` has. Only a gateway may read a
@@ -92,8 +92,8 @@ pub(super) fn is_protected(client: &Client, name: &str) -> bool {
     name == ADMINISTRATOR || own.as_deref() == Some(name)
 }
 
-/// Adds the steps for all users to `plan`. If a user's entry is refused, only its steps that take access away are
-/// added.
+/// Adds the steps for all users to `plan`. If a user's entry in the setup file fails a check, at most those of its
+/// steps that take access away are added.
 pub(super) async fn plan(
     client: &Client,
     setup: &Setup,
@@ -229,8 +229,8 @@ async fn of_user(
     Ok(steps)
 }
 
-/// Checks the steps of an existing user in advance, so that the servers do not refuse one halfway through. Also drops
-/// the steps that would lock out a protected user.
+/// Checks the planned changes to an existing user in advance, so that the MetaServers do not refuse one halfway
+/// through. Also drops the steps that would lock out the built-in administrator or the user who applies the setup file.
 fn check(
     client: &Client,
     wanted: &file::User,

@@ -13,7 +13,8 @@ pub(super) struct Mode(Vec<ModeChange>);
 struct ModeChange {
     /// `=`, `+` or `-`.
     action: char,
-    /// The bits of the classes that were named, such as `go`; 0 if none was.
+    /// The permission bits of the user classes that the mode names, such as `go` (group and others), or 0 if it names
+    /// no class.
     affected: u32,
     value: Value,
 }

@@ -1,7 +1,7 @@
-//! `cluster --verify`: every MetaServer reads its whole state, and the states are compared.
+//! `minfs cluster --verify`: checks that the metadata on every MetaServer is intact, and that all copies are equal.
 //!
-//! Each node compares its records with the hash of its state. Then this command compares the hashes of all
-//! nodes after one common log entry. It needs no leader.
+//! Each MetaServer reads all its records and checks them against its stored state hash. Then this command compares the
+//! state hashes that all MetaServers had at the same Raft log index. It needs no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -20,10 +20,11 @@ use crate::shared::output::{Output, printable};
 /// The interval at which a running verification is polled.
 const POLL: Duration = Duration::from_millis(200);
 
-/// The maximum number of polls to wait until a lagging node has a log entry in common with the other nodes.
+/// The maximum number of polls to wait until all responding MetaServers have reported a state hash for the same log
+/// index.
 const TRIES: usize = 25;
 
-/// The result for one node.
+/// The verification result for one MetaServer.
 #[derive(Debug, Serialize)]
 struct Report {
     name: String,
@@ -41,13 +42,14 @@ struct Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 enum Agreement {
-    /// The records match the hash, and the majority of the asked nodes has the same hash.
+    /// The MetaServer's records match its state hash, and a majority of the MetaServers have the same hash.
     Agrees,
-    /// The records match the hash, but the majority has another hash.
+    /// The MetaServer's records match its state hash, but no majority of the MetaServers shares that hash.
     Differs,
-    /// The records do not match the hash.
+    /// The MetaServer's records do not match its stored state hash, or its verification reported another problem.
     Damaged,
-    /// The node did not answer, or has no log entry in common with the others.
+    /// The MetaServer did not finish its verification, or there is no log index at which its state hash can be
+    /// compared.
     Unknown,
 }
 
@@ -60,7 +62,7 @@ struct Verified {
 pub(crate) async fn verify(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
     let (statuses, _) = Statuses::of_cluster(client).await;
     let mut nodes = statuses.meta_servers();
-    // A node that lost its disk has two records until the old one is removed.
+    // A MetaServer that lost its disk is listed twice until its old membership is removed.
     nodes.dedup_by(|a, b| a.grpc == b.grpc);
     let asked = nodes.iter().map(|node| verify_node(client, &node.grpc));
     let mut verified: Vec<_> = join_all(asked).await;
@@ -104,7 +106,8 @@ async fn verify_node(client: &Client, addr: &str) -> Result<Verified, String> {
             let hashes = hashes(&answer, Some(&verification));
             return Ok(Verified { verification, hashes });
         }
-        // A node reads some thousand records between two polls. Without progress it would never finish.
+        // A working MetaServer reads thousands of records between two polls. Give up if its count stops growing,
+        // because the verification would never finish.
         if answer.records_so_far != read {
             (read, since) = (answer.records_so_far, Instant::now());
         } else if since.elapsed() > client.timeout() {
@@ -156,7 +159,7 @@ async fn common_index(
     None
 }
 
-/// The hash that more than half of all nodes have.
+/// Returns the state hash that more than half of all MetaServers have reported, if there is one.
 fn majority(hashes: &[Option<StateHash>]) -> Option<StateHash> {
     let mut count: BTreeMap<StateHash, usize> = BTreeMap::new();
     for hash in hashes.iter().flatten() {

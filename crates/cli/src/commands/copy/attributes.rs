@@ -131,8 +131,8 @@ impl Copying<'_> {
                     }
                 }
                 Location::Remote(place) => {
-                    // Require the compared version. If a symbolic link has replaced the file, the servers would
-                    // otherwise change the link's target.
+                    // Require that the file still has the version that `sync` compared. If a symbolic link has replaced
+                    // the file, the MetaServers would otherwise change the link's target.
                     let target = Some(place.target.clone());
                     let require = Operation::Require(Require { target, version });
                     remote.push(([require, set_attributes(place, attributes)], location));

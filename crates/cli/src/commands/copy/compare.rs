@@ -101,7 +101,8 @@ impl Comparison<'_> {
             let (from, to) = (pair.from.child(&name), pair.to.child(&name));
             match (new, here.remove(&name).transpose()) {
                 (Err(failure), _) | (_, Err(failure)) => plan.problems.failed.push((from.shown(), failure)),
-                // The servers copy special files inside the cluster.
+                // Skip a pipe, socket or device only if one side is local. Inside the cluster, the MetaServers can copy
+                // it.
                 (Ok(new), _) if new.kind == Kind::Special && (from.is_local() || to.is_local()) => {
                     plan.problems.skip_special(&from)
                 }

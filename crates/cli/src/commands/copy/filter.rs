@@ -41,7 +41,7 @@ const OPTIONS: [(&str, &str, &str); 4] = [
     ),
 ];
 
-/// The options with their values, in the order of the command line.
+/// The filter options, such as `--exclude`, with their values, in the order of the command line.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Patterns(Vec<(&'static str, OsString)>);
 
@@ -178,7 +178,8 @@ impl Filter {
 }
 
 impl Rule {
-    /// Without `wildcards`, a backslash is an ordinary character.
+    /// Compiles one rsync-style pattern. If `wildcards` is false, the pattern is matched literally, including any
+    /// backslashes.
     fn new(pattern: &str, includes: bool, wildcards: bool) -> Result<Self, String> {
         let directory = pattern.strip_suffix('/').filter(|rest| !rest.is_empty());
         let pattern = directory.unwrap_or(pattern);

@@ -1,4 +1,5 @@
-//! Copies inside the cluster, with [`minfs_client::tree`]. A tree is copied as it was at one moment, while others may change it.
+//! Copies from one cluster path to another, with [`minfs_client::tree`]. A tree is copied as it was at one point in
+//! time, even while other clients change it.
 
 use minfs_client::Error;
 use minfs_client::tree::{Action, Mode, Plan, Step, TreePath, is_folder};

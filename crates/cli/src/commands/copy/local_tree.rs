@@ -92,7 +92,7 @@ fn found_of(stat: Stat) -> EntryInfo {
     }
 }
 
-/// The entries of a directory, in the order of the servers' listings.
+/// Returns the entries of a local directory, sorted by name like the MetaServers' listings.
 pub(super) fn list(local: &LocalPath) -> io::Result<Vec<Listed>> {
     let directory = local.open()?;
     let mut entries = Vec::new();

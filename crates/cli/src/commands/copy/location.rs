@@ -45,7 +45,7 @@ pub(crate) fn names_content(path: &[u8]) -> bool {
     matches!(parts.find(|part| !part.is_empty()), None | Some(b"." | b".."))
 }
 
-/// The cluster path in an argument; `None` if it is a local path.
+/// Returns the cluster path in a `minfs:/path` argument, or `None` if the argument is a local path.
 pub(super) fn remote_path(typed: &OsStr) -> Option<String> {
     escape_typed(typed).strip_prefix(REMOTE).map(str::to_owned)
 }

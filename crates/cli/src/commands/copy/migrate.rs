@@ -1,8 +1,8 @@
-//! `migrate`: copies a tree from another cluster, usually of the first MinFS server (Go), to the same path in
-//! this one.
+//! `minfs migrate`: copies a tree from another cluster to the same path in this cluster. The other cluster usually runs
+//! the older MinFS server, which is written in Go.
 //!
-//! A file appears in the new cluster only after it was read back and compared. An interrupted run can be
-//! repeated: files with the same size and content are not copied again.
+//! A file appears in the new cluster only after its copy was read back and verified. After an interruption, the command
+//! can be repeated: files with the same size and content are not copied again.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 

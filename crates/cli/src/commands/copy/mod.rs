@@ -71,8 +71,8 @@ pub(crate) struct AtOnce {
 }
 
 impl AtOnce {
-    /// Creates the transfer client for one side of a copy. Each side gets the full limits, because only one side
-    /// transfers content.
+    /// Creates the transfer client for the source or the destination of a copy. Each of the two clients gets the full
+    /// concurrency and bandwidth limits, because only one of them transfers content.
     fn transfers(self, client: &Client) -> Files {
         self.bandwidth.limit(content::files(client, self.large()))
     }
@@ -138,7 +138,7 @@ enum DestinationState {
     Seen(Option<Box<EntryInfo>>),
 }
 
-/// What happens to an existing file.
+/// How a copy treats a file that already exists at the destination.
 #[derive(Debug, Clone, Copy)]
 enum Existing {
     Replace,
@@ -149,7 +149,7 @@ enum Existing {
     },
 }
 
-/// One run of `cp`, `sync` or `migrate`.
+/// The settings and shared state of one invocation of `cp`, `sync` or `migrate`.
 struct Copying<'a> {
     /// The client that reads sources in a cluster. `target` is the client that writes destinations in a cluster.
     source: &'a Files,
@@ -167,7 +167,7 @@ struct Copying<'a> {
     /// A permit for each large file in transfer.
     large_files: Semaphore,
     progress: Progress,
-    /// The attributes that directories get at the end, by [`Location::key`].
+    /// The attributes to set on destination directories when the copy ends, keyed by [`Location::key`].
     directories: Mutex<BTreeMap<String, (Location, AttributeChange)>>,
     /// Resolves symbolic links in cluster paths, as of the point in time at which the source is read.
     real_paths: RealPaths,

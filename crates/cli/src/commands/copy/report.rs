@@ -15,7 +15,7 @@ use crate::shared::progress::Rate;
 pub(super) struct Done {
     pub(super) files: u64,
     pub(super) directories: u64,
-    /// Files that existed and were not replaced.
+    /// The number of files that already existed at the destination and were not replaced.
     pub(super) already_there: u64,
     pub(super) bytes: u64,
     pub(super) under_replicated_blocks: u64,
@@ -52,7 +52,7 @@ pub(super) struct Report {
     seconds: f64,
     bytes_per_second: f64,
     under_replicated_blocks: u64,
-    /// Files without an MD5 digest: only their length was verified.
+    /// The number of downloaded files that have no checksum, so that only their length was verified.
     unverified_files: u64,
     already_there: u64,
     skipped: Skipped,

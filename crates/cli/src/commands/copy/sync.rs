@@ -121,7 +121,7 @@ impl Sync {
         if let (Location::Remote(from), Location::Remote(to)) = (&mut from, &to) {
             // A copy inside the cluster always preserves owners, so compare the owners too.
             copying.owners = true;
-            // Resolve the source path now. It may pass through a link inside the destination, which this run may
+            // Resolve the source path now. It may pass through a link inside the destination, which this sync may
             // delete.
             let real = copying.real_paths.of(source.client(), &from.path, true).await?;
             *from = real.as_str().into();
@@ -175,8 +175,8 @@ impl Sync {
         self.delete || self.delete_excluded
     }
 
-    /// Fails if `from` and `to` are nested so that the run would delete or overwrite its own source. Both paths must be
-    /// free of symbolic links.
+    /// Fails if `from` and `to` are nested so that the sync would delete or overwrite its own source. Both paths must
+    /// be free of symbolic links.
     async fn check_overlap(&self, client: &Client, from: &str, to: &str) -> Result<(), Failure> {
         let why = match (below(from, to), below(to, from)) {
             (Some(_), _) if self.deletes() => {
@@ -196,7 +196,7 @@ impl Sync {
     }
 }
 
-/// Prints what would be done.
+/// Prints the planned deletions and copies for `--dry-run`.
 fn show(out: &mut Output, plan: SyncPlan) -> Exit {
     let shown = |locations: Vec<Location>| locations.iter().map(Location::shown).collect::<Vec<_>>();
     let copies = shown(plan.copies.into_iter().map(|task| task.to).collect());

@@ -166,7 +166,8 @@ pub(super) async fn read_all(
             let ((target, at), file) = (place_of(&file), FileReport::from(&file));
             let verified = match objection {
                 Some(objection) => Err(TransferError::Damaged(format!("{why}; {objection}"))),
-                // The wrong replicas may be gone already, if another file shares the block and has a checksum. Name this file anyway.
+                // The wrong replicas may be gone already, if another file shares the block and has a checksum. Report
+                // this file as a problem anyway.
                 None => verifier
                     .verify(target, at, &label(&file), &read)
                     .await
@@ -185,8 +186,9 @@ pub(super) async fn read_all(
     Ok(content)
 }
 
-/// Verifies all files outside the path `verified`, and the history, because their checksums may settle blocks that they
-/// share with disputed files. Returns `None` if a majority vote may follow, and otherwise the reason why it must not.
+/// Verifies the history and all files outside the path `verified`. Their checksums may identify the correct replica of
+/// a block that they share with a disputed file (a file without a checksum whose replicas differ). Returns `None` if a
+/// majority vote among the replicas may follow, and otherwise the reason why it must not.
 async fn consult_checksums(
     client: &Client,
     verifier: &Verifier,

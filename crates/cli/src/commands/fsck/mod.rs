@@ -116,10 +116,11 @@ impl Fsck {
     }
 }
 
-/// Asks the leader for the result of its last pass over all blocks.
+/// Asks the leader for the result of its last background scan of all blocks.
 ///
-/// That pass may be older than a restore, and then counts restored blocks as lost. So if it reports lost blocks although every file
-/// can be read (`are_whole`), this function waits up to 4 s for a pass that ended after `begun`, the start of the check of the files.
+/// That scan may be older than a restore, and then counts restored blocks as lost. So if it reports lost blocks
+/// although every file can be read (`are_whole`), this function waits up to 4 s for a scan that ended after `begun`,
+/// the time at which the command began to check the files.
 async fn upkeep(client: &Client, begun: Instant, are_whole: bool) -> Result<GetUpkeepResponse, Failure> {
     let asked = Instant::now();
     loop {

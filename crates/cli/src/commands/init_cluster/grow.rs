@@ -53,7 +53,7 @@ const OF_THE_GATEWAY: [&str; 5] = [
 
 /// The existing `minfs server` that becomes the first host of the cluster.
 pub(super) struct Former {
-    /// Each directory, with the id of its DataServer.
+    /// Each data directory of the `minfs server`, with the id of its DataServer.
     disks: Vec<(PathBuf, String)>,
     /// The name of each MetaServer, and the directory that holds its data, if there is one. Only the first MetaServer
     /// remains in the grown cluster.
@@ -72,7 +72,7 @@ fn text(path: &Path) -> Result<Option<String>, Failure> {
     }
 }
 
-/// The value of a line `name=value`.
+/// Returns the value of the last line `name=value` in `text`, without surrounding quotes.
 fn value_of(text: &str, name: &str) -> Option<String> {
     let value = text
         .lines()
@@ -86,7 +86,8 @@ fn unfit(dir: &Path, why: &str) -> Failure {
 }
 
 impl Former {
-    /// Reads the directories. The server may still run.
+    /// Reads the server ids, settings and S3 key from the data directories of a `minfs server`. That server may still
+    /// be running.
     pub fn read(dirs: &[PathBuf]) -> Result<Former, Failure> {
         let (mut disks, mut states, mut labels) = (Vec::new(), Vec::new(), Vec::new());
         for dir in dirs {

@@ -13,7 +13,7 @@ use crate::shared::output::{Output, printable};
 /// The interval at which the progress of a drain is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often to say how many blocks are left.
+/// The interval at which a drain prints how many blocks are left.
 const REMARK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts moving all blocks off a DataServer, or cancels the drain if `cancel` is set.

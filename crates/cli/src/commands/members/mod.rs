@@ -198,7 +198,8 @@ fn is_gone(members: &[Member], name: &str) -> bool {
     members.iter().all(|member| member.name != name)
 }
 
-/// Asks for a change, and waits until the leader's list of members is as wanted.
+/// Requests a membership change. Unless `--no-wait` was given, waits until the leader's list of members satisfies
+/// `wanted`.
 async fn change(
     client: &Client,
     request: ChangeMembersRequest,

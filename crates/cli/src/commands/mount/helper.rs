@@ -34,7 +34,7 @@ struct Helper {
     _type: Option<OsString>,
 }
 
-/// Whether the program was started as the helper.
+/// Returns whether the program was started as the helper of mount(8), such as `mount.minfs`.
 pub(crate) fn is_called(words: &[OsString]) -> bool {
     let name = words.first().and_then(|program| Path::new(program).file_name());
     name.is_some_and(|name| name == "mount.minfs" || name == "mount.fuse.minfs")

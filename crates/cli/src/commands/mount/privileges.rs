@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 
 /// Returns `options`, adjusted to contain `suid`, `dev` and `exec` only if the user wrote them. `exec` matters for a
-/// remount.
+/// remount. If this process was not started by mount(8), `options` is returned unchanged.
 pub(super) fn as_written(options: &str, source: &OsStr, directory: &OsStr) -> String {
     let Some(request) = command_line().map(|words| Request::parse(&words)) else {
         return options.to_owned();
@@ -20,7 +20,8 @@ pub(super) fn as_written(options: &str, source: &OsStr, directory: &OsStr) -> St
     let mut options: Vec<_> = options.split(',').collect();
     for (option, opposite) in [("suid", "nosuid"), ("dev", "nodev"), ("exec", "noexec")] {
         options.retain(|it| *it != option);
-        // If the user wrote both forms and the negative one takes effect, mount(8) has put it into `options`.
+        // If the user wrote both forms, such as `suid` and `nosuid`, and the negative form takes effect, mount(8) has
+        // put that form into `options`.
         if has(&written, option) && !options.contains(&opposite) {
             options.push(option);
         }

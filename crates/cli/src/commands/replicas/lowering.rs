@@ -18,8 +18,8 @@ use crate::shared::failure::Failure;
 use crate::shared::output::{Output, printable};
 use crate::shared::progress::Progress;
 
-/// Reads all replicas of the files at or below `path` that have a factor above `replicas`. Returns whether that
-/// included their versions, snapshots and history.
+/// Reads all replicas of the files at or below `path` whose replication factor is above `replicas`. Returns whether
+/// their S3 versions, snapshots and history were read as well.
 pub(super) async fn verify(
     client: &Client,
     out: &Output,

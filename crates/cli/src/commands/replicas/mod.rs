@@ -23,7 +23,7 @@ use crate::shared::paths::target;
 use crate::shared::tree::Tree;
 use crate::shared::walk;
 
-/// The number of files that are requested at once.
+/// The maximum number of files whose replication status is requested concurrently.
 const FILES_AT_ONCE: usize = 16;
 
 /// Show the replicas of files, or change their replication factor
@@ -93,7 +93,7 @@ impl Replicas {
 /// Changes how many replicas a file, or each file below a directory, should have.
 async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Result<Exit, Failure> {
     let kind = client.stat(path).await?.kind();
-    // Skip the verification for a factor of 0, which the servers will refuse anyway.
+    // Skip the verification for a replication factor of 0, which the MetaServers will refuse anyway.
     let has_read_past = replicas == 0 || lowering::verify(client, out, path, replicas).await?;
     // Check the free space only for /, because the leader knows the size of the history only for the whole cluster.
     if clean(path)? == "/"
