@@ -25,7 +25,10 @@ def isolated(script, *arguments, **options):
 
 
 def with_helpers(script, *arguments):
-    """The same with the helpers of mount(8) and umount(8), in a directory that has `minfs`. `user` runs a command as nobody."""
+    """Runs a script in a private mount namespace in which the MinFS helpers for mount(8) and umount(8) are installed.
+
+    The working directory contains `minfs`. In the script, `user COMMAND` runs a command as the account `nobody`.
+    """
     need_root()
     home = local()
     for name in ("mount", "dev", "sbin"):

@@ -39,7 +39,7 @@ posix_fadvise = 1
 copy_file_range = 1
 """
 
-# Those of stress-ng's class `filesystem` that use the directory under test and what a mount has.
+# The stressors in stress-ng's class `filesystem` that use the directory under test and only features that a mount supports.
 STRESSORS = """access chdir chmod chown copy-file dentry dir dirdeep dirmany dnotify fallocate fcntl filename flock fpunch fsize
 fstat hdd inotify iomix lease link locka lockf lockofd mknod open rename symlink sync-file touch utime xattr""".split()
 

@@ -307,7 +307,7 @@ class Side:
         return value.bytes() if isinstance(value, Content) else value
 
     def named(self, version):
-        """The same for both sides. An answer may leave out the id `null`."""
+        """Maps a version id to the step that created it, so that both sides can be compared. A missing id means `null`."""
         steps = (Version(step) for (step, _), known in self.ids.items() if known == version)
         return "null" if version is None else next(steps, version)
 

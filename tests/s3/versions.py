@@ -161,7 +161,7 @@ def former_writes():
 
 
 def former_goes_on():
-    """The same gateway, with MetaServers of this release."""
+    """Checks that a gateway of the former release still works with MetaServers of this release."""
     first = S3.put_object(Bucket="upgraded", Key="later", Body=b"first")["VersionId"]
     put("upgraded", "later", body=b"second")
     third = S3.put_object(Bucket="upgraded", Key="later", Body=b"third")["VersionId"]
