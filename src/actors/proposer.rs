@@ -42,8 +42,8 @@ impl Proposer {
                 request_id: None,
                 caller: Caller::default(),
                 deadline,
-                // A proposal that counts as forwarded is not forwarded again. So a decision of a former leader
-                // never enters the log through the next one.
+                // Mark the proposal as already forwarded, so that the Raft node does not forward it. A decision of a
+                // former leader then never enters the log through the next leader.
                 forwarded: true,
             });
             match tokio::time::timeout_at(deadline.into(), proposal).await {

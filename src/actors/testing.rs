@@ -374,7 +374,7 @@ pub fn node_status(members: Vec<MemberStatus>) -> NodeStatus {
     }
 }
 
-/// A voter.
+/// Returns the status of a voting member with the name `meta-{id}`.
 pub fn member(id: u64) -> MemberStatus {
     MemberStatus {
         name: format!("meta-{id}"),

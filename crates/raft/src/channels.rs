@@ -172,8 +172,8 @@ impl Channels {
         }
     }
 
-    /// The connection of `class` to a peer. Does not wait: the first call on it connects. Call this on the runtime that
-    /// uses the connection.
+    /// Returns the connection of `class` to a peer. This does not wait, because the connection is established by the
+    /// first call on it. Call this on the runtime that uses the connection.
     pub fn get(&self, peer: &str, class: ConnectionClass) -> Channel {
         // Poisoning can be ignored: each change is a single insertion, so a panic cannot leave the map inconsistent.
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);

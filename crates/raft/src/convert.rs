@@ -73,7 +73,8 @@ fn in_range(what: &'static str, value: u64) -> Result<u64, DecodeError> {
     }
 }
 
-/// Converts a type of openraft to its message. `From` is impossible: both types are from other crates.
+/// Converts an openraft type into its protobuf message. The orphan rule forbids a `From` impl, because both types
+/// belong to other crates.
 pub trait ToProto {
     /// The protobuf message type.
     type Proto;

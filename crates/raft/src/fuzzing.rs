@@ -47,7 +47,7 @@ pub fn peer_messages(data: &[u8]) {
     }
 }
 
-/// A message that is converted to openraft's type and back stays the same.
+/// Checks that a protobuf message survives the conversion into openraft's type and back.
 fn converted<M, T>(message: &[u8])
 where
     M: Message + Default + PartialEq + Clone,
@@ -61,7 +61,7 @@ where
     assert!(again.to_proto() == message);
 }
 
-/// A follower cannot acknowledge entries that were not sent.
+/// Checks that decoding never accepts a response that acknowledges entries which were not sent.
 fn append_response(message: &[u8]) {
     let id = |index| LogId {
         leader_id: super::types::LeaderId { term: 3, node_id: 1 },

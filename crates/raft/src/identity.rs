@@ -31,7 +31,7 @@ pub const IDENTITY_OF_FORMAT_3: &str = "version=2\n";
 /// The exclusive upper limit for incarnations, which keeps them positive as signed 64-bit integers.
 const INCARNATION_LIMIT: NodeId = 1 << 63;
 
-/// A new incarnation.
+/// Returns a random Raft node id (incarnation) for a new data directory.
 pub fn random_incarnation() -> NodeId {
     rand::random_range(1..INCARNATION_LIMIT)
 }
@@ -151,7 +151,7 @@ fn refuse_format_3(dir: &Path) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::InvalidInput, why))
 }
 
-/// The result of a claim of a data directory for a cluster.
+/// The result of an attempt to store a cluster id in a data directory with [`Identity::claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimOutcome {
     /// The directory belonged to no cluster, and now belongs to this one.

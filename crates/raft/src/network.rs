@@ -156,7 +156,7 @@ pub struct PeerClient {
     network: Network,
     target: NodeId,
     name: String,
-    /// Whether openraft uses it only for heartbeats.
+    /// Whether openraft uses this client only for heartbeats.
     heartbeats_only: bool,
     /// The open stream of heartbeats. `None` before the first one, and while one is under way.
     heartbeats: Option<HeartbeatStream>,
@@ -216,7 +216,8 @@ impl PeerClient {
         .into()
     }
 
-    /// openraft waits for the backoff before it calls an unreachable peer again.
+    /// Builds the error that reports the peer as unreachable. After this error, openraft pauses before it calls the
+    /// peer again.
     fn unreachable(&self, why: impl std::fmt::Display) -> RPCError<TypeConfig> {
         Unreachable::from_string(format!("{}: {why}", self.name)).into()
     }
@@ -369,7 +370,8 @@ fn streaming(e: RPCError<TypeConfig>) -> StreamingError<TypeConfig> {
     }
 }
 
-/// The error for a snapshot that this node cannot read. A missing file is no fault: a newer snapshot has replaced it.
+/// Builds the error for a snapshot that this node cannot read. A missing file is not reported as a storage error,
+/// because it means that a newer snapshot has replaced this one.
 fn unreadable(snapshot: &Snapshot, e: &io::Error) -> StreamingError<TypeConfig> {
     if e.kind() == io::ErrorKind::NotFound {
         return Unreachable::from_string(e).into();

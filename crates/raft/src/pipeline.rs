@@ -111,8 +111,9 @@ pub(super) struct Commits {
 }
 
 impl Commits {
-    /// Removes the commit index from a request if the follower got one less than [`COMMIT_DELAY`] ago. openraft sends another
-    /// request with a commit index as soon as these entries are committed. `bytes`: the size of the entries.
+    /// Removes the commit index from a request with entries, if the follower got a commit index less than
+    /// [`COMMIT_DELAY`] ago and fewer than `COMMIT_BYTES` bytes were sent since. openraft sends another request with a
+    /// commit index as soon as these entries are committed. `bytes` is the size of the request's entries.
     pub(super) fn limit(
         &mut self,
         request: &mut AppendEntriesRequest<TypeConfig>,
@@ -230,7 +231,8 @@ where
         }
     }
 
-    /// Sends a request with entries. Delays one without.
+    /// Sends a request at once if it contains entries. A request without entries is delayed, so that it can be merged
+    /// into the next request.
     fn send_or_delay(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Result<(), PipelineError> {
         let can_merge = |delayed: &DelayedCommit| delayed.newest.prev_log_id == request.prev_log_id;
         if self.delayed.as_ref().is_some_and(|delayed| !can_merge(delayed)) {

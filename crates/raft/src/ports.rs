@@ -17,7 +17,7 @@ pub struct GetAppliedState;
 pub struct AppliedState {
     /// The last applied entry.
     pub last_applied: Option<LogId>,
-    /// The membership after that entry.
+    /// The cluster's membership as of the last applied entry.
     pub membership: StoredMembership,
 }
 
@@ -58,7 +58,7 @@ pub struct GetCurrentSnapshot;
 /// A snapshot.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    /// The last entry and membership that it covers.
+    /// The last log entry and the membership that the snapshot covers.
     pub meta: SnapshotMeta,
     /// The file that contains the snapshot.
     pub data: SnapshotData,

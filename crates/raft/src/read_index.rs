@@ -55,7 +55,8 @@ struct Accepted {
     leases: BTreeMap<NodeId, Duration>,
 }
 
-/// The newest request that each peer has answered without a higher vote. Clones share them.
+/// Records, for each peer, the newest request in whose response the peer accepted this node as its leader. Clones share
+/// these records.
 #[derive(Clone, Default)]
 pub struct Confirmations(watch::Sender<Accepted>);
 

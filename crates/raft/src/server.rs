@@ -254,8 +254,8 @@ impl SpaceCheck {
         )))
     }
 
-    /// Refuses a snapshot that does not fit. It takes its size twice: the received file, and the new state that is made from
-    /// it.
+    /// Refuses a snapshot that does not fit on the disk. A snapshot needs twice its size: once for the received file,
+    /// and once for the new state that is built from it.
     fn check_snapshot(&self, data: &SnapshotData) -> Result<(), Status> {
         let space = self.space.borrow();
         if space.fits(data.bytes.saturating_mul(2)) {

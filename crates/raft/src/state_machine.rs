@@ -86,7 +86,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Waits for the flush under way, so that the leader gets its response before this node applies.
+    /// Waits briefly for the running flush of the log, so that this follower acknowledges new entries to the leader
+    /// before it spends time applying older entries.
     async fn wait_for_flush(&self) {
         let flushed = self.log.flushed();
         if tokio::time::timeout(MAX_FLUSH_WAIT, flushed).await.is_ok() {

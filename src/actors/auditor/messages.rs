@@ -38,7 +38,7 @@ pub struct Verification {
     pub number: u64,
     /// The last log entry that the state had applied.
     pub applied: Option<u64>,
-    /// The hashes, or why the state cannot be read.
+    /// The stored and the recomputed hash, or the reason why the state could not be read.
     pub found: Result<HashComparison, String>,
     /// How long the verification took.
     pub took: Duration,

@@ -34,10 +34,10 @@ use messages::{CompareDue, HashComparison, Verification, VerifyState, VerifyStat
 /// nodes compare at about the same time. With more per request, clients would wait noticeably.
 const PAGE: u32 = 512;
 
-/// How many pages one comparison reads at most. The next comparison continues from there.
+/// The maximum number of pages of state hashes that one comparison reads. The next comparison continues from there.
 const MAX_PAGES: usize = 128;
 
-/// How long a peer may take to answer with a page.
+/// How long another MetaServer may take to answer with a page of state hashes.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many recent hashes an operator gets.
@@ -69,7 +69,7 @@ pub struct AuditorActor {
     /// The auditor stops the node by sending the reason to this channel.
     stop: mpsc::Sender<String>,
     comparing: bool,
-    /// The running comparison has found a difference.
+    /// Whether the running comparison of state hashes has found a difference.
     differs: bool,
     /// Up to this log entry, this node agrees with all members that answered.
     agreed: u64,
@@ -112,7 +112,8 @@ impl AuditorActor {
         let _ = self.stop.try_send(why);
     }
 
-    /// Handles the result of one page. Returns the log index where the next page begins, if there is one.
+    /// Handles the result of comparing one page of state hashes. Returns the log index where the next page begins, if
+    /// there is one.
     fn handle_page(&mut self, compared: Compared) -> Option<u64> {
         let Compared {
             from,
@@ -125,7 +126,7 @@ impl AuditorActor {
         match comparison {
             Comparison::Agreed { up_to } => {
                 let further = up_to.filter(|up_to| *up_to > from);
-                // The next comparison must begin before an undecided difference.
+                // Do not advance past a difference, so that the next comparison examines that difference again.
                 if !self.differs {
                     self.agreed = self.agreed.max(up_to.unwrap_or_default());
                 }
@@ -153,7 +154,7 @@ impl AuditorActor {
             Comparison::Undecided(difference) => {
                 let meaning = "not enough members answer to tell which state is right";
                 self.log_difference(difference, &members, meaning);
-                // Other members may have the later hashes.
+                // Continue with the next page, because more members may still store its hashes.
                 after
             }
         }
@@ -312,7 +313,7 @@ impl Handler<CompareDue> for AuditorActor {
 }
 
 impl AuditorActor {
-    /// Compares a page and the pages after it.
+    /// Compares up to `pages_left` pages of state hashes with the other members, starting at log index `from`.
     fn compare_from(&mut self, from: u64, pages_left: usize, ctx: &mut Context<Self>) {
         let compared = compare(self.status.clone(), self.state.clone(), self.peers.clone(), from);
         ctx.spawn(compared.into_actor(self).map(move |compared, actor, ctx| {

@@ -90,7 +90,7 @@ impl Conflicts {
         why
     }
 
-    /// Records that the old directory at `addr` is refused.
+    /// Records that the leader has refused the outdated data directory of the DataServer at `addr`.
     fn report_old_directory(&mut self, addr: &str, why: String, now: Instant, lasts: Duration) {
         self.1
             .retain(|_, (_, seen)| now.saturating_duration_since(*seen) < lasts);
@@ -154,8 +154,8 @@ pub fn check_unique(
     let HeartbeatReceived { id, addr, .. } = received;
     let is_present = |known: &DataServer| {
         let last = view.last_heartbeat(known.server);
-        // A DataServer that advertises no host has a different address for each MetaServer. So the record may have
-        // the address that the last leader saw.
+        // If a DataServer advertises no host, each MetaServer may see it at a different address. So the record may
+        // contain the address that the previous leader saw.
         let moved_with_the_leader = received.addr_is_derived && matches!(last, LastHeartbeat::NoneSince(_));
         let makes_room = view.has_left(known.server) && !(received.is_outdated && known.id == *id);
         timeouts.alive(known.status, last, now) && !makes_room && !moved_with_the_leader

@@ -48,7 +48,7 @@ use super::{DataServersSettings, records};
 /// state.
 #[derive(Debug, Default)]
 pub struct Contacts {
-    /// `None` while this node does not lead.
+    /// The term that this node leads and the time at which it began to lead, or `None` while it does not lead.
     leadership: Option<Leadership>,
     /// The last contact with each DataServer since this node became the leader.
     pub(super) heard: BTreeMap<ServerId, Contact>,
@@ -111,7 +111,7 @@ impl Contacts {
         self.heard.clear();
     }
 
-    /// The DataServers that the leader of `term` may place new blocks on.
+    /// Returns the DataServers on which the leader of `term` may place new blocks.
     fn targets(
         &self,
         term: u64,

@@ -60,7 +60,7 @@ pub struct BlockReport {
     last_list: Option<u128>,
 }
 
-/// How a report differs from the one before.
+/// The differences between a DataServer's block report and its previous report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReportChange {
     /// How many blocks are new.
@@ -72,7 +72,7 @@ pub struct ReportChange {
 }
 
 impl ReportChange {
-    /// Whether both reports are the same.
+    /// Returns whether no block was added, removed or newly damaged.
     pub fn is_none(&self) -> bool {
         *self == ReportChange::default()
     }
@@ -143,7 +143,7 @@ impl BlockReport {
         let named = [good, corrupt, &changes.gone].into_iter().flatten().copied();
         let named = named.filter(|block| page.as_ref().is_none_or(|page| !page.contains(block)));
         let named = sorted(named.collect());
-        // A block in both lists counts as good: the DataServer can read it.
+        // A block that is reported as both good and damaged counts as good, because the DataServer can read it.
         let corrupt = corrupt
             .iter()
             .copied()

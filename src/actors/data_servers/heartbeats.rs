@@ -63,8 +63,8 @@ impl DataServersActor {
         }
     }
 
-    /// Returns the orders for a registered DataServer. If the caller has not stored the heartbeat yet, it passes the
-    /// heartbeat as `unkept`, and this function stores it first.
+    /// Returns the orders, such as copies and deletions, for a registered DataServer. If the caller has not stored the
+    /// heartbeat yet, it passes the heartbeat as `unkept`, and this function stores it first.
     fn answer(
         &mut self,
         server: ServerId,
@@ -80,8 +80,8 @@ impl DataServersActor {
             let list_from = view.report(server).and_then(BlockReport::list_from);
             let page = view.list_turns.ask(server, list_from, Instant::now());
             orders.extend(page.map(DataServerCommand::List));
-            // Ask for an early heartbeat if the DataServer has to wait before it may send its list, or if more copies
-            // are queued for it.
+            // Ask for an early heartbeat if the DataServer has to wait before it may send its list of blocks, or if
+            // more copy orders are queued for it.
             let is_wanted = page != list_from || view.orders.repairs_wait_for(server);
             orders.extend(is_wanted.then_some(DataServerCommand::ComeBack));
         }
@@ -112,8 +112,8 @@ impl DataServersActor {
         }))
     }
 
-    /// Checks whether a DataServer may register or change its record. If it may, returns the `own_from` to record in
-    /// case the DataServer is new.
+    /// Checks whether a DataServer may register or change its record. If it may, returns the `own_from` to record for a
+    /// new DataServer: the block number from which its blocks belong to this cluster.
     fn check_registration(
         &mut self,
         received: &HeartbeatReceived,

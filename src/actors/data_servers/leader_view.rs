@@ -20,7 +20,7 @@ use super::health::{LastHeartbeat, Space};
 use super::messages::HeartbeatReceived;
 use super::orders::{Orders, Rewrites};
 
-/// The heartbeats, block reports and pending orders of all DataServers during one term of this leader.
+/// The heartbeats, block reports, and pending copy and delete orders of all DataServers during one term of this leader.
 pub struct LeaderView {
     term: u64,
     since: Instant,
@@ -47,14 +47,14 @@ pub struct BlankDirectory {
     pub id: String,
     /// The address of the DataServer that uses the directory, as `host:port`.
     pub addr: String,
-    /// When its last heartbeat arrived.
+    /// When the last heartbeat from this directory's DataServer arrived.
     pub seen: Instant,
     /// Whether an operator has confirmed that the disk is new.
     pub admitted: bool,
 }
 
 impl BlankDirectory {
-    /// Whether its last heartbeat is younger than `lasts`.
+    /// Returns whether this directory's DataServer has sent a heartbeat within the last `lasts`.
     pub fn is_current(&self, now: Instant, lasts: Duration) -> bool {
         now.saturating_duration_since(self.seen) < lasts
     }
@@ -210,7 +210,7 @@ impl LeaderView {
         });
     }
 
-    /// Whether a DataServer has left since its last heartbeat.
+    /// Returns whether a DataServer has shut down, or lost its connection or disk, since its last heartbeat.
     pub fn has_left(&self, server: ServerId) -> bool {
         self.contact(server).is_some_and(|contact| contact.left)
     }

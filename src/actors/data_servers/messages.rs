@@ -73,7 +73,7 @@ pub struct HeartbeatReceived {
     pub connection: u64,
     /// The DataServer's explanation of why its disk cannot store blocks, or `None` if the disk works.
     pub disk_failure: Option<String>,
-    /// Whether its data directory is empty, and no cluster has accepted it.
+    /// Whether the DataServer's data directory is empty, and no cluster has accepted the directory yet.
     pub blank: bool,
     /// How the DataServer encrypts its data. `None` if it does not encrypt, or does not report it.
     pub encryption: Option<Encryption>,
@@ -87,7 +87,7 @@ pub struct DataServerLeft {
     /// The id that the DataServer has chosen for itself.
     pub id: String,
     /// The sender's address, if it advertises a host. A DataServer on a copied directory has the same id as the
-    /// original, and the address keeps its shutdown from being attributed to the original.
+    /// DataServer that was copied. The address tells the leader which of the two is shutting down.
     pub addr: Option<String>,
     /// The connection that has closed, or `None` if the DataServer itself announced its shutdown. A closed connection
     /// is ignored unless the last heartbeat arrived on it.
@@ -181,7 +181,7 @@ pub struct DataServerReports {
     /// arrives, or the status of a DataServer changes. It is 0 exactly when there are no reports, because this node
     /// does not lead or cannot read its state.
     pub generation: u64,
-    /// Every registered DataServer, in the order of their numbers.
+    /// The report of every registered DataServer, sorted by `ServerId`.
     pub servers: Vec<DataServerReport>,
     /// Messages for operators about DataServers that are refused because another DataServer has the same id or address.
     pub conflicts: Vec<String>,
@@ -308,7 +308,7 @@ pub struct DataServerReport {
     pub encryption: Option<Encryption>,
 }
 
-/// Check the health of all DataServers. Sent by the scheduler.
+/// Makes the registry check the health of all DataServers. The scheduler sends this message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct CheckHealth {
@@ -342,14 +342,15 @@ pub struct Removal {
     pub block: BlockId,
 }
 
-/// The orders that one FSCK pass has planned. They replace the unsent orders of the previous pass.
+/// The copy and delete orders that one FSCK pass has planned. They replace the unsent orders of the previous pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct RepairReplicas {
     /// The term that the plan was made in. Orders of another term are dropped.
     pub term: u64,
-    /// The [`DataServerReports::generation`] of the reports that the plan was made from. If it has changed, `surplus` is
-    /// dropped: a surplus replica may be the last one now.
+    /// The [`DataServerReports::generation`] of the block reports on which the plan is based. If the generation has
+    /// changed since, the registry ignores `surplus`, because a surplus replica may have become the last replica of its
+    /// block.
     pub generation: u64,
     /// The replicas to create, with the most urgent first.
     pub repairs: Vec<Repair>,
@@ -360,7 +361,8 @@ pub struct RepairReplicas {
     pub keepers: BTreeMap<BlockId, Vec<ServerId>>,
 }
 
-/// The orders that one pass of garbage collection has planned. They replace the unsent orders of the previous pass.
+/// The delete orders that one pass of garbage collection has planned. They replace the unsent orders of the previous
+/// pass.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct RemoveGarbage {
@@ -370,18 +372,18 @@ pub struct RemoveGarbage {
     pub replicas: Vec<Removal>,
 }
 
-/// Asks how many orders there are. All counts are 0 on nodes that do not lead.
+/// Asks how many copy and delete orders for DataServers are pending. All counts are 0 on nodes that do not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "OrderCounts")]
 pub struct GetOrders;
 
-/// The numbers of running and waiting orders. This is the answer to [`GetOrders`].
+/// The counts of running and waiting copy and delete orders. This is the answer to [`GetOrders`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OrderCounts {
-    /// Copies under way: sent, and neither reported nor expired.
+    /// How many copy orders were sent to DataServers, and have neither completed nor timed out.
     pub repairs_running: usize,
-    /// Copies that were not sent yet.
+    /// How many copy orders have not been sent to DataServers yet.
     pub repairs_waiting: usize,
-    /// Removals that were not sent yet.
+    /// How many delete orders have not been sent to DataServers yet.
     pub removals_waiting: usize,
 }

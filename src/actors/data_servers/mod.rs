@@ -108,7 +108,8 @@ pub struct DataServersActor {
     state: StateReader,
     proposer: Proposer,
     leadership: LeadershipChanged,
-    /// The heartbeats, reports and orders of the current term. This is `Some` exactly while this node is the leader.
+    /// The heartbeats, block reports, and copy and delete orders of the current Raft term. This is `Some` exactly while
+    /// this node is the leader.
     view: Option<LeaderView>,
     /// The current value of [`DataServerReports::generation`](messages::DataServerReports::generation). The counter is
     /// not reset when this node stops leading, so a later term never reuses a value.
@@ -158,7 +159,7 @@ impl DataServersActor {
         }
     }
 
-    /// The records of the DataServers, in the order of their numbers.
+    /// Returns the records of all DataServers, sorted by `ServerId`.
     fn servers(&self) -> Result<Vec<DataServer>, StorageError> {
         records(&self.state).inspect_err(|error| log::error!("cannot read the DataServers: {error}"))
     }

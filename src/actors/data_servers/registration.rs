@@ -82,7 +82,7 @@ impl DataServersActor {
     }
 }
 
-/// The outcome of a proposal, if it was committed and not refused.
+/// Returns the outcome of a Raft proposal, or an error if the proposal failed or its command was refused.
 pub(super) fn committed(answer: Result<Applied, ProposeError>) -> Result<Outcome, HeartbeatError> {
     match answer {
         Ok(Ok(outcome)) => Ok(outcome),

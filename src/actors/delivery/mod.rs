@@ -75,7 +75,7 @@ struct Undelivered {
     content: Bytes,
 }
 
-/// How far the deliveries have come.
+/// The leader's progress through the blocks whose inline content it must deliver to DataServers.
 #[derive(Default)]
 struct DeliveryPosition {
     /// The next block to look at.
@@ -207,7 +207,7 @@ impl Deliveries {
         }
     }
 
-    /// Reads the contents from `position` on.
+    /// Reads the next batch of inline content to deliver, starting at the block number `position`.
     fn batch(&self, view: &StateView<'_>, position: BlockId) -> Result<Batch, StorageError> {
         let mut batch = Batch {
             next: position,

@@ -22,7 +22,7 @@ use super::call::Deadline;
 use super::guard::tenant_of;
 use super::status::{Failure, status_of};
 
-/// Diagnostic calls. A busy server must answer them, too, and they cost little.
+/// The paths of the diagnostic RPCs. They are cheap, and even a busy server must answer them.
 const DIAGNOSTICS: [&str; 2] = [
     "/dfs_project.MetaServerService/GetLeader",
     "/minfs.admin.AdminService/GetNodeStatus",
@@ -31,7 +31,8 @@ const DIAGNOSTICS: [&str; 2] = [
 /// The maximum number of diagnostic calls in flight. The limit only protects the server's memory.
 const MAX_DIAGNOSTICS: usize = 8192;
 
-/// Heartbeats are a class of their own: otherwise DataServers look dead when clients are busy.
+/// Heartbeats have their own class of limits. Otherwise busy clients could crowd them out, and DataServers would appear
+/// to be dead.
 const HEARTBEAT: &str = "/dfs_project.MetaServerService/Heartbeat";
 const REPORT_BLOCKS: &str = "/minfs.admin.Reports/ReportBlocks";
 
@@ -50,7 +51,7 @@ const CHANGE_IN_SESSION: &str = "/minfs.v1.FileSystem/ChangeInSession";
 /// The maximum number of session renewals in flight.
 const MAX_RENEWALS: usize = 16_384;
 
-/// Load balancers ask this to decide whether this node gets requests.
+/// The path of the health check, which load balancers call to decide whether to send requests to this node.
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 
 /// The largest request, in bytes: a heartbeat with some millions of blocks. (tonic's default of 4 MiB is too small for a
@@ -61,7 +62,7 @@ pub(super) const MAX_REQUEST_BYTES: usize = 64 << 20;
 /// little else. The limit is much higher, so that a path that is too long gets a specific error message.
 const MAX_CLIENT_REQUEST_BYTES: usize = 1 << 20;
 
-/// The largest request of a diagnostic call. These requests are empty.
+/// The maximum size, in bytes, of a diagnostic request or a session renewal. These requests are empty or tiny.
 const MAX_DIAGNOSTIC_BYTES: usize = 4 << 10;
 
 /// The memory budget for all heartbeats in flight, in encoded bytes. Decoded block ids take up to eight times as much.
@@ -95,7 +96,8 @@ pub(super) struct ClientAdmission {
 }
 
 impl ClientAdmission {
-    /// Admits `max_in_flight` requests, and as many heartbeats. Each gets `request_timeout` at most.
+    /// Creates a policy that admits `max_in_flight` ordinary requests at once, and as many heartbeats. Each call may
+    /// take at most `request_timeout`.
     pub fn new(max_in_flight: usize, request_timeout: Duration) -> Self {
         ClientAdmission {
             requests: FairBudget::new(max_in_flight),

@@ -36,7 +36,7 @@ use crate::data_servers::messages::DataServerReports;
 /// scale, the block list of a 16 TiB file takes about 250 MiB.
 const MEMORY: usize = 512 << 20;
 
-/// What a service needs to answer a request.
+/// The settings, actors and state that the gRPC services need to answer requests.
 pub(super) struct Backend {
     pub settings: GatewaySettings,
     pub neighbours: GatewayNeighbours,

@@ -68,8 +68,8 @@ impl Deadline {
         now + self.for_service().saturating_duration_since(now) / 2
     }
 
-    /// Returns how long the request may wait for a mount to give back a lease. The last fifth of the timeout is left
-    /// for the request's own work.
+    /// Returns the time until which the request may wait for a mount to give back a lease. The last fifth of the
+    /// timeout is left for the request's own work.
     pub fn for_leases(&self) -> Instant {
         self.end - self.timeout / 5
     }
@@ -168,7 +168,7 @@ impl Call {
         (call, message)
     }
 
-    /// A call that this node makes itself.
+    /// Creates the context for work that this node starts itself, without a client's request.
     pub fn internal(timeout: Duration) -> Call {
         Call::within(Deadline::within(timeout))
     }
@@ -211,8 +211,8 @@ impl Call {
         Ok(id.map(|id| id.of_round(self.round.load(Ordering::Relaxed))))
     }
 
-    /// Returns the last position of the MetaServers' state that the calling DataServer has seen (see `copies`), or an
-    /// empty string if it sent none.
+    /// Returns the last version (log index and hash) of the MetaServers' state that the calling DataServer has seen, or
+    /// an empty string if it sent none. The module `copies` checks this version.
     pub fn served(&self) -> &str {
         let served = self.metadata.get(metadata::SERVED);
         served.and_then(|served| served.to_str().ok()).unwrap_or_default()

@@ -18,7 +18,7 @@ const MAX_ENTRIES: usize = 128;
 /// The maximum length of each text in a report, in characters.
 const MAX_CHARS: usize = 1000;
 
-/// The last report of each reporter.
+/// The problems and data directories that each server has last reported to this MetaServer.
 #[derive(Default)]
 pub(super) struct Conditions(watch::Sender<BTreeMap<u64, (Instant, Condition)>>);
 

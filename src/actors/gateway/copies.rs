@@ -59,7 +59,8 @@ impl Position<'_> {
     }
 }
 
-/// Whether `served` is a position of `cluster` that the state never had.
+/// Returns whether `served`, the version of the state that a DataServer last saw, belongs to `cluster` although this
+/// node's state never passed through it.
 pub fn lacks_position(view: &StateView<'_>, cluster: &str, served: &str) -> Result<bool, StorageError> {
     let served = Position::parse(served).filter(|served| served.cluster == cluster);
     served.map_or(Ok(false), |served| Ok(!served.is_in(view)?))
@@ -70,16 +71,17 @@ struct Sender {
     /// The number that identifies the DataServer's process, or 0 if it is unknown.
     process: u64,
     addr: String,
-    /// The log index of the first position that the DataServer received at this address.
+    /// The log index of the first version of the state (`Position`) that the leader sent to the DataServer at this
+    /// address.
     since: u64,
-    /// The log index of a position that the DataServer recently sent back, and the time when it did.
+    /// The log index of a `Position` that the DataServer recently sent back to the leader, and the time when it did.
     sent: (u64, Instant),
-    /// The log index of a position that the DataServer sent long enough ago to have written it to its disk.
+    /// The log index of a `Position` that the DataServer sent long enough ago to have written it to its disk.
     stored: u64,
 }
 
-/// How long after a DataServer has sent a position the leader assumes that the position is on its disk. A DataServer
-/// stores its position once a second.
+/// This long after a DataServer has reported a version of the state (`Position`), the leader assumes that the
+/// DataServer has saved that version on its disk. A DataServer saves it once a second.
 const STORED_AFTER: Duration = Duration::from_secs(3);
 
 /// The memory of earlier heartbeats that is needed to recognize copied data directories.
@@ -96,8 +98,9 @@ impl Copies {
         self.senders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records an accepted heartbeat, which carried the position `served` and is answered with `position`.
-    /// `check_original` then skips its probe for later heartbeats of the same process.
+    /// Records an accepted heartbeat. `served` is the version of the state that the DataServer last saw, and `position`
+    /// is the version in the leader's answer. `check_original` then skips its probe for later heartbeats of the same
+    /// process.
     pub fn accepted(&self, id: String, process: u64, addr: String, [served, position]: [&str; 2]) {
         let cluster = Position::parse(position).map(|position| position.cluster);
         let index = |text| {
@@ -128,15 +131,16 @@ impl Copies {
         senders.insert(id, sender);
     }
 
-    /// Returns whether a data directory with the position `served` was copied while the DataServer `id` was still
-    /// running. Such a directory lacks the blocks that were written after the copy.
+    /// Returns whether a data directory was copied while the DataServer `id` was still running, judging by `served`,
+    /// the version of the state that is saved in the directory. Such a directory lacks the blocks that were written
+    /// after the copy.
     pub fn lacks_acknowledged(&self, id: &str, cluster: &str, served: &str) -> bool {
         let stored = self.senders().get(id).map_or(0, |sender| sender.stored);
         Position::parse(served).is_some_and(|served| served.cluster == cluster && served.applied < stored)
     }
 
-    /// Returns whether a data directory with the position `served` is older than the directory that last reported as
-    /// `id`.
+    /// Returns whether a data directory is older than the directory that last reported as DataServer `id`, judging by
+    /// `served`, the version of the state that is saved in the directory.
     pub fn is_outdated(&self, id: &str, cluster: &str, served: &str) -> bool {
         let since = self.senders().get(id).map_or(0, |sender| sender.since);
         Position::parse(served).is_some_and(|served| served.cluster == cluster && served.applied < since)
@@ -144,7 +148,7 @@ impl Copies {
 }
 
 /// Refuses a heartbeat if a different process with the same id answers at the advertised address `addr`, which means
-/// that the sender is a clone. The sender cannot check this itself, because on a cloned machine the original's host
+/// that the sender is a clone. The sender cannot check this itself, because on a cloned machine the advertised host
 /// name may resolve to the clone.
 pub(super) async fn check_original(
     backend: &Backend,
@@ -167,8 +171,8 @@ pub(super) async fn check_original(
         return Ok(());
     }
     let conflict = id_conflict(id, addr, &sender);
-    // Because `addr` differs from the registered address, this message only records the conflict for operators. The
-    // original does not count as having left.
+    // The address in this message differs from the registered address, so the registry only records the conflict for
+    // operators. It does not treat the DataServer that was cloned as having shut down.
     let left = DataServerLeft {
         id: id.clone(),
         addr: Some(sender),

@@ -40,7 +40,8 @@ use super::rights::{Rule, rule_of};
 use super::status::Failure;
 use crate::unix_ms;
 
-/// A service behind the guard.
+/// A wrapper around a gRPC service that identifies the caller, and checks that the caller may use the RPC, before each
+/// call.
 #[derive(Clone)]
 pub(super) struct Guarded<S> {
     service: S,
@@ -276,8 +277,8 @@ fn by_certificate(user: String) -> Subject {
 }
 
 impl Backend {
-    /// Checks a claim against the RPC's rule without reading the state. Returns the caller whose rights apply to the
-    /// request.
+    /// Checks the caller's claimed identity against the RPC's access rule, without reading the state. Returns the
+    /// caller whose rights apply to the request.
     fn admit(&self, rule: Rule, claim: ClaimedIdentity) -> Result<Requester, Failure> {
         let mut requester = Requester::new(rule);
         match claim {
@@ -414,7 +415,8 @@ impl Backend {
         }))
     }
 
-    /// The secret of a key, if this node knows it.
+    /// Returns the decrypted secret of the access key `key` of the user `name`, or `None` if this node does not know
+    /// the key.
     pub(super) fn secret_of(&self, name: &str, key: &str) -> Result<Option<String>, Failure> {
         let found = self.scanner.state.read(|view| user(view, name))?;
         let keys = found.map(|user| user.keys).unwrap_or_default();

@@ -34,7 +34,7 @@ const MAX_SERVER_ID_BYTES: usize = 255;
 /// A DataServer's description of a disk failure is truncated to this many characters.
 const MAX_DISK_FAILURE_CHARS: usize = 500;
 
-/// Takes a heartbeat and returns the orders for its DataServer.
+/// Handles a DataServer's heartbeat, and answers it with that DataServer's orders, such as blocks to copy or delete.
 pub(super) async fn receive(
     backend: &Arc<Backend>,
     call: &Call,
@@ -51,7 +51,8 @@ pub(super) async fn receive(
     }
 }
 
-/// Handles a heartbeat that lists only the changed blocks, and returns the orders for its DataServer.
+/// Handles a heartbeat that lists only the changed blocks, and answers it with the DataServer's orders, such as blocks
+/// to copy or delete.
 pub(super) async fn receive_changes(
     backend: &Arc<Backend>,
     call: &Call,
@@ -277,8 +278,8 @@ fn is_of_cluster(request: &HeartbeatRequest, cluster_id: &str) -> Result<bool, R
     }
 }
 
-/// Adds to the response the keys with which the DataServer verifies tickets, and a ticket for each order. Does nothing
-/// in an open cluster, which uses no tickets.
+/// Adds to the response the keys with which the DataServer verifies tickets, and a ticket for each copy or delete
+/// order. Does nothing in an open cluster, which uses no tickets.
 fn add_tickets(backend: &Backend, id: &str, response: &mut HeartbeatResponse) -> Result<(), Failure> {
     let office = &backend.settings.tickets;
     let Some(period) = office.period() else {

@@ -52,8 +52,8 @@ use super::rights::ReadAccess;
 use super::slow::Wait;
 use super::status::Failure;
 
-/// A request that is still waiting repeats its recall after this time. That extends the back-off during which the
-/// directory gets no new lease.
+/// A request that is still waiting for a mount's lease recalls the lease again after this time. That extends the
+/// back-off during which the directory gets no new lease.
 const REPEAT: Duration = Duration::from_millis(500);
 
 /// The shortest and the longest pause between two polls of the state. The pause grows while a request waits.
@@ -71,8 +71,8 @@ pub(super) struct Recaller {
 }
 
 impl Recaller {
-    /// Proposes a command, and proposes it again for as long as a lease blocks it. A mount's own steps never wait here,
-    /// because the mount resends blocked steps itself.
+    /// Proposes a command, and proposes it again for as long as a lease blocks it. The operations of a mount's session
+    /// never wait here, because the mount resends blocked operations itself.
     pub async fn propose(&self, call: &Call, op: &Op) -> Result<Outcome, Failure> {
         let is_special = op.snapshots_the_present() || op.restricted_user().is_some();
         if is_special && self.state.read(|view| view.counters())?.sessions > 0 {

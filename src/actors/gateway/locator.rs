@@ -137,7 +137,8 @@ impl<'v, 'e> Locator<'v, 'e> {
         }
     }
 
-    /// Calls `visit` with the blocks of a file in order, each with its replicas. Returns how many replicas each should have.
+    /// Calls `visit` for each block of a file in order, with the locations of its replicas. Returns the highest
+    /// replication factor among the file's blocks.
     pub(super) fn each_block(
         &mut self,
         file: &Entry,
@@ -369,7 +370,7 @@ impl<'v, 'e> Locator<'v, 'e> {
         Ok(behind.iter().chain(before).take(ASSEMBLERS).copied().collect())
     }
 
-    /// The addresses of these DataServers, in their order.
+    /// Returns the addresses of `servers`, in the same order. DataServers without a record are left out.
     pub fn addresses(&mut self, servers: &[ServerId]) -> Result<Vec<String>, StorageError> {
         let mut addresses = Vec::with_capacity(servers.len());
         for &number in servers {
@@ -378,7 +379,8 @@ impl<'v, 'e> Locator<'v, 'e> {
         Ok(addresses)
     }
 
-    /// The DataServer with this number.
+    /// Returns the record of the DataServer `number`, and caches it. The address is translated if the call arrived on
+    /// the port for old clients.
     pub fn server(&mut self, number: ServerId) -> Result<Option<&DataServer>, StorageError> {
         if !self.servers.contains_key(&number) {
             let mut server = self.view.server(number)?;
@@ -393,8 +395,8 @@ impl<'v, 'e> Locator<'v, 'e> {
     }
 }
 
-/// Fails if the DataServers at `locations` cannot serve a block of the run `used`. That happens if its inline content
-/// has not been delivered yet, or if no DataServer can assemble a patched block.
+/// Fails if the DataServers at `locations` cannot serve a block of the block run `used`. That happens if its inline
+/// content has not been delivered to DataServers yet, or if no DataServer can assemble a patched block.
 pub(super) fn check_served(
     used: &UsedRun,
     locations: &[String],

@@ -30,7 +30,7 @@ use super::status::Failure;
 /// The maximum number of records that one command writes.
 const RECORDS: usize = 1024;
 
-/// Prepares the files of each `SetReplicas` among `ops`.
+/// Prepares the files of each `SetReplicas` in `ops`, so that a lower replication factor keeps their readable replicas.
 pub(super) async fn prepare_files(backend: &Backend, call: &Call, ops: &[ClientOp]) -> Result<(), Failure> {
     let files = Vec::from_iter(ops.iter().filter_map(|op| match op {
         ClientOp::SetReplicas { target, replicas } => Some((target.clone(), *replicas)),
@@ -58,8 +58,8 @@ pub(super) async fn prepare_files(backend: &Backend, call: &Call, ops: &[ClientO
     prepare(backend, call, find).await
 }
 
-/// Moves the readable replicas to the front in each block run whose factor is about to be lowered. `find` returns the
-/// runs with their new factors. Only the leader can do this.
+/// Moves the readable replicas to the front in each block run whose replication factor is about to be lowered. `find`
+/// returns the block runs with their new factors. Only the leader can do this.
 pub(super) async fn prepare(
     backend: &Backend,
     call: &Call,
@@ -103,14 +103,14 @@ pub(super) async fn prepare(
     Ok(())
 }
 
-/// Fails if a version under object lock uses one of the runs in `lowered`, which are given by their first blocks. A run
-/// does not record which files use it, so this reads all locked versions.
+/// Fails if a version under object lock uses one of the block runs in `lowered`, which are given by their first blocks.
+/// A block run does not record which files use it, so this reads all locked versions.
 fn check_unlocked(view: &StateView<'_>, lowered: &BTreeSet<BlockId>) -> Result<(), ScanError> {
     let mut shared = None;
     if !lowered.is_empty() {
         any_locked(view, now(view, crate::unix_ms())?, InodeId::ROOT, |version| {
-            // `runs_to_set` returns the runs whose factor differs from the given one. With the factor 0, that is every
-            // run of the version.
+            // `runs_to_set` returns the block runs whose replication factor differs from the given one. With the factor
+            // 0, that is every block run of the version.
             let mut firsts = runs_to_set(view, version, 0, true)?
                 .into_iter()
                 .map(|run| run.first);

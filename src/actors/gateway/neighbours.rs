@@ -110,7 +110,8 @@ impl RaftNodeClient {
         }
     }
 
-    /// Waits until a read transaction sees everything that was acknowledged before this call.
+    /// Waits for a read permit. By default, a read transaction then sees every change that was acknowledged before this
+    /// call. With `reads: local`, that holds only if the client has asked for a linearizable read.
     pub(super) async fn await_read(&self, call: &Call) -> Result<(), Failure> {
         self.await_confirmed(call, call.is_linearizable()).await
     }
@@ -127,7 +128,7 @@ impl RaftNodeClient {
         permit.map_err(Failure::Read)
     }
 
-    /// Waits until a leader has confirmed that it leads; tells whether one did before `deadline`.
+    /// Waits until a leader has confirmed its leadership. Returns false if no leader does so before `deadline`.
     pub(super) async fn await_leader(&self, deadline: Instant) -> bool {
         let confirmed = self.await_leader.clone().send(AwaitLeader { deadline });
         matches!(timeout_at(deadline.into(), confirmed).await, Ok(Ok(Ok(()))))
@@ -186,7 +187,8 @@ impl MembershipClient {
         MembershipClient(requests)
     }
 
-    /// Sends the request of an operator. When there is no answer, the membership may have been changed.
+    /// Sends an operator's request to the membership task, and waits for the result. If the task does not answer, it
+    /// may still have changed the membership.
     pub(super) async fn ask(&self, call: &Call, request: MemberRequest) -> Result<(), Failure> {
         let (answer, answered) = oneshot::channel();
         let request = MembershipRequest { request, answer };
@@ -241,8 +243,8 @@ impl RegistryClient {
         }
     }
 
-    /// Records a heartbeat, and returns the orders for its DataServer. A timeout is harmless: the DataServer sends
-    /// another heartbeat, and a repeated heartbeat changes nothing.
+    /// Records a heartbeat, and returns the DataServer's orders, such as blocks to copy or delete. A timeout is
+    /// harmless: the DataServer sends another heartbeat, and a repeated heartbeat changes nothing.
     pub(super) async fn heartbeat(
         &self,
         call: &Call,
@@ -258,19 +260,20 @@ impl RegistryClient {
         Ok(ask(Self::NAME, &self.left, left, &call.deadline).await?)
     }
 
-    /// Admits the DataServer of this name, as an operator decided.
+    /// Lets the DataServer with the id or address `name` receive blocks, although it has blocks of another cluster or
+    /// an empty data directory.
     pub(super) async fn admit(&self, call: &Call, name: String) -> Result<(), Failure> {
         let admitted = ask(Self::NAME, &self.admit, AdmitDataServer { name }, &call.deadline).await?;
         admitted.map_err(Failure::Heartbeat)
     }
 
-    /// Records what an operator has decided about a DataServer.
+    /// Records the mode, such as draining or maintenance, that an operator has chosen for a DataServer.
     pub(super) async fn set_mode(&self, call: &Call, decided: SetServerMode) -> Result<(), Failure> {
         let recorded = ask(Self::NAME, &self.set_mode, decided, &call.deadline).await?;
         recorded.map_err(Failure::Heartbeat)
     }
 
-    /// The last report of every DataServer. Only the leader has them.
+    /// Returns the last block report of every DataServer. Fails unless this node is the leader.
     pub(super) async fn reports(&self, call: &Call) -> Result<DataServerReports, Failure> {
         let reports = ask(
             Self::NAME,

@@ -4,7 +4,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long `GetLeader` waits for a leader. Elections are shorter as a rule.
+/// How long `GetLeader` waits for a leader. An election usually takes less time.
 const ELECTION: Duration = Duration::from_secs(1);
 
 /// After this long without a leader, the majority is assumed to be lost, and `GetLeader` stops waiting for an election.
@@ -26,7 +26,7 @@ struct Outage {
     last: Instant,
 }
 
-/// The current outage, if there is one.
+/// The current period without a leader, if there is one.
 #[derive(Debug, Default)]
 pub(super) struct LeaderOutage(Mutex<Option<Outage>>);
 

@@ -101,7 +101,7 @@ impl From<Exhausted> for ScanError {
     }
 }
 
-/// Scans the state for every service.
+/// Runs the gRPC services' reads of the state, and keeps large reads from delaying other requests.
 pub(super) struct Scanner {
     /// Direct access to the state, for reads of single records that need no budget.
     pub state: StateReader,

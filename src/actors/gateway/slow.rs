@@ -62,7 +62,8 @@ impl Wait {
 pub(super) struct Waits([AtomicU64; Wait::NAMES.len()]);
 
 impl Waits {
-    /// Measures until the returned value is dropped.
+    /// Starts to measure how long the request waits for `wait`. The measurement ends when the returned timer is
+    /// dropped.
     pub fn begin(&self, wait: Wait) -> WaitTimer<'_> {
         WaitTimer {
             total: &self.0[wait as usize],
@@ -80,7 +81,7 @@ fn add(total: &AtomicU64, waited: Duration) {
     total.fetch_add(ns, Ordering::Relaxed);
 }
 
-/// A wait under way.
+/// A timer that adds its lifetime to one of a request's waiting times when it is dropped.
 #[must_use]
 pub(super) struct WaitTimer<'w> {
     total: &'w AtomicU64,
@@ -130,7 +131,7 @@ impl SlowRequests {
         }
     }
 
-    /// Whether a request that took so long is slow.
+    /// Returns whether a request with the duration `took` counts as slow.
     pub fn includes(&self, took: Duration) -> bool {
         took >= self.threshold
     }

@@ -26,7 +26,8 @@ use tonic::{Code, Status};
 use crate::data_servers::messages::HeartbeatError;
 use crate::raft_node::messages::{Leader, ProposeError, ReadError};
 
-/// The longest encoded message, in bytes. A status is a header, and clients limit headers to 8 KiB.
+/// The maximum length of an error message after encoding, in bytes. gRPC sends the message in a header, and clients
+/// limit headers to 8 KiB.
 const MAX_MESSAGE: usize = 2048;
 
 /// Why an actor of this node has not answered.
@@ -186,8 +187,8 @@ pub(super) fn success() -> SimpleResponse {
     }
 }
 
-/// The status for a failure. `leader` is the address of the leader that this node knows; a leader that the failure names
-/// takes precedence.
+/// Converts a failure into a gRPC status. `leader` is the address of the leader that this node knows. If the failure
+/// itself names a leader, that leader takes precedence.
 pub(super) fn status_of(failure: Failure, leader: Option<&str>) -> Status {
     let (code, message) = describe(&failure);
     let mut status = Status::from(v1::Refusal::new(code, shortened(&message)));
@@ -212,7 +213,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The code for a refusal.
+/// Returns the gRPC status code for a kind of refusal.
 pub(super) fn code_of(kind: RefusalKind) -> Code {
     match kind {
         RefusalKind::InvalidArgument => Code::InvalidArgument,

@@ -40,7 +40,7 @@ pub trait Consensus {
     fn status(&self) -> RaftStatus;
 }
 
-/// Why a batch has no result.
+/// The reason why writing a batch of commands to the Raft log produced no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteError {
     /// This node does not lead. The batch did not enter the log.
@@ -146,7 +146,7 @@ pub(super) async fn hand_over(raft: Raft, timeout: Duration, unfit: BTreeSet<Nod
     !raft.is_leader()
 }
 
-/// The other voters. The one with the longest log is first.
+/// Returns the voters other than this leader, sorted so that the voter with the longest log comes first.
 fn successors(metrics: &RaftMetrics<TypeConfig>) -> Vec<NodeId> {
     let Some(replication) = &metrics.replication else {
         return Vec::new();

@@ -30,17 +30,20 @@ use crate::raft_node::settings::Peer;
 
 /// The pause between checks while this node's new address is not yet recorded in the membership.
 const WHILE_MOVING: Duration = Duration::from_millis(200);
-/// The pause between calls to members that have not answered yet, and between calls to former addresses.
+/// The pause between calls to members that have not answered yet, and between calls to the addresses that this node had
+/// before it moved.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause between checks once every member has answered at least once.
+/// How often this node asks the members whether it runs on a copied data directory, once every member has answered at
+/// least once.
 const REGULARLY: Duration = Duration::from_secs(10);
 
-/// For this long after its start, a node stops if it learns that its data directory is the leftover of a move.
+/// For this long after its start, a node stops if it learns that it runs on the old data directory of a MetaServer that
+/// has moved.
 const JUST_STARTED: Duration = Duration::from_secs(60);
 
-/// How long a node with a new address watches its former address before it starts, in case the original is starting at
-/// the same time.
+/// How long a node with a new address watches its former address before it starts. The node may be a clone, and the
+/// MetaServer that was cloned may be starting there at the same time.
 const START_TIME: Duration = Duration::from_secs(2);
 
 /// The file that stores the value of `raft.peers` from the last time this node started at its recorded address.
@@ -55,7 +58,7 @@ pub(super) static PROCESS: LazyLock<u64> = LazyLock::new(|| rand::random_range(1
 /// Carries notices that a node with this node's incarnation has moved away from this node's address.
 pub type Moves = watch::Sender<CheckCopyRequest>;
 
-/// Finds out whether this node is a copy.
+/// Finds out whether this node runs on a copy of another MetaServer's data directory.
 pub struct CopyCheck {
     raft: Raft,
     peers: GrpcPeers,
@@ -120,8 +123,9 @@ impl CopyCheck {
         self.members.len() <= 1
     }
 
-    /// Returns the address at which the original would run if this node were a copy. That can be this node's own
-    /// configured address, because a cloned machine may still have its original's host name in `raft.peers`.
+    /// Returns the address at which to look for a MetaServer from which this node may have been cloned. That can be
+    /// this node's own configured address, because a clone may still have the host name of the machine that was cloned
+    /// in `raft.peers`.
     pub fn original_address(&self) -> Option<&str> {
         let own = HostPort::split(&self.me.raft_addr);
         let may_be_elsewhere = !self.members.is_empty() && own.is_some_and(|own| !own.is_loopback());
@@ -130,11 +134,12 @@ impl CopyCheck {
             .or(may_be_elsewhere.then_some(&*self.me.raft_addr))
     }
 
-    /// Checks that this node is not a copy, before it starts to serve. The node must not listen for peers yet.
-    /// Otherwise it could mistake itself for the original, if its old and new host names resolve to the same address.
+    /// Checks, before this node starts to serve, that it does not run on a copy of another MetaServer's data directory.
+    /// The node must not listen for peers yet. Otherwise it could mistake itself for that other MetaServer, if its old
+    /// and new host names resolve to the same address.
     ///
     /// # Errors
-    /// This node is a copy.
+    /// Fails if this node turns out to run on a copied data directory.
     pub async fn before_start(&self) -> io::Result<()> {
         let Some(original) = self.original_address() else {
             return Ok(());
@@ -154,7 +159,8 @@ impl CopyCheck {
                 Probe::Silent | Probe::Off => break false,
             }
         };
-        // Ask the members even if the original has answered, so that they also log the copy.
+        // Ask the members even if the MetaServer that was cloned has answered, so that they also log that this node is
+        // a clone.
         let asked = self.ask(&self.members, Some(self.last_log_index));
         if is_alive || self.former.is_some() {
             asked.await?;
@@ -171,11 +177,12 @@ impl CopyCheck {
         self.check_site().await
     }
 
-    /// Continues the check while the node runs, because the original or other members may start later. Also detects
-    /// that this data directory is the leftover of a move. `moves` is the receiver of [`Moves`].
+    /// Keeps checking whether this node is a clone while it runs, because the MetaServer that was cloned, or other
+    /// members, may start later. Also detects that this is the old data directory of a MetaServer that has moved.
+    /// `moves` is the receiver of [`Moves`].
     ///
     /// # Errors
-    /// This node is a copy.
+    /// Fails if this node turns out to run on a copied data directory.
     pub async fn while_running(self, moves: watch::Receiver<CheckCopyRequest>) -> io::Result<()> {
         let asking = async {
             self.ask_each_member().await?;
@@ -211,8 +218,8 @@ impl CopyCheck {
         Ok(())
     }
 
-    /// Keeps asking the members periodically, because a clone that uses its original's address may have started before
-    /// the original.
+    /// Keeps asking the members whether this node is a clone. A clone with an unchanged address may have started before
+    /// the MetaServer that was cloned, and can only be detected later.
     async fn ask_regularly(&self) -> io::Result<()> {
         while self.original_address().is_some() {
             sleep(REGULARLY).await;
@@ -242,9 +249,9 @@ impl CopyCheck {
         Ok(())
     }
 
-    /// Waits for notices that this node's incarnation has moved elsewhere. Fails if this node has only just started,
-    /// and its directory is unchanged since it was copied for that move. Otherwise it only logs an error, because this
-    /// node may be the original, and the sender a clone that could not reach it.
+    /// Waits for notices that a MetaServer with this node's Raft id has moved elsewhere. Fails if this node has only
+    /// just started, and its directory is unchanged since it was copied for that move. Otherwise it only logs an error,
+    /// because the sender may be a clone of this node that could not reach it.
     async fn stop_if_left_behind(&self, mut moves: watch::Receiver<CheckCopyRequest>) -> io::Result<()> {
         let (log, began) = (LogThrottle::default(), Instant::now());
         while moves.changed().await.is_ok() {
@@ -304,8 +311,9 @@ impl CopyCheck {
     }
 
     /// Fails if `raft.peers` gives new addresses to both this node and another member, although that member still runs
-    /// at its old address. This suggests that the whole cluster was copied, and the copy must not replace an original
-    /// that happens to be down. The directory is not marked as a copy, because the configuration may simply be wrong.
+    /// at its old address. This suggests that the whole cluster was copied, and this node must not replace a member of
+    /// the real cluster that happens to be down. The directory is not marked as a copy, because the configuration may
+    /// simply be wrong.
     async fn check_site(&self) -> io::Result<()> {
         if self.former.is_none() {
             return Ok(());
@@ -366,8 +374,8 @@ pub(super) async fn objection(
         ..
     } = membership.membership().get_node(&id)?;
     if recorded == address {
-        // On a cloned machine, the original's host name may resolve to the clone itself. From this member it resolves
-        // to the original, so probe it from here.
+        // On a clone, the recorded host name may resolve to the clone itself. On this member it resolves to the
+        // MetaServer that was cloned, so probe the address from here.
         let is_copy = caller.process != 0 && peers.finds_another(id, recorded, caller.process).await;
         return is_copy.then(|| runs_at(name, recorded, address));
     }

@@ -57,7 +57,7 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The minimum time between two identical log messages.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long a leader may take to hand over before it leaves.
+/// How long a leader that is being removed from the cluster may take to transfer its leadership.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(3);
 
 /// How long a removed node continues to serve before it stops, so that its clients can learn the addresses of the other
@@ -105,7 +105,7 @@ fn node_of(peer: &Peer) -> Node {
 
 /// The channels and handles that connect the membership task to the rest of the node.
 pub struct MembershipPorts {
-    /// Gets the disk space of the peers while this node leads.
+    /// The actor that is told the disk space of the peers while this node leads.
     pub space: Recipient<PeerSpaceReports>,
     /// The operators' requests to add, remove or replace members.
     pub requests: mpsc::Receiver<MembershipRequest>,
@@ -130,7 +130,7 @@ pub struct Membership {
     /// The nodes that are listed in `raft.peers`.
     configured: Vec<Peer>,
     progress: MembershipProgress,
-    /// When this node, as a follower, asked the others last whether it is still a member.
+    /// When this node, as a follower, last asked the other members whether it is still a member.
     asked: Option<Instant>,
     /// When this node saw that it was removed.
     removed_since: Option<Instant>,
@@ -463,7 +463,7 @@ impl Membership {
         }
     }
 
-    /// Lets this node stop if an operator has removed it, after [`SERVES_ON`].
+    /// Tells this node to stop once it has known for [`SERVES_ON`] that an operator has removed it from the cluster.
     fn stop_if_removed(&mut self, metrics: &RaftMetrics<TypeConfig>) {
         let membership = metrics.committed_membership_config.membership();
         let votes = membership.voter_ids().any(|id| id == metrics.id);

@@ -241,6 +241,7 @@ pub struct MemberStatus {
     pub voter: bool,
     /// Whether an operator has removed or replaced the member.
     pub leaving: bool,
-    /// Index of the last log entry known to be on its disk. Only the leader knows it.
+    /// The index of the last log entry that is known to be on the member's disk. A node that does not lead knows this
+    /// only for itself.
     pub matched: Option<u64>,
 }

@@ -91,7 +91,7 @@ pub struct RaftNodeActor {
     leadership: watch::Sender<LeadershipChanged>,
     queue: Queue,
     costs: ApplyCosts,
-    /// Batches of proposals that were sent and are not answered.
+    /// How many batches of proposals have been sent to openraft or to the leader, and are not answered yet.
     in_flight: usize,
     /// When this node got its present role in the present term.
     in_role_since: Instant,
@@ -99,7 +99,7 @@ pub struct RaftNodeActor {
     space: ClusterSpace,
     /// True while sending is paused after a failed attempt, until [`RETRY_DELAY`] has passed or the leadership changes.
     retry_delayed: bool,
-    /// [`RaftNodeActor::send_waiting`] is about to run.
+    /// Whether a call of [`RaftNodeActor::send_waiting`] is already scheduled.
     send_scheduled: bool,
 }
 
@@ -140,7 +140,8 @@ impl RaftNodeActor {
         RaftNodeActor { costs, ..self }
     }
 
-    /// Who leads, as far as this node knows. Actors that must act on a change [`Subscribe`] to messages instead.
+    /// Returns a watch channel with the current leader, as far as this node knows. Actors that must act on a change
+    /// [`Subscribe`] to messages instead.
     pub fn watch_leadership(&self) -> watch::Receiver<LeadershipChanged> {
         self.leadership.subscribe()
     }
@@ -161,8 +162,8 @@ impl RaftNodeActor {
         }
     }
 
-    /// Sends the waiting requests after all other tasks that are ready have run. So requests that arrive together
-    /// share a log entry or a read round. There is no timer: a single request is sent at once.
+    /// Sends the waiting requests after all other tasks that are ready have run. So requests that arrive together share
+    /// a log entry or, for reads, one confirmation of leadership. There is no timer: a single request is sent at once.
     fn schedule_send(&mut self, ctx: &mut Context<Self>) {
         if self.route() != Route::Local {
             for proposal in self.queue.take_forwarded() {
@@ -266,8 +267,7 @@ impl RaftNodeActor {
 
     fn tell_subscribers(&self) {
         for subscriber in &self.subscribers {
-            // `do_send` ignores the mailbox's bound: the message is rare and must not be lost. An error means that the
-            // subscriber has stopped.
+            // Use `do_send`, which ignores the mailbox's capacity, because this message is rare and must not be lost.
             subscriber.do_send(self.leadership.borrow().clone());
         }
     }

@@ -70,7 +70,7 @@ pub struct PeerServerNeighbours {
     pub propose: Recipient<Propose>,
     /// The Raft node actor, which answers requests for the read index.
     pub read_index: Recipient<GetReadIndex>,
-    /// Passes notices of a move to this node's `CopyCheck`.
+    /// Tells this node's `CopyCheck` that a MetaServer with the same Raft id has moved to another address.
     pub moves: Moves,
     /// Why this node would not meet a requirement for encryption at rest, if it would not.
     pub lacks_encryption: Option<String>,
@@ -116,8 +116,8 @@ impl PeerServer {
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    /// Returns the reason why the calling node `id` is a copy, if it is one. The reason is logged with the `sender`'s
-    /// IP address, because a clone may advertise the same address as its original.
+    /// Returns the reason why the calling node `id` is a clone, if it is one. The reason is logged with the `sender`'s
+    /// IP address, because a clone may advertise the same address as the MetaServer that was cloned.
     async fn objection(
         &self,
         id: NodeId,
@@ -343,7 +343,8 @@ fn check_address(address: &str) -> Result<(), Status> {
     }
 }
 
-/// When the caller stops waiting, by its `grpc-timeout`.
+/// Returns the time at which the caller stops waiting, according to the request's `grpc-timeout` header, but at most
+/// `MAX_TIMEOUT` from now.
 fn deadline<T>(request: &Request<T>) -> Instant {
     let asked = grpc_timeout(request.metadata().as_ref());
     Instant::now() + asked.unwrap_or(DEFAULT_TIMEOUT).min(MAX_TIMEOUT)

@@ -66,7 +66,7 @@ type Reads = Arc<Mutex<Option<(NodeId, ReadIndexes)>>>;
 type ReadIndexes = RequestStream<pb::ReadIndexRequest, pb::ReadIndexResponse>;
 
 impl GrpcPeers {
-    /// Sends requests as `identity`.
+    /// Creates a client that calls other MetaServers over `channels`, and identifies itself to them as `identity`.
     pub fn new(identity: Identity, channels: Channels) -> Self {
         GrpcPeers {
             identity,
@@ -148,7 +148,8 @@ impl GrpcPeers {
         identify(client, None, within).await
     }
 
-    /// Looks for the incarnation `id` at `address`. If it answers, returns the address that it has by its own configuration.
+    /// Checks whether the node with the Raft id `id` answers at `address`. If it does, returns the Raft address from
+    /// that node's own configuration.
     pub async fn locate(&self, id: NodeId, address: &str) -> Probe<Option<String>> {
         let question = async {
             let answer = self.identify_at(address, 2 * PROBE_TIMEOUT).await.ok()?;
@@ -164,7 +165,8 @@ impl GrpcPeers {
         found.is_ok_and(|found| found.incarnation == id && found.process != process)
     }
 
-    /// Asks the member `target` at `address` whether this node is a copy. Returns the reason if so.
+    /// Asks the member `target` at `address` whether this node runs on a copy of another MetaServer's data directory.
+    /// Returns the member's reason if so.
     ///
     /// # Errors
     /// Fails if the member does not answer in time, or is too old to know this request.
@@ -174,7 +176,8 @@ impl GrpcPeers {
         address: &str,
         message: pb::CheckCopyRequest,
     ) -> Result<Option<String>, PeerError> {
-        // Allow twice the time, because the member may have to probe the original before it answers.
+        // Allow twice the time, because before the member answers, it may have to probe the address that is recorded
+        // for this node.
         let within = 2 * PROBE_TIMEOUT;
         let mut client = client_at(self.channels.tls(), address)?;
         let request = self.request(target, message, within)?;

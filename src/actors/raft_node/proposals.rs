@@ -117,12 +117,12 @@ impl Proposal {
         self.answer(Err(answer));
     }
 
-    /// Records that an attempt begins.
+    /// Records that the proposal is being sent to openraft or to the leader, so that it may be applied from here on.
     pub fn mark_sent(&self) {
         self.effect.set(Effect::Unknown);
     }
 
-    /// Records that the attempt changed nothing.
+    /// Records that the latest attempt to propose this command has changed nothing.
     pub fn mark_without_effect(&self) {
         self.effect.set(match self.earlier_effect_unknown {
             true => Effect::Unknown,
@@ -130,7 +130,7 @@ impl Proposal {
         });
     }
 
-    /// Records that the attempt may have changed something, or may still do so.
+    /// Records that the latest attempt to propose this command may have been applied, or may still be.
     pub fn mark_effect_unknown(&mut self) {
         self.earlier_effect_unknown = true;
         self.effect.set(Effect::Unknown);
@@ -179,7 +179,7 @@ impl Waiter {
     }
 }
 
-/// Where requests go.
+/// The destination of this node's proposals and reads, which depends on who the leader is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
     /// This node leads.

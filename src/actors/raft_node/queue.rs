@@ -94,8 +94,8 @@ impl Queue {
         self.waiting.insert(caller, [proposal].into());
     }
 
-    /// Puts proposals without a result back at the front, if they may be sent again. Answers the others with `Unknown`
-    /// and `why`.
+    /// Puts proposals that got no result back at the front of the queue. A proposal that cannot safely be sent again
+    /// fails instead, with `ProposeError::Unknown` and the message `why`.
     pub fn put_back(&mut self, proposals: Vec<Proposal>, why: &str) {
         for proposal in proposals.into_iter().rev() {
             if proposal.may_be_sent_again() {

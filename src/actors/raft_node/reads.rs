@@ -42,7 +42,8 @@ impl WaitingRead {
     }
 }
 
-/// The reads that wait for the next round. At most one round runs at a time.
+/// The reads that wait for the next round in which the leader confirms its leadership. At most one round runs at a
+/// time.
 #[derive(Default)]
 pub struct ReadQueue {
     /// Reads of this node's clients.
@@ -53,12 +54,12 @@ pub struct ReadQueue {
 }
 
 impl ReadQueue {
-    /// How many reads wait for the next round.
+    /// Returns how many reads wait for the next confirmation of leadership.
     pub fn len(&self) -> usize {
         self.own.len() + self.forwarded.len()
     }
 
-    /// Adds a read to the next round.
+    /// Queues a read for the next confirmation of leadership.
     pub fn push(&mut self, read: WaitingRead) {
         match read.forwarded {
             true => self.forwarded.push(read),
@@ -66,7 +67,8 @@ impl ReadQueue {
         }
     }
 
-    /// Begins a round with all reads that wait. `None` when a round runs already or no read waits.
+    /// Begins a confirmation of leadership (a round), and returns the waiting reads that it will serve. Returns `None`
+    /// if a round is already running or no read waits.
     pub fn begin_round(&mut self, now: Instant) -> Option<Vec<WaitingRead>> {
         // Return before touching the queue, because this function runs for every read that arrives.
         if self.round_runs {
@@ -79,7 +81,7 @@ impl ReadQueue {
         self.round_runs.then_some(round)
     }
 
-    /// Ends the round. The `unconfirmed` reads wait for the next one.
+    /// Ends the running confirmation of leadership. The `unconfirmed` reads are queued again for the next confirmation.
     pub fn end_round(&mut self, unconfirmed: Vec<WaitingRead>) {
         self.round_runs = false;
         unconfirmed.into_iter().for_each(|read| self.push(read));

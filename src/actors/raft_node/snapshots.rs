@@ -42,9 +42,9 @@ pub struct SnapshotPolicy {
 }
 
 impl SnapshotPolicy {
-    /// Whether a snapshot is due. `entries`: applied since the newest snapshot. `since`: the time since this process took
-    /// one, if it did. The first snapshot of a process does not wait for the interval: a process that is restarted often
-    /// would never take one.
+    /// Returns whether a Raft snapshot is due. `entries` is the number of log entries that were applied since the
+    /// newest snapshot, and `since` is the time since this process took a snapshot, if it has. The first snapshot of a
+    /// process does not wait for the interval, or a process that is restarted often would never take one.
     fn is_due(&self, entries: u64, since: Option<Duration>, space: DiskSpace) -> bool {
         let (threshold, at_once) = match space {
             DiskSpace::Enough => (self.threshold, false),

@@ -25,7 +25,8 @@ pub(super) struct KnownLeader {
 }
 
 impl KnownLeader {
-    /// What this node knows after `change`. A term without a known leader does not count: its election may fail.
+    /// Returns what this node knows about the leader after `change`. A term without a known leader is ignored, because
+    /// its election may fail.
     pub fn after(self, change: &LeadershipChanged) -> KnownLeader {
         let has_leader = change.is_leader() || change.leader.is_some();
         KnownLeader {
@@ -111,11 +112,12 @@ pub(super) struct EtcdUpdate {
 pub(super) struct Own {
     pub key: Vec<u8>,
     pub lease: i64,
-    /// What to write; its `is_leader` and `term` are set by [`plan`].
+    /// The record to store under this node's key. [`plan`] sets its `is_leader` and `term`.
     pub record: NodeRecord,
 }
 
-/// Computes what this node must write.
+/// Computes the writes to etcd that bring this node's key up to date. If this node may mark itself as the leader, they
+/// also clear the leader marks of older terms.
 pub(super) fn plan(own: &Own, known_leader: KnownLeader, nodes: &Nodes) -> EtcdUpdate {
     let rivals = || {
         let others = nodes.keys.values().filter(|key| key.name != own.key);
@@ -140,7 +142,8 @@ pub(super) fn plan(own: &Own, known_leader: KnownLeader, nodes: &Nodes) -> EtcdU
     EtcdUpdate { writes, outranked_by }
 }
 
-/// The write of this node's own key, unless etcd has it already.
+/// Returns the write that stores `value` under this node's key, or `None` if etcd already has that value with the
+/// current lease.
 fn own_write(own: &Own, value: String, nodes: &Nodes) -> Option<Write> {
     let there = nodes.get(&own.key);
     let right = there.is_some_and(|key| key.lease == own.lease && key.value == value.as_bytes());
@@ -153,7 +156,7 @@ fn own_write(own: &Own, value: String, nodes: &Nodes) -> Option<Write> {
     })
 }
 
-/// The write that clears the claim of `key`.
+/// Returns the write that sets `is_leader` to false in another node's `key`, or `None` if its value cannot be parsed.
 fn clearing(key: &Key) -> Option<Write> {
     let value = without_claim(&key.value)?;
     Some(Write {

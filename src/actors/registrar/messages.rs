@@ -16,7 +16,7 @@ pub struct Unregister;
 /// The tasks that use etcd. Each has its own connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum EtcdTask {
-    /// Keeps this node's key and its lease, and clears the stale claims of other nodes.
+    /// Keeps this node's key and its etcd lease alive, and clears outdated leader marks in the keys of other nodes.
     Registration,
     /// Watches the DataServers' keys.
     DataServers,

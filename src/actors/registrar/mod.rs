@@ -268,14 +268,14 @@ struct Availability {
 }
 
 impl Availability {
-    /// One task can use etcd now. Returns whether the log must say that etcd is available.
+    /// Records that `task` can use etcd. Returns whether the caller must log that etcd has become available.
     fn reached(&mut self, task: EtcdTask) -> bool {
         self.reached.insert(task);
         let all = self.reached.len() == EtcdTask::ALL.len();
         all && self.logged.replace(true) != Some(true)
     }
 
-    /// One task cannot use etcd. Returns whether the log must say that etcd is unavailable.
+    /// Records that `task` cannot use etcd. Returns whether the caller must log that etcd has become unavailable.
     fn lost(&mut self, task: EtcdTask) -> bool {
         self.reached.remove(&task);
         self.logged.replace(false) != Some(false)

@@ -20,7 +20,7 @@ use super::messages::EtcdTask;
 use super::supervisor::{RegistrarHandle, SessionError, Supervisor};
 use super::{Desired, LEASE_TTL, Registrar, RegistrarSettings, UNREGISTER_TIMEOUT};
 
-/// How many leases of earlier sessions are kept. Older ones have expired.
+/// The maximum number of etcd leases that this node remembers in order to revoke them. Older leases are left to expire.
 const MAX_LEASES: usize = 8;
 
 /// Runs until the registrar stops or unregisters this node. In the latter case it deletes the key.
@@ -88,7 +88,7 @@ impl Registration {
         self.settings.node_name.clone()
     }
 
-    /// This node's key under a new lease.
+    /// Remembers the new etcd lease `lease`, and returns this node's key and record to store under it.
     fn own(&mut self, lease: i64) -> Own {
         self.leases.push(lease);
         let expired = self.leases.len().saturating_sub(MAX_LEASES);

@@ -17,7 +17,7 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause between attempts. It is short because a few nodes cannot overload etcd, and because clients cannot
 /// discover this node until it is registered.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
-/// After a session of this length the pauses are short again.
+/// If a connection to etcd has lasted this long, the pause between attempts to reconnect is reset to `SHORTEST_PAUSE`.
 const GOOD_SESSION: Duration = Duration::from_secs(10);
 
 /// Why a session with etcd ended. None of these errors stops the server: the next session begins with a new list and a new

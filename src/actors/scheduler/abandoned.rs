@@ -24,14 +24,14 @@ use super::passes::{
     self, Cancel, FIRST_BLOCK, PassError, PassSources, RunningPass, SliceReader, has_rested,
 };
 
-/// After a check, the scheduler pauses for this many times as long as the check took.
+/// After a check for blocks of abandoned writes, the scheduler pauses for this many times as long as the check took.
 const TIME_SHARE: u32 = 10;
 
 /// The minimum pause between checks, per garbage record. It limits the cost of garbage that stays for days to about 1%
 /// of a core.
 const PAUSE_PER_RECORD: Duration = Duration::from_micros(50);
 
-/// What the actor keeps between checks.
+/// The scheduler's state between its checks for blocks of abandoned writes.
 #[derive(Default)]
 pub(super) struct AbandonedState {
     running: Option<RunningPass>,
@@ -64,7 +64,8 @@ async fn check(sources: PassSources, planned_ms: i64, cancel: Cancel) -> Result<
 }
 
 impl SchedulerActor {
-    /// Begins a check if there is garbage, and the last check is long enough ago.
+    /// Begins a check for blocks of abandoned writes, and orders their deletion. Does nothing if there is no garbage,
+    /// or if the previous check is still running or too recent.
     pub(super) fn delete_abandoned(&mut self, ctx: &mut Context<Self>) {
         let AbandonedState { running, ended } = &self.abandoned;
         let records = self.state.read(|view| view.garbage_len()).unwrap_or(0);

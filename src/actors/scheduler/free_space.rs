@@ -24,7 +24,7 @@ use crate::data_servers::messages::{DataServerReport, DataServerReports};
 /// the wait before a repair, because expired history cannot be brought back.
 const GRACE_FACTOR: u32 = 10;
 
-/// What one leader keeps between its checks.
+/// What the leader remembers between its checks of the DataServers' free space.
 #[derive(Default)]
 pub(super) struct FreeSpace {
     lost_since: BTreeMap<ServerId, Instant>,

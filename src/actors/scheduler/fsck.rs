@@ -41,7 +41,7 @@ const MAX_RELOCATIONS: usize = 2_048;
 /// The maximum number of abandoned writes whose blocks one pass frees.
 const MAX_ABANDONED: usize = 4_096;
 
-/// An early pass first waits this many times as long as the previous pass took.
+/// An FSCK pass that begins ahead of its timer first waits this many times as long as the previous pass took.
 const REST: u32 = 20;
 /// The smaller factor that replaces `REST` during repairs, so that the DataServers do not run out of copies to make.
 const REST_IN_REPAIR: u32 = 3;
@@ -55,7 +55,7 @@ const LONGEST_PASS: Duration = Duration::from_secs(3);
 pub(super) struct FsckState {
     running: Option<RunningPass>,
     ledger: Ledger,
-    /// Whether the last plan had copies.
+    /// Whether the last FSCK pass planned any repairs, or any conversions to or from erasure coding.
     is_repairing: bool,
     /// The totals of the last pass.
     pub summary: Option<FsckSummary>,
@@ -83,7 +83,7 @@ pub(super) struct FsckState {
 type Reports = (u64, bool);
 
 impl FsckState {
-    /// The leadership has changed: drops all results, and cancels the pass under way.
+    /// Drops all FSCK results and cancels the running pass. This is called after a change of leadership.
     pub fn reset(&mut self) {
         if let Some(running) = &self.running {
             running.cancel();
@@ -136,7 +136,7 @@ impl FsckState {
     }
 }
 
-/// What a pass begins with.
+/// The settings and the pending replica moves with which an FSCK pass begins.
 struct PassInput {
     write_lease: Duration,
     erasure_delay: Duration,
@@ -242,7 +242,7 @@ fn compare(
 }
 
 impl SchedulerActor {
-    /// Begins a pass if this node leads and no pass is under way.
+    /// Begins an FSCK pass if this node leads and no FSCK pass is running.
     pub(super) fn begin_fsck(&mut self, ctx: &mut Context<Self>) {
         if !self.leadership.is_leader() || self.fsck.is_running() {
             return;
@@ -323,7 +323,8 @@ impl SchedulerActor {
         }
     }
 
-    /// Sends a plan's orders to the registry, and proposes its commands. The plan must be based on complete reports.
+    /// Sends the copy and delete orders of an FSCK plan to the DataServer registry, and proposes the plan's commands.
+    /// The plan must be based on complete block reports.
     fn give_orders(&mut self, generation: u64, found: FsckResult, cancel: Cancel, ctx: &mut Context<Self>) {
         let term = self.leadership.term;
         let is_current = found.servers.is_some();

@@ -60,8 +60,8 @@ pub(super) struct GcState {
 }
 
 impl GcState {
-    /// The leadership has changed: drops all results, and cancels the pass under way. `scheduler.orphan_grace` starts
-    /// again for every orphan.
+    /// Drops all results of garbage collection and cancels the running pass, after a change of leadership.
+    /// `scheduler.orphan_grace` starts again for every orphaned block.
     pub fn reset(&mut self) {
         if let Some(running) = &self.running {
             running.cancel();
@@ -182,7 +182,7 @@ pub(super) fn orders_to_remove(term: u64, replicas: Vec<Replica>) -> RemoveGarba
 }
 
 impl SchedulerActor {
-    /// Begins a pass if this node leads and no pass is under way.
+    /// Begins a garbage collection pass if this node leads and no such pass is running.
     pub(super) fn begin_gc(&mut self, ctx: &mut Context<Self>) {
         if !self.leadership.is_leader() || self.gc.is_running() {
             return;
@@ -232,7 +232,8 @@ impl SchedulerActor {
         epoch::skip_past(&counters, last_below, rand::random())
     }
 
-    /// Keeps the result of a pass. Returns it if its plan must be carried out.
+    /// Stores the result of a garbage collection pass, and returns it so that the caller can carry out its plan.
+    /// Returns `None` if the pass has failed or the leadership has changed.
     fn end_gc_pass(
         &mut self,
         collector: Collector,

@@ -52,7 +52,7 @@ use minfs_state::domain::tables::ReadTables;
 use super::SchedulerActor;
 use super::messages::{LeaseCheckDue, SessionRenewed};
 
-/// The time between two checks.
+/// The time between two checks for recalled leases that mounts have not given back.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 
 /// The maximum time that is counted between two checks. If the leader itself was suspended, the mounts are not to blame

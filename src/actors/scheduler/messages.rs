@@ -90,8 +90,8 @@ pub struct GcSummary {
     pub unrecorded: BTreeMap<ServerId, UnrecordedBlocks>,
 }
 
-/// An operator allows the deletes that are held back now. The answer is their number: 0 if none are held back, or this
-/// node does not lead.
+/// Allows the deletion of the orphaned blocks that garbage collection is holding back for an operator's decision. The
+/// answer is the number of blocks, which is 0 if none are held back or this node does not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "u64")]
 pub struct AllowMassDelete;

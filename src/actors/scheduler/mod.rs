@@ -66,7 +66,7 @@ use super::raft_node::messages::{GetReadIndex, LeadershipChanged, Propose};
 /// The shortest and the longest time between two health checks.
 const HEALTH_CHECK: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
-/// How long `data_servers` may take to accept orders.
+/// How long the DataServer registry may take to accept the scheduler's copy and delete orders.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The intervals and thresholds of the scheduler's work.
@@ -109,15 +109,15 @@ pub struct SchedulerSettings {
 pub struct SchedulerNeighbours {
     /// The Raft node: puts commands into the log.
     pub propose: Recipient<Propose>,
-    /// The Raft node: says how far the log is committed.
+    /// The Raft node, which confirms the leadership and returns the read index.
     pub read_index: Recipient<GetReadIndex>,
-    /// `data_servers`: checks health.
+    /// The DataServer registry, which checks the health of the DataServers on request.
     pub check_health: Recipient<CheckHealth>,
     /// The DataServer registry, which provides the block reports.
     pub reports: Recipient<GetDataServerReports>,
-    /// `data_servers`: takes the orders of FSCK.
+    /// The DataServer registry, which queues the copy and delete orders that FSCK plans.
     pub repair: Recipient<RepairReplicas>,
-    /// `data_servers`: takes the orders of garbage collection.
+    /// The DataServer registry, which queues the delete orders that garbage collection plans.
     pub remove: Recipient<RemoveGarbage>,
 }
 
@@ -141,7 +141,7 @@ pub struct SchedulerActor {
 }
 
 impl SchedulerActor {
-    /// A scheduler. Its timers start with the actor.
+    /// Creates the scheduler. Its timers start when the actor is started.
     pub fn new(
         settings: SchedulerSettings,
         state: StateReader,
@@ -205,7 +205,8 @@ impl SchedulerActor {
     }
 }
 
-/// Sends orders to `data_servers`. If they are lost, the next pass sends new ones.
+/// Sends copy or delete orders to the DataServer registry. If they are lost, the next FSCK or garbage collection pass
+/// plans them again.
 async fn send_orders<M>(data_servers: Recipient<M>, orders: M)
 where
     M: Message<Result = ()> + Send + 'static,

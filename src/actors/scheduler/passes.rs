@@ -210,7 +210,7 @@ pub(super) fn has_rested(last: Option<(Instant, Duration)>, pause: Duration, fac
     last.is_none_or(|(ended, took)| ended.elapsed() >= pause.max(took * factor))
 }
 
-/// Reads the slices of a pass, with pauses.
+/// Reads the state for an FSCK or garbage collection pass in short transactions (slices), and pauses between them.
 pub(super) struct SliceReader<'p> {
     state: &'p StateReader,
     cancel: &'p Cancel,

@@ -21,7 +21,7 @@ use crate::proposer::Proposer;
 /// How many open writes one review examines.
 const WRITES_PER_REVIEW: usize = 512;
 
-/// What the actor keeps between reviews.
+/// The scheduler's state between its reviews of the quota reservations of open writes.
 #[derive(Default)]
 pub(super) struct ReviewState {
     is_running: bool,
@@ -30,7 +30,8 @@ pub(super) struct ReviewState {
 }
 
 impl SchedulerActor {
-    /// Begins a review if this node leads, and open writes may count for a quota.
+    /// Begins to review the quota reservations of open writes, if this node leads and there are both quotas and open
+    /// writes.
     pub(super) fn begin_review(&mut self, ctx: &mut Context<Self>) {
         let is_due = self.state.read(|view| {
             let counters = view.counters()?;
@@ -57,7 +58,8 @@ impl SchedulerActor {
     }
 }
 
-/// Reviews the writes from a block on. Returns where the next review begins.
+/// Reviews the quota reservations of open writes, starting at the block number `from`. Returns the block number at
+/// which the next review begins.
 async fn review(sources: PassSources, proposer: Proposer, from: BlockId) -> Result<u64, PassError> {
     let replica_map = ReplicaMap::from(&reports(sources.reports).await?);
     let state = sources.state;

@@ -53,7 +53,8 @@ const SHARE_FOR_STATE: f64 = 0.1;
 /// The scheduler's state for expiring the history.
 #[derive(Default)]
 pub(super) struct ReclaimState {
-    /// How many records the reclaiming under way has freed so far; `None` if there is none.
+    /// How many expired records the running series of `Reclaim` commands has freed so far, or `None` if no series is
+    /// running.
     freed: Option<u64>,
     /// The start of the served time that this leader has not recorded yet. `None` while a command that records it is in
     /// flight.
@@ -64,7 +65,7 @@ pub(super) struct ReclaimState {
     /// True if history has expired early, but its blocks are not deleted yet, so that the reports do not show the freed
     /// space.
     space_follows: bool,
-    /// The snapshot of a backup is being deleted.
+    /// Whether a command that deletes the snapshot of an old backup is in flight.
     releasing_backup: bool,
 }
 
@@ -97,7 +98,7 @@ struct Expired {
 }
 
 impl SchedulerActor {
-    /// Begins to reclaim if this node leads, something has expired, and no reclaiming is under way.
+    /// Begins to free the records of expired history, if this node leads and is not already freeing them.
     pub(super) fn begin_reclaiming(&mut self, ctx: &mut Context<Self>) {
         if !self.leadership.is_leader() || self.reclaiming.is_running() {
             return;
@@ -208,7 +209,8 @@ impl SchedulerActor {
         Ok(view.past_bytes()? > room / PARTS_OF_STATE || space.measured.state > room / 8 * 7)
     }
 
-    /// Puts the time that this leader has served into the log, if that is due.
+    /// Periodically adds the time for which this node has led to the cluster's served time, by which the history
+    /// expires.
     fn record_served_time(&mut self, ctx: &mut Context<Self>) {
         let keep = self.settings.keep_past;
         let served = self.reclaiming.unrecorded_since.map(|since| since.elapsed());
@@ -253,7 +255,8 @@ impl SchedulerActor {
         );
     }
 
-    /// One `Reclaim` command has ended. Proposes the next one, or stops until reclaiming is due again.
+    /// Handles the answer to a `Reclaim` command. Proposes the next command if more expired records remain and this
+    /// node still leads.
     fn reclaimed(&mut self, answer: Result<Applied, ProposeError>, ctx: &mut Context<Self>) {
         let freed_before = self.reclaiming.freed.take().unwrap_or_default();
         match answer {

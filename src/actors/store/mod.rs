@@ -27,7 +27,8 @@ mod tests;
 /// The index of the last applied log entry, always up to date; `None` before the first.
 pub type AppliedIndex = watch::Receiver<Option<u64>>;
 
-/// The format that all members can read, always up to date. The leader writes no command of a newer one.
+/// A watch channel with the format version of the state, which all members can read. The leader writes no command that
+/// needs a newer format.
 pub type ClusterFormat = watch::Receiver<u32>;
 
 /// Flushes the state to disk and closes it. Nothing can be applied afterwards. Sent once, when the server stops.
@@ -58,7 +59,8 @@ pub struct StoreActor {
 }
 
 impl StoreActor {
-    /// The actor for an open storage, and its applied index.
+    /// Creates the actor for an open storage. Also returns a watch channel with the index of the last applied log
+    /// entry.
     ///
     /// # Errors
     /// The applied index cannot be read.
@@ -76,7 +78,7 @@ impl StoreActor {
         ))
     }
 
-    /// The format of the state.
+    /// Returns a watch channel with the format version of the state.
     pub fn watch_format(&self) -> ClusterFormat {
         self.format.subscribe()
     }

@@ -31,7 +31,8 @@ use self::survey::{Survey, layout_of, survey};
 use super::data_servers::messages::{DataServerReport, DataServerReports, GetDataServerReports};
 use super::raft_node::messages::{GetStatus, MemberStatus};
 
-/// Unless the caller asks for a fresh survey, a survey is reused for this many times as long as it took.
+/// Unless the caller asks for a fresh result, a scan of all files (survey) is reused for this many times as long as it
+/// took.
 const REST: u32 = 50;
 
 /// Asks how many failures the cluster can survive. The answer includes the age of the survey that it is based on. It is
@@ -60,7 +61,7 @@ pub struct SurveyorNeighbours {
     pub state: StateReader,
     /// The DataServer registry, which provides the block reports.
     pub reports: Recipient<GetDataServerReports>,
-    /// The Raft node: knows the members.
+    /// The Raft node, which provides the list of members.
     pub status: Recipient<GetStatus>,
     /// Checks the health of another MetaServer.
     pub ping: Box<Ping>,

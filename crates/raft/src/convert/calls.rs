@@ -100,7 +100,8 @@ impl From<StreamAppendResult<TypeConfig>> for AppendOutcome {
 /// The response to an append request.
 pub(crate) struct AppendOutcome(pub pb::AppendResponse);
 
-/// The follower's result for the request with this `span`.
+/// Converts a follower's response to an append request into openraft's result. `span` contains the log ids of that
+/// request.
 ///
 /// # Errors
 /// The response is invalid, or impossible for this request.

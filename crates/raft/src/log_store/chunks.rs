@@ -27,7 +27,8 @@ use super::record::{Checkpoint, FILE_FORMAT, Record};
 use super::tail::{self, Tail};
 use crate::types::Entry;
 
-/// The file that begins at the position `chunk`, such as `r-00_000_000_000_000_009_385.wal`.
+/// Returns the path of the file that begins at the byte offset `chunk` of the whole log, such as
+/// `r-00_000_000_000_000_009_385.wal`.
 pub fn path(dir: &Path, chunk: u64) -> PathBuf {
     let mut digits = format!("{chunk:020}");
     for at in (2..digits.len()).step_by(3).rev() {
@@ -36,7 +37,8 @@ pub fn path(dir: &Path, chunk: u64) -> PathBuf {
     dir.join(format!("r-{digits}.wal"))
 }
 
-/// The positions of the files in `dir`, oldest first.
+/// Lists the log files in `dir`, oldest first. Each file is identified by the byte offset in the whole log at which it
+/// begins.
 pub fn list(dir: &Path) -> io::Result<Vec<u64>> {
     let position = |name: &str| {
         name.strip_prefix("r-")?

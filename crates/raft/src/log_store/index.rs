@@ -15,17 +15,17 @@ use openraft::LogIdOptionExt;
 use super::record::{Checkpoint, Record};
 use crate::types::{Entry, LogId};
 
-/// The state of the log, the position of every entry, and a cache of the newest entries.
+/// The state of the log, the byte range of every entry in the log, and a cache of the newest entries.
 #[derive(Default)]
 pub struct Index {
     pub state: Checkpoint,
-    /// The position of the next record.
+    /// The byte offset in the whole log at which the next record will begin.
     pub end: u64,
-    /// The positions at which the files begin, oldest first.
+    /// The byte offsets in the whole log at which its files begin, oldest first.
     chunks: Vec<u64>,
     /// The number of records in the newest file.
     records: usize,
-    /// The positions of the entries.
+    /// The byte range of each entry in the whole log, oldest first.
     places: VecDeque<Range<u64>>,
     /// The newest entries.
     cache: VecDeque<Entry>,
@@ -34,7 +34,7 @@ pub struct Index {
 /// Where an entry is.
 pub enum EntryLocation<'a> {
     Memory(&'a Entry),
-    /// The entry is at byte `offset` of the file that begins at the position `chunk`.
+    /// The entry is at byte `offset` of a log file. That file begins at byte `chunk` of the whole log.
     Disk {
         chunk: u64,
         offset: u64,
@@ -48,7 +48,8 @@ impl Index {
         self.records = 0;
     }
 
-    /// The position of the newest file, and the number of its records.
+    /// Returns the byte offset in the whole log at which the newest file begins, and the number of records in that
+    /// file.
     pub fn newest_chunk(&self) -> (u64, usize) {
         (self.chunks.last().copied().unwrap_or(0), self.records)
     }
@@ -129,7 +130,7 @@ impl Index {
         self.state.last.next_index().saturating_sub(id.next_index()) as usize
     }
 
-    /// The indexes of the entries.
+    /// Returns the range of the Raft log indexes of all stored entries.
     pub fn entries(&self) -> Range<u64> {
         let end = self.state.last.next_index();
         end - self.places.len() as u64..end
@@ -171,7 +172,8 @@ impl Index {
         self.chunks.partition_point(|chunk| *chunk <= position) - 1
     }
 
-    /// Drops the entries before `position` from the cache. They must already be written to their files.
+    /// Drops the entries that end at or before the byte offset `position` from the cache. They must already be written
+    /// to their files.
     pub fn evict(&mut self, position: u64) {
         while self
             .places
@@ -182,7 +184,8 @@ impl Index {
         }
     }
 
-    /// Forgets the files before the one with the first entry, and returns them, oldest first. The newest file always stays.
+    /// Forgets the log files that precede the file with the oldest entry, and returns their byte offsets in the whole
+    /// log, oldest first. The newest file always stays.
     pub fn take_unused_chunks(&mut self) -> Vec<u64> {
         let first = self.places.front().map_or(self.end, |place| place.start);
         self.chunks.drain(..self.chunk_of(first)).collect()

@@ -150,6 +150,8 @@ impl Drop for DirectoryLock {
     }
 }
 
+/// The in-memory index of the Raft log, together with the writer of its files.
+///
 /// Invariant: the writer gets exactly the records that the index has applied, in the same order.
 struct Log {
     dir: Arc<Path>,
@@ -324,7 +326,7 @@ impl LogStore {
         let _ = flushed.wait_for(|flushed| *flushed + bytes >= end).await;
     }
 
-    /// Writes, and waits for the flush.
+    /// Writes one record to the log, and waits until it is flushed.
     async fn write_flushed(&self, record: Record) -> io::Result<()> {
         let (sender, flushed) = oneshot::channel();
         // Sending fails only if the caller has stopped waiting.
@@ -419,7 +421,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     // Only remember the commit index here, and write it with the next entries, because waking the writer thread is
     // comparatively expensive. A node that loses the index learns it again from the leader. The stored index never
-    // decreases, and never points beyond the end of the log. In that case the snapshot records it.
+    // decreases. An index beyond the end of the log is not stored, because the snapshot records it.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut log = self.lock()?;
         log.committed = log.committed.max(committed);

@@ -174,7 +174,8 @@ fn end_of_torn_entry(bytes: &Bytes, place: usize, log: &Checkpoint) -> Option<us
     (is_after_commit(log, id) && field > content.start).then_some(end)
 }
 
-/// Where the field of a `CommandBatch` that begins at `place` ends: its version, or a command.
+/// Returns the offset at which the protobuf field that begins at the offset `place` ends. Returns `None` unless it is a
+/// field of a `CommandBatch`: the version, or a command.
 fn end_of_field(bytes: &[u8], place: usize) -> Option<usize> {
     let rest = &mut &bytes[place..];
     let length = match (decode_key(rest).ok()?, decode_varint(rest).ok()?) {
@@ -208,7 +209,8 @@ fn record_at(bytes: &Bytes, place: usize) -> Option<(Record, usize)> {
     Record::decode(&bytes.slice(place..)).ok()
 }
 
-/// Whether a sector is missing: its part inside `range` has only zeros.
+/// Returns whether a disk sector in `range` appears to be unwritten: its part of `range` contains only zeros, and at
+/// least `MIN_MISSING_ZEROS` of them.
 fn lacks_a_sector(bytes: &[u8], range: Range<usize>) -> bool {
     (range.start / SECTOR..range.end.div_ceil(SECTOR)).any(|sector| {
         let from = range.start.max(sector * SECTOR);

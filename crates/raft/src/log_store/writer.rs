@@ -75,7 +75,7 @@ pub enum Job {
     Write(Write),
     /// Ends the newest file and makes the next one.
     NextChunk,
-    /// Deletes the file that begins at this position.
+    /// Deletes the file that begins at this byte offset of the whole log.
     Delete(u64),
     Stop,
 }
@@ -91,13 +91,14 @@ fn lock(jobs: &Jobs) -> MutexGuard<'_, VecDeque<Job>> {
 pub struct Writer {
     jobs: Arc<Jobs>,
     thread: Option<JoinHandle<()>>,
-    /// The position up to which the log is flushed. The channel is closed after a write error.
+    /// The byte offset up to which the log is flushed. The channel is closed after a write error.
     pub flushed: watch::Receiver<u64>,
 }
 
 impl Writer {
-    /// Starts the thread, which continues the log at the position `end` in the file that begins at `chunk`. First
-    /// truncates the file at `end` and flushes it, because a killed process may have left unflushed records.
+    /// Starts the thread, which continues the log at `end` in the file that begins at `chunk`. Both are byte offsets in
+    /// the whole log. First truncates the file at `end` and flushes it, because a killed process may have left
+    /// unflushed records.
     pub fn start(
         dir: Arc<Path>,
         chunk: u64,
@@ -240,7 +241,7 @@ impl Worker {
 /// The file that gets new records.
 struct Newest {
     file: File,
-    /// The position in the log at which this file begins.
+    /// The byte offset in the whole log at which this file begins.
     chunk: u64,
     /// The total size of the records in this file, in bytes.
     length: u64,

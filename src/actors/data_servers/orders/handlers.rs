@@ -1,4 +1,4 @@
-//! Takes orders from the scheduler, and gives them to the DataServers.
+//! Queues the copy and delete orders that the scheduler has planned, and hands them out to the DataServers.
 
 use std::time::Instant;
 
@@ -30,7 +30,8 @@ impl DataServersActor {
         Ok(self.servers()?.into_iter().filter_map(live).collect())
     }
 
-    /// Applies `change` to the orders, unless the plan's `term` is not the term that this node leads.
+    /// Applies `change` to the queue of copy and delete orders. Does nothing unless this node leads the `term` in which
+    /// the change was planned.
     fn change_orders(&mut self, term: u64, change: impl FnOnce(&mut Orders, &LiveServers, Instant)) {
         let now = Instant::now();
         let Some(view) = self.view.as_ref().filter(|view| view.term() == term) else {

@@ -70,9 +70,9 @@ const KEPT_PLACES: usize = 256;
 pub struct LiveServer {
     /// The DataServer's address, as `host:port`.
     pub addr: String,
-    /// The blocks that it reported.
+    /// The undamaged blocks that the DataServer reported.
     pub blocks: BlockSet,
-    /// The damaged blocks that it reported.
+    /// The damaged blocks that the DataServer reported.
     pub corrupt: BlockSet,
 }
 
@@ -105,8 +105,8 @@ struct Copying {
 pub struct Orders {
     /// The maximum number of bytes being copied at once in the whole cluster.
     max_copying: u64,
-    /// The copies that were not sent yet, the most urgent first. None of them is in `copying`. Each pair of target and
-    /// block is there once.
+    /// The copy orders that were not sent yet, the most urgent first. None of them is in `copying`. Each pair of target
+    /// and block occurs at most once.
     waiting: Vec<Repair>,
     /// The copies under way, by target and block.
     copying: BTreeMap<(ServerId, BlockId), Copying>,
@@ -149,7 +149,7 @@ impl Orders {
         Orders { conversions, ..self }
     }
 
-    /// Replaces the orders of the last pass of FSCK.
+    /// Replaces the queued copy and delete orders of the previous FSCK pass with `repairs` and `surplus`.
     pub fn repair(&mut self, repairs: Vec<Repair>, surplus: Vec<Removal>, live: &LiveServers, now: Instant) {
         self.expire(now);
         let mut elsewhere = self.copying_elsewhere(&repairs, live);
@@ -206,7 +206,7 @@ impl Orders {
         self.heard.insert(server, at);
     }
 
-    /// Replaces the orders of the last pass of garbage collection.
+    /// Replaces the delete orders of the previous pass of garbage collection with orders to delete `replicas`.
     pub fn remove_garbage(&mut self, replicas: Vec<Removal>) {
         self.cancel_copies(&replicas);
         self.garbage.replace(replicas);
@@ -256,7 +256,8 @@ impl Orders {
         arrived
     }
 
-    /// Notes that a DataServer's disk has failed. Cancels its copies, and makes it the last choice as a source.
+    /// Notes that a DataServer's disk has failed. Cancels the copy orders for that DataServer, and makes it the last
+    /// choice as a source of copies.
     pub fn disk_failed(&mut self, server: ServerId) {
         self.unreliable.insert(server);
         self.waiting.retain(|repair| repair.to != server);
@@ -282,7 +283,7 @@ impl Orders {
         self.keepers.clear();
     }
 
-    /// Whether there may be orders for a DataServer.
+    /// Returns whether any copy or delete orders are queued for a DataServer. They may not be ready to send yet.
     pub fn any_for(&self, server: ServerId) -> bool {
         self.waiting.iter().any(|repair| repair.to == server)
             || self.surplus.any_for(server)
@@ -299,7 +300,7 @@ impl Orders {
         })
     }
 
-    /// The orders for the answer to a heartbeat of `server`.
+    /// Returns the copy and delete orders for the answer to a heartbeat of `server`, and marks them as sent.
     pub fn hand_out(&mut self, server: ServerId, live: &LiveServers, now: Instant) -> Vec<DataServerCommand> {
         let Some(receiver) = live.get(&server) else {
             return Vec::new();

@@ -34,7 +34,7 @@ struct Order {
 pub struct Removals(BTreeMap<ServerId, BTreeMap<BlockId, Order>>);
 
 impl Removals {
-    /// Replaces the last plan by a new one.
+    /// Replaces all pending removals with the removals in `plan`.
     pub fn replace(&mut self, plan: Vec<Removal>) {
         let last = std::mem::take(self);
         for Removal { server, block } in plan.into_iter().take(MAX_WAITING) {
@@ -53,7 +53,7 @@ impl Removals {
         }
     }
 
-    /// Whether a removal was sent, and is not forgotten yet.
+    /// Returns whether the queue contains an order for `server` to delete `block` that has already been sent.
     pub fn was_sent(&self, server: ServerId, block: BlockId) -> bool {
         let order = self.0.get(&server).and_then(|orders| orders.get(&block));
         order.is_some_and(|order| order.sent)

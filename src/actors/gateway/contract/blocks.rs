@@ -123,7 +123,7 @@ async fn existing_blocks(
     path: CleanPath,
     size: u64,
 ) -> Result<Option<Encoded>, Failure> {
-    // Only the leader has reports.
+    // Only the leader has the DataServers' block reports.
     let reports = backend.neighbours.registry.reports(call).await.ok();
     let is_leader = reports.is_some();
     let replica_map = reports
@@ -218,7 +218,7 @@ fn blocks_of_size(
     Ok(Some((answer, has_blocks)))
 }
 
-/// The answer to an allocation of `size` bytes that is applied.
+/// Builds the answer that lists the new blocks, after an allocation of `size` bytes has been applied.
 async fn allocated(backend: &Backend, call: &Call, outcome: Outcome, size: u64) -> Result<Encoded, Failure> {
     let Outcome::Allocated { inode, blocks } = outcome else {
         return Err(Failure::reused_request_id(&outcome));

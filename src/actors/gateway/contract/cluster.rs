@@ -33,7 +33,8 @@ pub(super) async fn get_leader(backend: &Backend, call: &Call) -> GetLeaderRespo
     GetLeaderResponse { leader, followers }
 }
 
-/// Every MetaServer and every live DataServer. Only the leader knows the DataServers.
+/// Returns every MetaServer and every live DataServer. A follower forwards the request, because only the leader knows
+/// which DataServers are alive.
 pub(super) async fn info(
     backend: &Backend,
     call: &Call,

@@ -1,8 +1,8 @@
 //! Handles the requests of old clients to create, delete, stat and list files and directories.
 //!
 //! Each change is one Raft proposal. A request that is invalid regardless of the state is refused here, so that it
-//! costs no log entry. All other checks happen when the command is applied. Reads are linearizable: they wait for a
-//! permit from the Raft node, and then use this node's own state.
+//! costs no log entry. All other checks happen when the command is applied. By default, reads are linearizable: they
+//! wait for a permit from the Raft node, and then use this node's own state.
 
 use minfs_daemon::connections::Encoded;
 use minfs_proto::dfs::{

@@ -59,7 +59,8 @@ pub(super) fn encoded_answer<T: Message + Default>(
     })
 }
 
-/// Translates and encodes an answer of the leader.
+/// Encodes the leader's answer to a forwarded request. Translates the addresses in it first if the call arrived on the
+/// port for old clients.
 pub(super) fn encode(
     backend: &Backend,
     call: &Call,

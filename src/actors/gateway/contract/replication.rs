@@ -139,7 +139,7 @@ impl Inspector<'_, '_> {
         Ok(self.answer)
     }
 
-    /// The status of a file, without its blocks.
+    /// Returns the replication status of a file, without the list of its blocks.
     fn file(&self, path: &CleanPath, entry: &Entry) -> Result<ReplicationStatus, StorageError> {
         let (mut worst, mut least, mut widest) = (Health::Healthy, None, 0);
         let expected_replicas = judge_file(self.view, self.replica_map, entry, |block, _, _| {

@@ -20,7 +20,7 @@ use crate::gateway::status::Failure;
 use crate::raft_node::messages::ProposeError;
 use crate::unix_ms;
 
-/// Carries out the operations.
+/// Checks and carries out the operations of a `Change` request, and returns the result of each.
 pub(super) async fn change(
     backend: &Backend,
     call: &Call,
@@ -59,7 +59,8 @@ fn check_clock(operation: &v1::Operation) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Refuses a request that is beyond a limit.
+/// Refuses a request if one of its operations is invalid or too large, or if it has too many parts or allocates too
+/// many blocks.
 pub(super) fn check_ops(backend: &Backend, ops: &[ClientOp]) -> Result<(), Failure> {
     for op in ops {
         check_op(op, backend.settings.max_file_size)?;
@@ -85,7 +86,7 @@ pub(super) async fn results_of(
     sizes: Vec<Size>,
 ) -> Result<v1::ChangeResponse, Failure> {
     let mut results = Vec::with_capacity(outcomes.len());
-    // A mount may retry a request without its steps, so there can be fewer sizes than outcomes.
+    // A mount may retry a request without resending its operations, so there can be fewer sizes than outcomes.
     for (outcome, size) in outcomes
         .into_iter()
         .zip(sizes.into_iter().chain(std::iter::repeat(Size::default())))

@@ -111,7 +111,8 @@ fn end_of_older(view: &StateView<'_>, place: &Dentry, newest: u32) -> Result<Sta
     Ok(Stamp::default())
 }
 
-/// The versions of a name that ended after `after`, oldest first. The present one comes last.
+/// Returns a page of the versions of a name that ended after `after`, oldest first, and the stamp at which the next
+/// page begins. The current version comes last.
 fn versions(
     view: &StateView<'_>,
     place: &Dentry,

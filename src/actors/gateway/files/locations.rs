@@ -94,7 +94,7 @@ pub(super) async fn locate_each(
     Ok(answer)
 }
 
-/// Returns the encoded blocks of a file and their number. The caller must already have waited for a read permit.
+/// Returns the encoded blocks of a file, and how many there are. The caller must already have waited for a read permit.
 async fn locate_now(
     backend: &Backend,
     call: &Call,
@@ -171,8 +171,8 @@ async fn locate_now(
     scan.await
 }
 
-/// Returns how many blocks of a run lie entirely before byte `wanted` of the file. On entry, `offset` and `index` are
-/// the run's byte offset and block index within the file. Both are advanced past the skipped blocks.
+/// Returns how many blocks of a block run lie entirely before byte `wanted` of the file. On entry, `offset` and `index`
+/// are the run's byte offset and block index within the file. Both are advanced past the skipped blocks.
 fn skip_to(wanted: u64, used: &UsedRun, offset: &mut u64, index: &mut u64) -> u64 {
     let (first, count) = (used.run.first.0, used.run.count);
     let inside = wanted.saturating_sub(*offset);

@@ -36,7 +36,7 @@ const LARGE_BYTES: usize = 128 << 20;
 /// The reduced limit on objects and records with which a page is read again if it exceeded `LARGE_BYTES`.
 const FEW: usize = 16;
 
-/// One page of the objects below a directory.
+/// Returns one page of the objects below a directory.
 pub(super) async fn list_objects(
     backend: &Backend,
     call: &Call,
@@ -66,7 +66,7 @@ pub(super) async fn list_objects(
     page(backend, call, request, at, read).await
 }
 
-/// One page of the versions and delete markers in a bucket.
+/// Returns one page of the object versions and delete markers in a bucket.
 pub(super) async fn list_versions(
     backend: &Backend,
     call: &Call,
@@ -168,7 +168,8 @@ async fn page<P: Send + 'static>(
     backend.scanner.scan_large(call, large).await
 }
 
-/// One version of an object, or a delete marker.
+/// Returns the requested version of an object, or the latest version if the request has no version id. The version may
+/// be a delete marker.
 pub(super) async fn stat_version(
     backend: &Backend,
     call: &Call,

@@ -23,7 +23,8 @@ const MANY: usize = 1000;
 /// A page ends once it reaches this many bytes, well below the 4 MiB that clients accept.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
 
-/// A stream of pages. `read` gets where a page begins and its size, and returns the page and where the next one begins.
+/// Returns a stream of pages, of which the first begins at the cursor `first`. `read` receives a cursor and the maximum
+/// number of names. It returns the page, and the cursor of the next page if there is one.
 pub(super) fn pages<P, S>(
     backend: Arc<Backend>,
     asked_by: &Call,

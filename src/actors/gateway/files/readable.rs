@@ -74,7 +74,7 @@ impl<'v, 'e> Readable<'v, 'e> {
         self.patched_bytes >= PAGE_BYTES
     }
 
-    /// Describes the block `id` of the run `used`. `file` is the name to use in error messages.
+    /// Describes the block `id` of the block run `used`. `file` is the name to use in error messages.
     pub(super) fn block(
         &mut self,
         used: &UsedRun,

@@ -94,7 +94,7 @@ pub(in crate::gateway) fn block(located: BlockLocations, size: u64) -> v1::Block
     }
 }
 
-/// The children of a directory.
+/// Streams the entries of a directory, page by page.
 pub(super) async fn list(
     backend: &Arc<Backend>,
     call: &Call,

@@ -22,14 +22,14 @@ use crate::gateway::status::Failure;
 use crate::scheduler::messages::SessionRenewed;
 use crate::unix_ms;
 
-/// How long the leader holds a renewal open, as a long poll for the next lease recall.
+/// How long the leader holds a mount's request to renew its session open, as a long poll for the next lease recall.
 const POLL: Duration = Duration::from_millis(500);
 
 /// How often the leader checks whether it is a waiting mount's turn to get a write lease. The pause is short, because
 /// the lease may sit unused during it.
 const TURN_PAUSE: Duration = Duration::from_millis(2);
 
-/// Carries out as many of a mount's steps as one Raft command can complete.
+/// Carries out as many of the operations (steps) in a mount's request as one Raft command can complete.
 pub(super) async fn change(
     backend: &Backend,
     call: &Call,

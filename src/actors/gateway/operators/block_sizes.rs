@@ -17,7 +17,9 @@ use crate::gateway::status::Failure;
 /// How many blocks are looked up before the handler yields to the other tasks on its thread.
 const BLOCKS_A_TURN: usize = 256;
 
-/// Answers from this node's state, which may lag. A block may then be reported as still being written, and the
+/// Returns the size and the write status of each requested block.
+///
+/// The answer comes from this node's state, which may lag. A block may then be reported as still being written, and the
 /// DataServer asks again later. A linearizable call instead waits for a read permit in that case. Finalized blocks need
 /// no permit, because they never become open again.
 pub(super) async fn block_sizes(

@@ -103,7 +103,7 @@ fn below(path: &CleanPath, after: CleanPath) -> Result<CleanPath, Refusal> {
     }
 }
 
-/// A page that is being filled.
+/// One page of the answer to `CheckFiles`, while files are being added to it.
 struct Page {
     replica_map: ReplicaMap,
     addresses: HashMap<ServerId, String>,

@@ -28,7 +28,7 @@ use crate::unix_ms;
 /// for at most this long.
 const MAX_MAINTENANCE_MS: u64 = 24 * 3600 * 1000;
 
-/// Carries out one change of a DataServer.
+/// Starts or ends the draining or maintenance of a DataServer, or forgets the DataServer, as an operator requests.
 pub(super) async fn change_data_server(
     backend: &Backend,
     call: &Call,

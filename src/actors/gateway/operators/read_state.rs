@@ -94,7 +94,8 @@ pub(super) async fn read_state(
     let secret = secret.zip(backend.settings.backup_key_file.clone());
     let state = backend.scanner.state.clone();
     tokio::spawn(background::run("backup", move || {
-        // The client waits for the summary meanwhile.
+        // Load a small state into the page cache first. The client receives the first message (the summary) only
+        // afterwards.
         if state.bytes_on_disk() <= PRELOADED_BYTES {
             state.preload();
         }

@@ -97,7 +97,7 @@ fn user_to_proto(user: state::User) -> User {
     }
 }
 
-/// A key with its secret, for a gateway.
+/// Returns the owner and the decrypted secret of an access key. Only gateways may call this.
 pub(super) async fn get_key(
     backend: &Backend,
     call: &Call,

@@ -51,7 +51,8 @@ impl WrongReplicas {
         all
     }
 
-    /// The orders for the answer to a heartbeat of the DataServer `id`.
+    /// Returns the orders to delete discarded replicas that have not been sent to the DataServer `id` yet, and marks
+    /// them as sent.
     pub fn orders_for(&self, id: &str) -> Vec<DataServerCommand> {
         let mut orders = Vec::new();
         for discarded in self

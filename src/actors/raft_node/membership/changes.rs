@@ -14,7 +14,7 @@ use super::FoundPeer;
 /// A removed node that has not answered for this long is assumed to have stopped, and its record is deleted.
 const GONE_AFTER: Duration = Duration::from_secs(2);
 
-/// What the leader remembers from one check to the next.
+/// The progress of joining and leaving nodes, which the leader remembers between its checks of the membership.
 #[derive(Debug, Default)]
 pub(super) struct MembershipProgress {
     /// The log index that each learner must reach before it may vote: the commit index at the previous check.
@@ -93,7 +93,8 @@ impl fmt::Display for MembershipStep {
     }
 }
 
-/// The next change that is needed, if any. `found`: the members that answer, this node included.
+/// Returns the next change that the membership needs, if any. `found` contains the members that answer, including this
+/// node.
 pub(super) fn next_change(
     metrics: &RaftMetrics<TypeConfig>,
     found: &[FoundPeer],

@@ -135,8 +135,9 @@ impl Membership {
         }
     }
 
-    /// Asks the others from time to time whether this node was removed while it was off. If it has heard from no leader for
-    /// long, also looks whether a majority of the voters has lost its data.
+    /// Regularly asks the other members whether this node was removed while it was down, and stops the node if so. If
+    /// the node has not heard from a leader for a long time, also logs an error if so many voters have lost their data
+    /// that no leader can be elected.
     pub(super) async fn report_lost_majority(
         &mut self,
         metrics: &RaftMetrics<TypeConfig>,

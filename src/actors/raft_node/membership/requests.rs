@@ -44,7 +44,8 @@ pub enum MemberRequest {
     CheckEncryption,
 }
 
-/// A request to the leader. The answer to a change comes when it is committed.
+/// An operator's request to the leader's membership task. A request for a change is answered when the change is
+/// committed.
 #[derive(Debug)]
 pub struct MembershipRequest {
     /// What the operator wants.
@@ -122,7 +123,7 @@ impl Membership {
         })
     }
 
-    /// The node that answers at `address`.
+    /// Asks the MetaServer at `address` for its identity. Fails if no MetaServer answers there.
     async fn introduced(&self, address: &str) -> Result<FoundPeer, ProposeError> {
         let refuse = |why| ProposeError::Refused(Refusal::about_servers(why));
         let answer = self.peers.identify_at(address, NEW_NODE_TIMEOUT).await;
@@ -140,7 +141,8 @@ impl Membership {
         self.found(peer, answer).map_err(refuse)
     }
 
-    /// The change that adds the node at `address`; `None` if it is a member already.
+    /// Checks that the node at `address` may join, and returns the change that adds it as a learner. Returns `None` if
+    /// the node is already a member.
     async fn addition(
         &mut self,
         metrics: &RaftMetrics<TypeConfig>,
