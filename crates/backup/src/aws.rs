@@ -43,7 +43,7 @@ pub(crate) fn environment() -> Values {
 /// name of its environment variable.
 ///
 /// # Errors
-/// There are no complete credentials, or the profile cannot be used.
+/// Fails if no complete credentials are found, or if the AWS profile cannot be used.
 pub(crate) fn settings(mut environment: Values) -> Result<Values, String> {
     for (given, needed) in PAIRS {
         if environment.contains_key(given) && !environment.contains_key(needed) {

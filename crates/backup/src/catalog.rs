@@ -15,7 +15,7 @@ pub trait Catalog: Send {
     /// Adds the next records. All records must be added before any other method is called.
     ///
     /// # Errors
-    /// The disk is full.
+    /// Fails if the catalog cannot store the records, for example because the disk is full.
     fn add(&mut self, records: &Records) -> Result<()>;
 
     /// Visits `path` and everything below it, each directory before its children. If `snapshot` is given, visits the
@@ -35,7 +35,7 @@ pub trait Catalog: Send {
     /// use, `visit` gets a display name of the file, and the block.
     ///
     /// # Errors
-    /// The state is damaged.
+    /// Fails if the backup's metadata is damaged.
     fn files_with(&self, blocks: &[u64], visit: &mut dyn FnMut(&str, u64)) -> Result<()>;
 }
 

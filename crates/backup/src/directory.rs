@@ -189,7 +189,7 @@ impl Directory {
         }
     }
 
-    /// Where the file system of the directory is mounted.
+    /// Returns the mount point of the file system that contains this directory.
     pub fn mount_point(&self) -> Option<PathBuf> {
         let mount = |path: &Path| {
             let found = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;

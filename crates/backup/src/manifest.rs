@@ -62,11 +62,11 @@ pub struct Manifest {
     pub files: u64,
     /// The total size of all files in bytes, counting each file once regardless of its replicas.
     pub file_bytes: u64,
-    /// The size of the state in bytes.
+    /// The size of the backed-up metadata (the MetaServers' state) in bytes, before any encryption.
     pub bytes: u64,
-    /// The XXH3-64 checksum of the state: 16 hexadecimal digits.
+    /// The XXH3-64 checksum of the backed-up metadata, as 16 hexadecimal digits.
     pub checksum: String,
-    /// The format of the state. A MetaServer restores every format that it can read.
+    /// The state format version of the backed-up metadata. A MetaServer can restore every format that it can read.
     pub format: u32,
     /// The version of the MetaServer that read the state.
     pub version: String,
@@ -90,7 +90,7 @@ pub struct ContentSummary {
     pub format: u32,
     /// The number of blocks in the backup, including the blocks of snapshots, object versions and the history.
     pub blocks: u64,
-    /// The total size of those blocks in bytes.
+    /// The total size of all blocks in the backup, in bytes.
     pub bytes: u64,
     /// The number of bytes that this backup has copied, because no earlier backup contained them.
     pub copied_bytes: u64,
@@ -105,7 +105,7 @@ pub struct ContentSummary {
 }
 
 impl Manifest {
-    /// The manifest of a state that was read completely.
+    /// Creates the manifest for a backup whose metadata has been read completely from a MetaServer.
     pub(crate) fn new(name: String, state: StateSummary, read: Summary, key_id: Option<String>) -> Manifest {
         let members = state.members.into_iter();
         Manifest {

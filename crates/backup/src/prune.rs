@@ -142,7 +142,8 @@ impl BackupLocation {
             }
             match self.verify_against(candidate, doomed).await {
                 Ok(()) => return Ok(true),
-                // `delete_all` refuses to run without the key of a backup with content, so only a dry run uses this result.
+                // Without the key, the candidate cannot be verified. Accepting it is safe, because `delete_all` refuses
+                // to run without the key of a remaining backup with content. So only a dry run uses this result.
                 Err(Error::Key(_)) if candidate.content.is_some() => return Ok(true),
                 Err(Error::Key(_) | Error::Damaged { .. } | Error::NotFound(_) | Error::Place { .. }) => {
                     damaged.push(candidate)

@@ -51,7 +51,7 @@ impl Reader {
     /// Reads the next piece. Returns the records that are complete now.
     ///
     /// # Errors
-    /// A record is longer than any that a MetaServer writes.
+    /// Fails if a record is longer than any that a MetaServer writes.
     pub fn read(&mut self, piece: &[u8]) -> Result<Records, String> {
         self.checksum.update(piece);
         self.bytes += piece.len() as u64;
@@ -69,7 +69,7 @@ impl Reader {
     /// Finishes reading, and returns the summary of the state.
     ///
     /// # Errors
-    /// The last record is not complete.
+    /// Fails if the data ends in the middle of a record.
     pub fn end(self) -> Result<Summary, String> {
         if !self.rest.is_empty() {
             return Err("it ends in the middle of a record".to_owned());
@@ -97,7 +97,7 @@ impl Records {
     }
 }
 
-/// The first record of `bytes`; `None` if it is not complete.
+/// Returns the first record in `bytes`, or `None` if that record is incomplete.
 fn split(bytes: &[u8]) -> Result<Option<Record<'_>>, String> {
     let Some(([table, k0, k1, v0, v1, v2, v3], rest)) = bytes.split_first_chunk::<HEAD>() else {
         return Ok(None);

@@ -61,7 +61,8 @@ impl Bucket {
     /// [`aws::settings`](crate::aws::settings) derives the settings from `environment`.
     ///
     /// # Errors
-    /// A setting is invalid, or there are no credentials or no CA certificates.
+    /// Fails if a setting is invalid, if there are no credentials, or if HTTPS is used and no CA certificates are
+    /// found.
     pub fn open(address: &str, environment: Values) -> Result<Bucket, String> {
         let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
         if bucket.is_empty() {

@@ -26,7 +26,8 @@ struct Last<T> {
     result: T,
     ended: Instant,
     took: Duration,
-    /// The `inputs` with which the check began, if its result is good.
+    /// The hash of the check's input data when the check began. `None` if the result was not good, and so must not be
+    /// reused for longer than usual.
     good_for: Option<u64>,
 }
 

@@ -20,7 +20,8 @@ use crate::text::Time;
 /// The memory for blocks in transfer, in MiB: (total for all requests, limit for one request).
 const MEMORY: (usize, usize) = (256, 32);
 
-/// The maximum number of changes that run at the same time. A change continues even if the browser disconnects.
+/// The maximum number of modifying requests (POST) that the console runs at the same time. Such a request continues
+/// even if the browser disconnects.
 const MAX_CHANGES: usize = 64;
 
 /// The maximum number of access keys that are cached for use during an outage.

@@ -12,8 +12,8 @@ use percent_encoding::percent_decode_str;
 use crate::failure::{Failure, Result};
 use crate::place::PageLocation;
 
-/// The minimum number of digits of a stamp in this century. No other way to write a time has this many digits, so the
-/// length identifies a stamp.
+/// The minimum number of decimal digits of a stamp (the time-based number of a change) in this century. No other way to
+/// write a time has this many digits, so the length identifies a stamp.
 const STAMP_DIGITS: usize = 17;
 
 #[derive(Debug, Default)]

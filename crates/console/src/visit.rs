@@ -30,7 +30,7 @@ pub(crate) struct Peer {
 pub(crate) struct Request {
     pub console: Arc<Console>,
     pub peer: Arc<Peer>,
-    /// The last part of the URL's path.
+    /// The last segment of the URL's path, which names the requested page, such as `files` or `cluster`.
     pub view: String,
     pub query: String,
     pub headers: HeaderMap,
@@ -54,7 +54,7 @@ impl Request {
             .unwrap_or(self.header("host"))
     }
 
-    /// Whether the browser uses TLS, here or at a proxy.
+    /// Returns whether the browser uses TLS, either directly to this console or to a proxy in front of it.
     pub(crate) fn is_https(&self) -> bool {
         self.peer.is_encrypted
             || self.header("x-forwarded-proto") == "https"
@@ -95,8 +95,8 @@ impl Request {
         }
     }
 
-    /// Returns `key` if it exists and `is_proven` accepts it. Otherwise counts the request as a guess, and writes it to
-    /// the audit log.
+    /// Returns `key` if it exists and `is_proven` accepts it. Otherwise counts a failed authentication for the client's
+    /// address, and writes the request to the audit log.
     pub(crate) fn judge(
         &self,
         key: Option<ScopedKey>,

@@ -50,7 +50,7 @@ fn form(data: &[u8]) {
     if let Ok(again) = again {
         assert_eq!(again.fields, fields.collect::<Vec<_>>());
     }
-    // The answer does not depend on how much of the file has arrived.
+    // The parsed fields must not depend on how much of the file has arrived.
     let (early, _) = Form::parse(&data[..data.len() - file.len()], "x").expect("the file has begun");
     assert_eq!(early.ok(), Some(form));
 }

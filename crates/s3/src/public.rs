@@ -45,7 +45,7 @@ pub struct Public {
 }
 
 impl Public {
-    /// Whether anything is allowed.
+    /// Returns whether everybody may do at least one of reading, listing and writing.
     pub fn is_any(self) -> bool {
         self != Self::default()
     }
@@ -131,7 +131,7 @@ fn refused(why: String) -> Error {
 }
 
 impl Bucket {
-    /// The bucket whose directory is `node`, at `path`.
+    /// Creates a `Bucket` from the directory entry `node` of the bucket at `path`.
     pub fn new(path: &str, node: Node) -> Self {
         Self {
             path: path.to_owned(),

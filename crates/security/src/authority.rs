@@ -140,7 +140,8 @@ impl Authority {
     /// accept a server with this certificate only at those hosts.
     ///
     /// # Errors
-    /// The name cannot be used, or the files cannot be written.
+    /// Fails if the name or a host is invalid, if the name belongs to an identity with another role, or if the
+    /// certificate cannot be signed and written.
     pub fn issue(
         &self,
         identity: &Identity,

@@ -25,8 +25,8 @@ use crate::link::{Link, Watched};
 use crate::tls::refused;
 use crate::{Expected, Mode, Role, Stream, Tls, relay};
 
-/// The maximum number of connections, more than a cluster needs. When it is reached, all are closed and
-/// opened again on demand.
+/// The maximum number of connections in a pool, which is more than a cluster needs. At this limit, the pool drops all
+/// its connections, and opens them again on demand.
 const MAX_CHANNELS: usize = 1024;
 
 const NEXT_ADDRESS: Duration = Duration::from_millis(250);
@@ -191,7 +191,7 @@ impl Channels {
     /// inside the Tokio runtime that uses the connection.
     ///
     /// # Errors
-    /// `addr` is not a valid address.
+    /// Fails if `addr` is not a valid address.
     pub fn get(&self, addr: &str) -> Result<Channel, InvalidAddress> {
         // A panic cannot leave the map in an inconsistent state.
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
@@ -215,7 +215,7 @@ pub fn refuses_http2(error: &(dyn Error + 'static)) -> bool {
     inside.and_then(|inside| inside.downcast_ref()) == Some(&alert)
 }
 
-/// The message of a status with its root cause, such as "connection refused".
+/// Returns the message of a gRPC status, followed by its root cause, such as "connection refused".
 pub fn with_root_cause(status: &Status) -> String {
     let root = std::iter::successors(status.source(), |&error| error.source()).last();
     match root.map(ToString::to_string) {

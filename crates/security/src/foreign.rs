@@ -11,10 +11,10 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStor
 
 use crate::certificates::provider;
 
-/// The configuration of a client that trusts only the certificates in the text `pem`.
+/// Builds the TLS configuration for a client that trusts only the certificates in the text `pem`.
 ///
 /// # Errors
-/// The text has no certificate.
+/// Fails if `pem` contains no usable certificate.
 pub fn client_trusting(pem: &str) -> Result<ClientConfig, String> {
     let trusted = Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
     let (mut roots, provider) = (RootCertStore::empty(), Arc::new(provider()));

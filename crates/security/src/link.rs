@@ -18,8 +18,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::Stream;
 
-/// The minimum size of a read that counts as bulk data. A shorter read may be a ping or a small response, whereas a
-/// full packet is larger.
+/// The minimum size in bytes of a read that counts as bulk data. A shorter read may be a ping or a small response,
+/// whereas a full packet is larger.
 const BULK: usize = 1 << 10;
 
 /// When the process knows this many links, the unused ones are dropped.
@@ -62,8 +62,8 @@ pub async fn unless_silent<T>(
 /// The recent transfer activity between this process and one server.
 #[derive(Clone, Debug, Default)]
 pub struct Link {
-    /// The last time that a full socket accepted more bytes. This shows that the sender is limited by the link, and is
-    /// still making progress.
+    /// The last time that a socket whose send buffer had been full accepted more bytes. This shows that the sender is
+    /// limited by the link, and is still making progress.
     pub sent: Movement,
     /// The last time that a socket received bulk data.
     pub received: Movement,

@@ -36,7 +36,8 @@ pub struct PublicCertificate {
 struct State {
     /// The certificate in use. `None` if the files have never been usable.
     served: Option<Served>,
-    /// An earlier certificate with a host that `served` lacks. It serves that host until it expires, or until the next start.
+    /// An earlier certificate that covers a host which the certificate in `served` lacks. The earlier certificate is
+    /// served for that host until it expires, or until the program restarts.
     former: Option<Served>,
     /// The reason why the current content of the files was rejected, if it was.
     refusal: Option<String>,

@@ -116,7 +116,7 @@ impl Request {
     /// Completes the handshake.
     ///
     /// # Errors
-    /// The client does not accept the certificate, or does not know relays.
+    /// Fails if the client rejects the certificate, or does not support the relay protocol.
     pub async fn accept(self, certificate: &OwnCertificate) -> io::Result<Stream> {
         let knows_relays = self.knows_relays();
         let protocol = if knows_relays { &self.protocol } else { PROTOCOL };

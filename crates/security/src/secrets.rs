@@ -96,7 +96,7 @@ impl Secrets {
     /// Encrypts a secret. It can be decrypted only for the same `owner`.
     ///
     /// # Errors
-    /// The system has no randomness.
+    /// Fails if the operating system provides no random numbers.
     pub fn seal(&self, owner: &str, secret: &str) -> Result<Vec<u8>, SecretsError> {
         let nonce: [u8; NONCE_LEN] = random()?;
         let mut sealed = secret.as_bytes().to_vec();

@@ -61,7 +61,7 @@ pub struct Settings {
 }
 
 impl Default for Settings {
-    /// Nothing is encrypted.
+    /// Returns settings with TLS turned off.
     fn default() -> Settings {
         Settings {
             tls: Mode::Off,

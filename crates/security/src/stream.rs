@@ -120,7 +120,8 @@ impl Encrypted {
         self.stream.get_ref().1.alpn_protocol()
     }
 
-    /// Verifies the other end again if there are new files in `security.dir`.
+    /// Verifies the peer's certificate again if the files in `security.dir` have changed. Fails if that certificate is
+    /// not accepted any more.
     fn verify(&mut self) -> io::Result<()> {
         if let Some((shared, certificates)) = &mut self.verified_with
             && !self.is_refused

@@ -148,7 +148,7 @@ impl std::fmt::Debug for TicketOffice {
 pub struct TicketKey(hmac::Key);
 
 impl TicketOffice {
-    /// Returns an office that issues no tickets, for a cluster without authentication.
+    /// Returns a `TicketOffice` that issues no tickets, for a cluster without authentication.
     pub fn closed() -> TicketOffice {
         TicketOffice {
             secret: None,
@@ -187,12 +187,12 @@ impl TicketOffice {
         }
     }
 
-    /// The ids of the DataServers that know neither tickets nor encryption.
+    /// Returns the ids of the legacy DataServers, which support neither tickets nor TLS.
     pub fn old_data_servers(&self) -> &[String] {
         &self.old_data_servers
     }
 
-    /// Returns the number of the current period, or `None` if this cluster uses no tickets.
+    /// Returns the number of the current 15-minute key period, or `None` if this cluster uses no tickets.
     pub fn period(&self) -> Option<u32> {
         self.secret.as_ref().map(|_| period_at(SystemTime::now()))
     }
@@ -253,7 +253,8 @@ impl TicketOffice {
     }
 }
 
-/// The number of periods after its issue during which a ticket can still be exchanged for a new one.
+/// The number of 15-minute key periods after a ticket was issued during which it can still be exchanged for a new
+/// ticket.
 const RENEWABLE: u32 = 8;
 
 /// Creates a ticket for a block on the DataServers that have these `keys`. The ticket has no size limit, so such a

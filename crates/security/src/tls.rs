@@ -52,7 +52,7 @@ pub struct Tls {
     pub(crate) relay: KnownRelay,
 }
 
-/// Gets the client's address and the reason when a connection is refused.
+/// A callback that receives the client's address and the reason whenever this server refuses a connection.
 trait OnRefusal: Fn(IpAddr, &str) + Send + Sync {}
 
 impl<F: Fn(IpAddr, &str) + Send + Sync> OnRefusal for F {}
@@ -234,7 +234,7 @@ impl Tls {
     /// Reads the files in `settings.dir`, unless the mode is [`Mode::Off`].
     ///
     /// # Errors
-    /// A file cannot be read or used.
+    /// Fails if a certificate or key file cannot be read, or is invalid.
     pub fn open(settings: &Settings) -> Result<Tls, TlsError> {
         let dir: Arc<Path> = settings.dir.as_path().into();
         if settings.tls == Mode::Off {
@@ -300,7 +300,7 @@ impl Tls {
         self.dir.as_deref()
     }
 
-    /// Which connections are encrypted.
+    /// Returns the TLS mode, which determines whether connections are encrypted.
     pub fn mode(&self) -> Mode {
         self.shared.as_ref().map_or(Mode::Off, |shared| shared.mode)
     }
@@ -403,7 +403,8 @@ impl Tls {
     /// Accepts a connection to this server, and identifies the client. The caller must apply a timeout.
     ///
     /// # Errors
-    /// The client disconnected, does not speak TLS correctly, or showed a certificate that is not valid here.
+    /// Fails if the client disconnects, violates the TLS protocol, or presents a certificate that this server does not
+    /// accept. On the port for old clients, also fails if the client's address is not allowed.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<(Stream, Caller)> {
         let address = socket.peer_addr()?.ip().to_canonical();
         let accepted = self.identify(socket, address).await;
@@ -490,7 +491,7 @@ impl Tls {
     /// must apply a timeout.
     ///
     /// # Errors
-    /// The client disconnected, does not speak TLS correctly, or does not encrypt although it must.
+    /// Fails if the client disconnects, violates the TLS protocol, or uses plain HTTP although TLS is required.
     pub async fn accept_http(&self, socket: TcpStream) -> io::Result<Stream> {
         let address = socket.peer_addr()?.ip().to_canonical();
         let accepted = self.https.accept(socket, self.shared.as_ref()).await;

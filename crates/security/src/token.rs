@@ -235,7 +235,7 @@ impl Token {
     /// [`Self::latest`]).
     ///
     /// # Errors
-    /// The file cannot be read, or has no token.
+    /// Fails if the file cannot be read, or does not contain a valid token.
     pub fn from_file(path: &Path) -> Result<Token, TokenError> {
         let path = minfs_input::home::expand(path);
         let token = Token::read(path.clone())?;

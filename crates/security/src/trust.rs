@@ -136,7 +136,7 @@ pub(crate) fn parse_lists(
     Ok(lists)
 }
 
-/// The encoded name of the CA that has signed a list.
+/// Returns the encoded name of the CA that has signed the revocation list `list`.
 ///
 /// # Errors
 /// Fails unless the list's issuer is among `authorities`, and its signature is valid for every CA with that name. All

@@ -193,8 +193,9 @@ pub(crate) async fn origin_of(client: &Client, name: &str) -> Result<NewKey> {
     }
     let new = TemporaryKey::new_origin();
     let imported = client.import_key(&user.name, &new).await;
-    // Many pods may sign in at once, and a user can have only 16 keys. So all sign-ins use the first such key and
-    // delete their own. This also works for a sign-in whose own key exceeded the limit.
+    // Many Kubernetes pods may sign in at once, each importing a new base key, but a user can have only 16 keys. So
+    // each sign-in uses the user's first base key, and deletes the one that it imported. This also works if its import
+    // failed because of that limit.
     let keys = find(client, &user.name)
         .await?
         .map(|user| user.keys)

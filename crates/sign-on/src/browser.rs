@@ -42,7 +42,7 @@ impl Attempt {
         format!("{}.{}", self.provider, self.secret)
     }
 
-    /// The parameter `state` with which the browser comes back.
+    /// Returns the OAuth `state` parameter of this attempt, which the provider sends back with the browser.
     pub fn state(&self) -> String {
         self.derived("state")
     }

@@ -26,7 +26,8 @@ use crate::Claims;
 use crate::provider::Provider;
 use crate::rules::{Finding, Rule};
 
-/// The source name for claims that only `userinfo` provides. The other sources are audiences, which are never empty.
+/// The name under which a rule's verdict is stored if it depends on claims that only the provider's `userinfo` endpoint
+/// returns. Other verdicts are stored under the token's audience, which is never empty.
 const USERINFO: &str = "";
 
 /// The number of seconds by which a provider's clock may be ahead.
@@ -61,9 +62,10 @@ pub(crate) struct Contact {
     /// Whether the claims are known to be current. In the console, the provider has just answered, but a token sent to
     /// STS may be old.
     is_fresh: bool,
-    /// For each tag that this sign-in gives evidence about: whether the tag's rule admits the person.
+    /// Maps each tag (a hash of a rule and of the source of the claims) that this sign-in gives evidence about to
+    /// whether that rule admits the person.
     findings: BTreeMap<String, bool>,
-    /// For each rule, its tags for all sources.
+    /// The tags of each rule: one for each source of claims, which is a token audience or `userinfo`.
     siblings: Vec<Vec<String>>,
     /// The grants of each tag, according to the current rules in the operator's file.
     grants: BTreeMap<String, Grants>,
@@ -106,7 +108,7 @@ fn tag(source: &str, rule: &Rule) -> String {
     tag_of(&serde_json::json!([source, claims]).to_string())
 }
 
-/// A short hash of `text`, for the id of a key.
+/// Returns a hash of `text` that is short enough to be embedded in the id of an access key.
 pub(crate) fn tag_of(text: &str) -> String {
     const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
     let hash = digest(&SHA256, text.as_bytes());

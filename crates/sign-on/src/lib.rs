@@ -282,8 +282,9 @@ async fn meet_shared(
     proof: &Proof,
     chosen: Option<&str>,
 ) -> Result<Option<Rules>> {
-    // Only a provider with a `client_id` signs in people. A person's `sub` and `iss` never change, so a rule on only
-    // those claims needs a record only for the keys that the console creates.
+    // Only a provider with a `client_id` signs in people. A person's `sub` and `iss` never change, so a person cannot
+    // lose a rule that tests only those claims. Such a rule is recorded only for a sign-in to the console, where the
+    // person can create keys.
     let is_for_people = |rule: &&Rule| {
         let can_be_lost = rule.claims.keys().any(|name| name != "sub" && name != "iss");
         let is_chosen_in_console = proof.with_userinfo.is_some() && rule.user.as_deref() == chosen;

@@ -21,7 +21,8 @@ use crate::contact::Refusals;
 use crate::rules::Rule;
 use crate::{Refusal, Result};
 
-/// After this time the keys are fetched again, so that one that was withdrawn stops working.
+/// How long the provider's signing keys are cached. They are then fetched again, so that a key that the provider has
+/// withdrawn stops being accepted.
 const FRESH: Duration = Duration::from_secs(300);
 
 /// The minimum time between two fetches caused by an unknown key id. `AFTER_FAILURE` is the minimum time after a failed
@@ -135,7 +136,7 @@ impl Provider {
         [&*self.issuer].into_iter().chain(short).collect()
     }
 
-    /// The parameter `scope` of a sign-in.
+    /// Returns the OAuth `scope` parameter to send to the provider when a sign-in begins.
     pub(crate) fn scope(&self, known: &ProviderMetadata) -> String {
         let is_needed = |prefix| {
             self.rules

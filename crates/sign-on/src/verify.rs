@@ -126,7 +126,7 @@ impl Provider {
         validation.set_required_spec_claims(&["aud", "exp", "iss", "sub"]);
         validation.set_issuer(&self.issuers());
         validation.set_audience(audiences);
-        // Allow clock skew for `nbf` only. For `exp`, the last setting cancels out the leeway.
+        // Allow clock skew for `nbf` only. For `exp`, `reject_tokens_expiring_in_less_than` cancels out the leeway.
         (
             validation.validate_nbf,
             validation.leeway,

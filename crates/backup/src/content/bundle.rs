@@ -140,7 +140,7 @@ impl Bundle {
         })
     }
 
-    /// The blocks that lie within the first `size` bytes.
+    /// Returns the blocks that lie completely within the first `size` bytes of the bundle.
     pub fn blocks(&self, size: u64) -> impl Iterator<Item = &BundledBlock> {
         let whole = self
             .blocks

@@ -96,7 +96,8 @@ impl BackupLocation {
         };
         let finished = finished.await;
         if !matches!(finished, Ok(Some(_))) && matches!(self.manifest(&name).await, Err(Error::NotFound(_))) {
-            // Remove the state of the failed attempt. On a full disk, this makes room for a sweep.
+            // Remove the metadata that the failed attempt has written. On a full disk, this makes room for the sweep
+            // that frees unused content.
             let _ = self.remove(&format!("{own}/state")).await;
             self.remove_folder(&own);
         }

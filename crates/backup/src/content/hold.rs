@@ -12,7 +12,7 @@ use minfs_client::{Client, Moment};
 use super::lease::Process;
 use crate::{Error, Result, time_of};
 
-/// How often a snapshot is renewed.
+/// How often a running backup renews the snapshot that protects its blocks.
 const RENEWAL: Duration = Duration::from_secs(10 * 60);
 
 /// How long a snapshot stays valid after its last renewal, in milliseconds.

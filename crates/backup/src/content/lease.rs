@@ -64,7 +64,7 @@ impl Process {
 pub(crate) struct Announced {
     /// The bundles that a backup will reuse, and the folders into which it writes.
     pub used: BTreeSet<String>,
-    /// Objects that a sweep will delete or rewrite.
+    /// The objects that a sweep of unused content will delete or rewrite.
     pub doomed: BTreeSet<String>,
 }
 

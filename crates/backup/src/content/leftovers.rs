@@ -9,7 +9,7 @@ use crate::directory::TEMPORARY;
 use crate::objects::Store;
 use crate::{BackupLocation, Result, name_at, time_of};
 
-/// The backup that this object is a part of.
+/// Returns the name of the backup to which the object at this path belongs, if any.
 fn backup_of(object: &str) -> Option<&str> {
     let last = match object.split('/').collect::<Vec<_>>()[..] {
         [file] => file.get(..name_at(0).len())?,

@@ -65,7 +65,8 @@ use crate::catalog::NewCatalog;
 /// The version of the index and bundle formats, stored in [`ContentSummary::format`](crate::ContentSummary::format).
 const FORMAT: u32 = 1;
 
-/// How many bundles are in memory at a time.
+/// The number of bundles (backup objects that contain many blocks) that are processed, and held in memory, at the same
+/// time.
 const BUNDLES: usize = 3;
 
 /// Receives progress reports during a transfer.

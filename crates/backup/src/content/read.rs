@@ -15,7 +15,8 @@ use crate::{BackupLocation, Error, Manifest, Result, blocking};
 /// The undamaged blocks of a bundle with their content, sorted by block number.
 pub(super) type Blocks = Vec<(BundledBlock, Bytes)>;
 
-/// The bundles to read, each with the blocks that are wanted, and the wanted blocks without a bundle.
+/// The result of `Index::by_bundle`: the name of each bundle to read with the blocks needed from it, and the numbers of
+/// the needed blocks that are in no bundle.
 pub(super) type BundlesToRead = (Vec<(String, Vec<BundledBlock>)>, Vec<u64>);
 
 /// Calls `read` for each wanted block of a bundle. Returns the successful results, and one `Damage` for all failed
@@ -115,7 +116,7 @@ impl BackupLocation {
         Ok(catalog)
     }
 
-    /// Finds the files that each damage affects.
+    /// Fills in `files` for each entry of `damage`, with the names of the files that use its unreadable blocks.
     pub(super) async fn name_files(
         &self,
         manifest: &Manifest,

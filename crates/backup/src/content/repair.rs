@@ -153,8 +153,9 @@ async fn check_room(client: &Client, lost: &[BundledBlock]) -> Result<()> {
     }
 }
 
-/// Merges consecutive blocks into ranges, and divides the ranges into requests. Blocks that were written together (a
-/// run) stay in one range, so that the MetaServers can keep them in one record.
+/// Merges consecutive blocks into ranges, and divides the ranges into requests. Consecutive blocks that were written
+/// together (a block run) stay in one range of up to `MAX_PLACED` blocks, so that the MetaServers can keep them in one
+/// record.
 fn requests(blocks: &[BundledBlock]) -> Vec<Vec<StoredBlocks>> {
     let (mut requests, mut count) = (Vec::<Vec<StoredBlocks>>::new(), 0);
     let together = blocks.chunk_by(|a, b| (a.id + 1, a.written_ms) == (b.id, b.written_ms));

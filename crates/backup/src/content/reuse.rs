@@ -142,8 +142,9 @@ impl BackupLocation {
             };
             draft.offer_all(index);
             newest.get_or_insert_with(|| old.folder());
-            // Stop at a complete backup from the same epoch. Otherwise keep looking: a cluster that was restored from
-            // an older backup uses blocks that only older backups contain.
+            // Stop at a complete backup from the cluster's current epoch (made since its last restore or recovery).
+            // Otherwise keep looking: a cluster that was restored from an older backup uses blocks that only older
+            // backups contain.
             if old.cluster == new.cluster && old.unreadable_files() == 0 {
                 break;
             }

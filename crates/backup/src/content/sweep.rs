@@ -25,9 +25,10 @@ const DELETES: usize = 16;
 struct Needs {
     /// The names of the backups whose needs have been added.
     names: BTreeSet<String>,
-    /// The state and index objects of those backups.
+    /// The paths of the metadata and index objects of the backups in `names`.
     objects: BTreeSet<String>,
-    /// The numbers and lengths of the needed blocks of each bundle, sorted.
+    /// Maps the name of each needed bundle to its cipher, and to the sorted block numbers and lengths of its needed
+    /// blocks.
     bundles: BTreeMap<String, (Cipher, Vec<(u64, u32)>)>,
 }
 

@@ -13,7 +13,7 @@ use crate::{BackupLocation, Error, Manifest, Result};
 const HEADERS: usize = 16;
 
 impl BackupLocation {
-    /// Checks the state of a backup, and its index if it has one.
+    /// Verifies the stored metadata of a backup, and its block index if the backup has content.
     pub(crate) async fn verify_metadata(&self, manifest: &Manifest) -> Result<()> {
         self.verify(manifest).await?;
         match manifest.content {

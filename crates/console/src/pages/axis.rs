@@ -32,7 +32,7 @@ const PAUSE_MS: i64 = 2000;
 const MAX_BURSTS: usize = 100;
 const MAX_SNAPSHOTS: usize = 40;
 
-/// The fallback stops for a folder whose history was not read completely, in minutes before the present.
+/// The times that the slider offers for a folder whose history was not read completely, in minutes before the present.
 const GRID: [i64; 14] = [1, 2, 5, 10, 30, 60, 120, 360, 720, 1440, 2880, 4320, 7200, 10_080];
 
 /// The length of the slider. `LABELS` is the minimum distance between two labels on it, and `HEIGHT` is the height of
@@ -71,7 +71,8 @@ struct Bar {
 
 #[derive(Default)]
 struct Stop {
-    /// The stamp of this stop, or 0 for the present.
+    /// The stamp (position in the order of all changes) that this stop on the time slider selects, or 0 for the
+    /// present.
     at: u64,
     ms: i64,
     position: u32,

@@ -1,4 +1,4 @@
-//! The page that lists the backups at the location `backup.to`.
+//! The page that lists the backups in the backup location, which the setting `backup.to` names.
 
 use askama::Template;
 use minfs_client::proto::admin::{Backup, ListBackupsResponse};

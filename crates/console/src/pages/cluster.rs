@@ -85,8 +85,8 @@ struct Cluster {
 pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
     let (client, console) = (visit.client().with_timeout(PATIENCE), &visit.request.console);
     let (upkeep, cluster) = tokio::join!(client.upkeep(), view::cluster(&client));
-    // This call also serves as the permission check. The checks below are cached, and shared among all users who pass
-    // it.
+    // The `upkeep` call above also checks the user's permission. The file and certificate checks below do not: their
+    // results are cached, and shared among all users who may call `upkeep`.
     let upkeep = match upkeep {
         Err(denied @ Error::Denied(_)) => return Err(denied.into()),
         upkeep => upkeep.ok(),

@@ -188,7 +188,8 @@ async fn folder(visit: &Visit, place: &PageLocation, pair: &Pair) -> Result<Resp
             Next::End => break None,
         }
     };
-    // Sort only if the whole folder fits on one page. Pagination needs the servers' order.
+    // Sort only if the whole folder fits on one page. Pagination needs the order in which the MetaServers return the
+    // entries.
     if after.is_empty() && next.is_none() {
         rows.sort_by_cached_key(|row| (!row.is_folder, row.name.to_lowercase()));
     }

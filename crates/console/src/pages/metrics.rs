@@ -14,7 +14,7 @@ const OF_SERVERS: [&str; 4] = [
 pub(crate) struct Metrics(pub String);
 
 impl Metrics {
-    /// The labels and the value of each sample of `minfs_NAME`.
+    /// Returns the labels and the value of each sample of the metric `minfs_NAME`, where `NAME` is `name`.
     fn samples<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
         self.0.lines().filter_map(move |line| {
             let (labels, value) = line

@@ -81,8 +81,8 @@ fn digest_of_delete(step: &Step) -> u64 {
     }
 }
 
-/// The mode that a preview uses. In the form, the user can then choose to keep added files, and to accept later
-/// versions in place of thinned ones.
+/// The restore mode that a preview uses. In the form, the user can then choose to keep files that were added since, and
+/// to accept a later version where the exact one was thinned out of the history.
 const PREVIEWED: Mode = Mode::Restore {
     deletes: true,
     stand_ins: false,

@@ -79,7 +79,8 @@ async fn finish(request: &Request, sign_on: &SignOn) -> Result<Response> {
             login::sign_in(request, &id, &key, &next).await?
         }
         Err(why) => {
-            // Do not count an outage as a guess, because that would slow down other users behind the same proxy.
+            // Do not count an outage of the provider or the cluster as a failed sign-in. Failed sign-ins throttle their
+            // IP address, which would slow down other users behind the same proxy.
             if !matches!(why, Refusal::Provider(_) | Refusal::Cluster(_)) {
                 console.guesses.add(request.address());
             }

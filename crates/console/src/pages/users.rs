@@ -75,7 +75,8 @@ struct OneUser<'a> {
     /// Whether this page shows the signed-in user's own keys.
     is_own: bool,
     key_in_use: &'a str,
-    /// Whether the session comes from single sign-on, and has only the rights of the rules that admitted it.
+    /// Whether the session comes from single sign-on, and so has only the rights of the sign-on rules that matched its
+    /// token.
     is_limited: bool,
     /// Whether invitations are possible, because other machines can connect to this site.
     can_invite: bool,
@@ -145,8 +146,8 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
     let session = TemporaryKey::parse(&visit.identity.key)
         .filter(|id| id.rules().is_some() && account == visit.identity.viewer.user);
     let as_gateway = visit.request.console.client().acting_for(GATEWAY_ITSELF);
-    // A session from release 0.5.0 does not record its rules. A key created from it would also get the rights of all
-    // the user's later sign-ins.
+    // A single sign-on session from release 0.5.0 does not record which sign-on rules admitted it. So refuse to create
+    // a key: that key would also get the rights of all the user's later sign-ins.
     if matches!(params.get("change"), "add-key" | "invite")
         && account == visit.identity.viewer.user
         && TemporaryKey::parse(&visit.identity.key).is_some_and(|id| id.rules().is_none())

@@ -64,13 +64,15 @@ use self::targets::Webhooks;
 use crate::store::delete::EVENTS;
 use crate::store::session::Session;
 
-/// How often a standby gateway tries to take the sender's lock. Each attempt costs one Raft log entry.
+/// How often a standby gateway tries to take the file lock that makes it the sender of events. Each attempt costs one
+/// Raft log entry.
 const ASK_EVERY: Duration = Duration::from_secs(3);
 
 /// How often the gateway checks that the rules of all buckets name targets that accept those buckets.
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 
-/// How long a stopping gateway tries to store its cursors and to release the lock.
+/// How long a stopping gateway tries to store how far it has delivered events (its cursors), and to release the
+/// sender's file lock.
 const STOP_WITHIN: Duration = Duration::from_secs(2);
 
 /// A handle to the background task that sends events, or waits for the lock in order to send them.
@@ -149,7 +151,8 @@ async fn check_rules(session: &Session, webhooks: &Webhooks) {
     }
 }
 
-/// Waits for the sender's lock, and then sends events until the lock is lost or the gateway stops.
+/// Waits for the file lock that lets only one gateway send events. Then sends events until the lock is lost or the
+/// gateway stops.
 async fn take_turn(
     client: &Client,
     directory: &str,
@@ -203,7 +206,7 @@ async fn take_turn(
     ended
 }
 
-/// Creates the file if it is missing.
+/// Returns the file at `path`. Creates the file and its parent directories if they are missing.
 async fn file_at(client: &Client, path: &str) -> Result<minfs_client::Node> {
     if let Some(file) = client.find(path).await? {
         return Ok(file);

@@ -51,8 +51,9 @@ pub(crate) struct Subject {
 
 struct Event {
     message: Bytes,
-    /// The stamp that the stored cursor must not reach. `None` if the event was loaded from beside the cursor, and so
-    /// does not hold the cursor back.
+    /// A position (stamp) in the cluster's changes. While this event is undelivered, the stored cursor must stay before
+    /// that position, so that a restart finds the event again. `None` if the event itself was stored in the cluster and
+    /// loaded from there, and so does not hold the cursor back.
     stamp: Option<u64>,
     /// The event's key in [`Queue::due`]. The event is absent from that map while it is being sent.
     due: (Instant, u64),
@@ -238,7 +239,8 @@ impl Outbox {
         *self.queue() = Queue::default();
     }
 
-    /// Gives up the events that have been refused for `time`, and for which `is_wanted` is false. Returns them.
+    /// Removes and returns the events that the receiver has been refusing for at least `time`, and for which
+    /// `is_wanted` is false.
     pub(crate) fn give_up(&self, time: Duration, is_wanted: impl Fn(&Subject) -> bool) -> Vec<Subject> {
         let mut queue = self.queue();
         let old = queue

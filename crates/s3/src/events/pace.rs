@@ -16,10 +16,12 @@ const MAX_WINDOW: usize = 16;
 /// response time. A request is cancelled when it has run for twice the overdue time.
 const PATIENCE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(300));
 
-/// The window grows with answers that come within this time, and shrinks with those that take twice as long.
+/// The number of concurrent requests (the window) grows when the receiver answers within this time, and shrinks when an
+/// answer takes more than twice as long.
 const QUICK: Duration = Duration::from_secs(5);
 
-/// Once a request has been overdue, the window grows by at most one in each interval of this length.
+/// Once a request has been overdue, the number of concurrent requests (the window) grows by at most one in each
+/// interval of this length.
 const CAUTION: Duration = Duration::from_secs(300);
 
 /// The first and the longest pause while the receiver is unavailable. The pause doubles after each failure.
@@ -32,7 +34,7 @@ const REFUSALS: (u32, Duration) = (16, Duration::from_millis(20));
 /// The longest `Retry-After` that is obeyed.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
-/// Why an event has not arrived.
+/// The reason why an event could not be delivered to its webhook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeliveryFailure {
     /// The receiver is unreachable or overloaded. The value is the delay from its `Retry-After` header, if any.

@@ -47,10 +47,11 @@ const QUIET: Duration = Duration::from_millis(5500);
 /// The longest time for which an event is held back because its file is still open for writing.
 const QUIET_IF_OPEN: Duration = Duration::from_secs(600);
 
-/// The maximum number of changed paths in one batch. The next two constants limit `Sender::waiting` and
-/// `Sender::ahead`.
+/// The maximum number of changed paths in one batch.
 const MAX_PATHS: usize = 2000;
+/// The maximum number of events that are held back because their files may be incomplete (`Sender::waiting`).
 const MAX_WAITING: usize = 100_000;
+/// The maximum number of changes that are remembered in order to prevent duplicate events (`Sender::ahead`).
 const MAX_AHEAD: usize = 100_000;
 
 /// The number of concurrent requests to the cluster.

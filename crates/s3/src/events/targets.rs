@@ -25,8 +25,8 @@ use crate::store::clock::now_ms;
 /// The default timeout of the HTTP client. Each request sets its own, shorter timeout.
 const LONGEST_REQUEST: Duration = Duration::from_secs(3600);
 
-/// The maximum number of reported targets that a rule names although the webhooks file does not allow them for that
-/// bucket.
+/// The maximum number of unusable webhook names that the gateway reports. A name is unusable if a bucket's rule refers
+/// to it, but the webhooks file does not allow it for that bucket.
 const MAX_ORPHANS: usize = 32;
 
 #[derive(Deserialize)]

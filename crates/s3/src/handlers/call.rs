@@ -23,9 +23,9 @@ pub(crate) struct Call {
     pub(crate) settings: Arc<Settings>,
     /// The memory reserved for handling the request and for its response.
     pub(crate) memory: Reserved,
-    /// The host of the request names the bucket: `photos.localhost`.
+    /// Whether the host name of the request contains the bucket, as in `photos.localhost`.
     pub(crate) is_virtual_host: bool,
-    /// The client has used TLS.
+    /// Whether the client has connected with TLS.
     pub(crate) is_tls: bool,
     /// A copy of the gateway's option [`Extras::allows_sse_c`](crate::Extras::allows_sse_c).
     pub(crate) allows_sse_c: bool,

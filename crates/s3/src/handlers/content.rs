@@ -27,7 +27,7 @@ use crate::store::write::{MAX_PUT, UploadBody};
 
 /// The checksums that the client declares for the content, in headers or in trailing headers.
 pub(crate) struct Announced {
-    /// The value of `UploadBody-MD5`, in Base64.
+    /// The value of `Content-MD5`, in Base64.
     md5: Option<String>,
     /// The checksums being computed, each with its expected value if the client sent that before the content.
     checksums: Vec<(Summing, Option<String>)>,
@@ -65,7 +65,7 @@ impl Announced {
         }
     }
 
-    /// Drops all checksums except `UploadBody-MD5`. This is for requests whose other checksums describe the object instead
+    /// Drops all checksums except `Content-MD5`. This is for requests whose other checksums describe the object instead
     /// of the request body.
     pub(crate) fn only_md5(self) -> Self {
         Self {
@@ -128,7 +128,7 @@ impl Announced {
 /// bytes.
 ///
 /// # Errors
-/// `RequestTimeout`: the client makes no progress for `stall`.
+/// Fails with `RequestTimeout` if the client sends less than `PROGRESS` bytes within `stall`.
 pub(crate) async fn whole_body(
     body: &mut StreamingBlob,
     mut whole: Vec<u8>,
@@ -156,7 +156,7 @@ pub(crate) async fn whole_body(
     Ok(Some(whole))
 }
 
-/// Returns the length of the content without any transfer encoding. `announced` is the `UploadBody-Length` header, which
+/// Returns the length of the content without any transfer encoding. `announced` is the `Content-Length` header, which
 /// clients omit when they send the content in chunks.
 fn length_of(announced: Option<i64>, content: Option<&StreamingBlob>) -> Option<u64> {
     let of_chunks = || content.map_or(Some(0), |content| content.remaining_length().exact());
@@ -199,7 +199,7 @@ pub(crate) struct Arriving {
 }
 
 impl Arriving {
-    /// Wraps the body of an upload. `length` is the value of the `UploadBody-Length` header.
+    /// Wraps the body of an upload. `length` is the value of the `Content-Length` header.
     ///
     /// # Errors
     /// Fails with `EntityTooLarge` if the announced length exceeds `MAX_PUT`.

@@ -159,7 +159,7 @@ pub(crate) async fn key_to_write(
     Ok(key)
 }
 
-/// The headers that say how an object is encrypted.
+/// Returns the response headers that report how an object is encrypted.
 pub(crate) async fn encryption_headers(call: &Call, bucket: &str, key: Option<&CustomerKey>) -> HeaderMap {
     let (mut headers, algorithm) = (HeaderMap::new(), HeaderValue::from_static(AES256));
     if let Some(Ok(md5)) = key.map(|key| md5_of(key).try_into()) {

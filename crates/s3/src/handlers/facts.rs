@@ -72,8 +72,8 @@ impl Facts {
                 Fact::Elsewhere
             }
             ConditionKey::Header("if-match" | "if-none-match") if !creates => Fact::Elsewhere,
-            // A write-once policy demands this header, and only `*` keeps a write from replacing an object. So a write with
-            // ETags there counts as a write without the header.
+            // A write-once policy demands `If-None-Match`, but only the value `*` keeps a write from replacing an
+            // object. So a write that lists ETags in this header is treated as if it lacked the header.
             ConditionKey::Header("if-none-match")
                 if !["Get", "Head", "List"]
                     .iter()
@@ -97,7 +97,7 @@ impl Facts {
             ConditionKey::Parameter(name) => {
                 let values = parameters_of(&self.uri).filter(|(found, _)| found == name);
                 let mut values: Vec<_> = values.map(|(_, value)| value.into_owned()).collect();
-                // A list without a prefix is the same as one with an empty prefix.
+                // A listing without a `prefix` parameter is treated as a listing with an empty prefix.
                 if values.is_empty() && *name == "prefix" {
                     values.push(String::new());
                 }

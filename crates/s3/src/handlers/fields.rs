@@ -23,7 +23,7 @@ const ENCODED: AsciiSet = NON_ALPHANUMERIC
 /// Returns the page size of a listing: the requested number of entries, limited to `MAX_KEYS`.
 ///
 /// # Errors
-/// `InvalidArgument` for a negative number.
+/// Fails with `InvalidArgument` if `wanted` is negative.
 pub(crate) fn limit(wanted: Option<i32>) -> S3Result<i32> {
     match wanted.unwrap_or(MAX_KEYS) {
         ..0 => Err(s3_error!(
@@ -116,7 +116,7 @@ pub(crate) fn is_true(headers: &HeaderMap, name: &str) -> bool {
     text_of(headers, name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
-/// The names and values in the header `x-amz-tagging`: `a=b&c=d`.
+/// Returns the names and values of the tags in the header `x-amz-tagging`, which has the form `a=b&c=d`.
 pub(crate) fn tags_in(headers: &HeaderMap) -> Vec<(String, String)> {
     let header = text_of(headers, "x-amz-tagging").unwrap_or_default();
     form_urlencoded::parse(header.as_bytes()).into_owned().collect()

@@ -132,7 +132,8 @@ fn wanted_headers(call: &Call, object: &Object, key: &str, uri: &Uri) -> S3Resul
 /// Checks the conditional headers of a read. `headers` are the headers that a full response would have.
 ///
 /// # Errors
-/// `PreconditionFailed`, or `NotModified` with the headers that a cache needs (RFC 9110, section 15.4.5).
+/// Fails with `PreconditionFailed` if a precondition does not hold. If the client already has this version, fails with
+/// `NotModified`, including the headers that a cache needs (RFC 9110, section 15.4.5).
 fn check_conditions(
     request: &HeaderMap,
     object: &Object,

@@ -44,7 +44,7 @@ pub(crate) fn is_of_signature(name: &str) -> bool {
     SIGNATURE.contains(&name)
 }
 
-/// The header that a query parameter stands for.
+/// Returns the header that a query parameter of a presigned URL represents, or `None` for an ordinary parameter.
 fn header_in_query(name: &str) -> Option<HeaderName> {
     let header = HeaderName::try_from(name)
         .ok()
@@ -93,7 +93,8 @@ pub(crate) fn add_headers_of_query(uri: &Uri, headers: &mut HeaderMap) -> S3Resu
     Ok(())
 }
 
-/// The operation that a request names.
+/// Identifies the S3 operation of a request from its method, its level (root, bucket or object), its query and its
+/// headers.
 pub(crate) fn operation_of(
     method: &Method,
     level: Level,

@@ -61,7 +61,7 @@ pub(crate) fn complete(answer: &mut HttpResponse, id: &str, host: Option<&Header
         .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
 }
 
-/// The code in an error that s3s has written.
+/// Returns the error code in the XML body of an error response, such as `NoSuchKey`.
 pub(crate) fn code_of(answer: &HttpResponse) -> Option<String> {
     let body = answer.body().bytes()?;
     let (_, rest) = std::str::from_utf8(&body).ok()?.split_once("<Code>")?;

@@ -25,7 +25,7 @@ use crate::memory::Memory;
 const SHA256: &str = "x-amz-content-sha256";
 const DECODED_LENGTH: &str = "x-amz-decoded-content-length";
 
-/// Whether the signature says that the content comes in chunks.
+/// Returns whether the `x-amz-content-sha256` header announces content in the `aws-chunked` encoding.
 pub(crate) fn is_streaming(headers: &HeaderMap) -> bool {
     let mut hashes = headers.get_all(SHA256).iter();
     hashes.any(|hash| hash.as_bytes().starts_with(b"STREAMING-"))

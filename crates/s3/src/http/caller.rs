@@ -43,7 +43,8 @@ impl Caller {
         self.0.peer
     }
 
-    /// The user who has signed the request, or [`ANONYMOUS`]. s3s gives `credentials` only for a signature that it has verified.
+    /// Returns the user who has signed the request, or [`ANONYMOUS`] for an unsigned request. s3s supplies
+    /// `credentials` only after it has verified the signature.
     pub(crate) fn verified(&self, credentials: Option<&Credentials>) -> S3Result<String> {
         match (credentials, self.claimed()) {
             (Some(_), Some(user)) => {

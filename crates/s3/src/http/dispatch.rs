@@ -74,7 +74,8 @@ impl Handlers {
         }
         request.uri = admitted.uri;
         if std::ptr::eq(admitted.operation, &FORM) {
-            // The other headers describe the form, not the object.
+            // Keep only the headers that describe the client and its connection. The other headers of the POST request
+            // describe the form, not the uploaded object.
             let kept = ["forwarded", "host", "referer", "user-agent", "x-forwarded-proto"];
             let headers = request
                 .headers

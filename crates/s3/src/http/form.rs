@@ -46,7 +46,7 @@ const MAX_BEHIND: usize = 64 << 10;
 /// The fields of a signature of version 4.
 const SIGNATURE: [&str; 3] = ["x-amz-algorithm", "x-amz-credential", "x-amz-signature"];
 
-/// The fields that name the page to which the browser goes afterwards.
+/// The form fields that name the page to which the browser is redirected after the upload.
 const REDIRECTS: [&str; 2] = ["success_action_redirect", "redirect"];
 
 /// Returns whether a request is a form upload. This must be true for every request that s3s treats as a form, because

@@ -384,7 +384,8 @@ pub(crate) static FORM: Operation = Operation {
     elements: &[],
 };
 
-/// Whether a list has an entry for this name with this value.
+/// Returns whether `list` accepts this name with this value. An entry of the list is `name`, `name=value` or
+/// `prefix-*`.
 pub(crate) fn has(list: &[&str], name: &str, value: &[u8]) -> bool {
     list.iter().any(|entry| match entry.strip_prefix(name) {
         Some("") => true,

@@ -39,7 +39,8 @@ const CHECKED_HERE: usize = 64 << 10;
 /// A response of up to this many bytes does not keep its memory reservation while it is being sent.
 const SMALL_ANSWER: usize = 16 << 10;
 
-/// Answers all requests but those with the method `OPTIONS`.
+/// The HTTP service that verifies and answers S3 requests. CORS preflights (`OPTIONS`) and STS requests are answered
+/// elsewhere.
 #[derive(Clone)]
 pub(crate) struct Service {
     gateway: Arc<Gateway>,

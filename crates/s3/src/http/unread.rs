@@ -15,7 +15,8 @@ use http::{HeaderValue, Request};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use s3s::HttpResponse;
 
-/// Gets the answer to a request. Adds `Connection: close` if a part of the content may be unread.
+/// Calls `answer` for the request, and adds `Connection: close` to the response if part of the request body may be
+/// unread.
 pub(crate) async fn close_if_unread<F: Future<Output = HttpResponse>>(
     request: Request<Incoming>,
     answer: impl FnOnce(Request<s3s::Body>) -> F,

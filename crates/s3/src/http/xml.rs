@@ -110,7 +110,7 @@ pub(crate) fn plain_xml(body: &[u8], elements: &[&str]) -> S3Result<String> {
     let mut reader = Reader::from_str(std::str::from_utf8(body).map_err(malformed)?);
     reader.config_mut().expand_empty_elements = true;
     let (mut plain, mut text) = (String::new(), String::new());
-    // The open elements, the root first.
+    // The names of the XML elements that have started but not yet ended, beginning with the root.
     let mut open: Vec<String> = Vec::new();
     let (mut entries, mut all) = (0, 0);
     loop {

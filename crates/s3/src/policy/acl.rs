@@ -78,7 +78,7 @@ impl Default for Acl {
 }
 
 impl Acl {
-    /// The canned ACL of this name.
+    /// Returns the predefined ("canned") S3 ACL with this name, such as `public-read`.
     pub(crate) fn canned(name: &str) -> Option<Self> {
         use Permission::{FullControl, Read, ReadAcp, Write};
         let others = match name {

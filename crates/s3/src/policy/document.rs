@@ -328,7 +328,7 @@ impl Policy {
     /// Parses a policy. If `bucket` is given, also refuses statements that can have no effect in that bucket.
     ///
     /// # Errors
-    /// The message says what is wrong, and in which statement.
+    /// Fails if the policy is invalid or uses an unsupported feature. The message names the problem and its statement.
     pub(crate) fn new(text: &str, bucket: Option<&str>) -> Result<Self, String> {
         if text.len() > MAX_BYTES {
             return Err(format!(

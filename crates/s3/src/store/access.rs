@@ -18,7 +18,8 @@ pub(crate) fn configuration(path: &str, access: &AccessDocument) -> Operation {
     })
 }
 
-/// Stores new settings, unless the directory of the bucket has changed since it was `seen`. Returns whether it has stored them.
+/// Stores new access settings, unless the bucket's directory has changed since the caller read it as `seen`. Returns
+/// whether the settings were stored.
 pub(crate) async fn replace(
     client: &Client,
     path: &str,

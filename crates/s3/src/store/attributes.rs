@@ -53,7 +53,7 @@ pub(crate) struct Attributes {
     /// HTTP headers that belong to the object, by their names in lower case.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) headers: BTreeMap<String, String>,
-    /// The user's metadata.
+    /// The user-defined metadata, from the `x-amz-meta-*` headers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) metadata: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -148,7 +148,7 @@ pub(crate) struct OfContent {
     /// The source of a part that was copied from another object by sharing its blocks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) copied: Option<Copied>,
-    /// The encryption details, if the content is encrypted with SSE-C. The sizes above then refer to the ciphertext,
+    /// The encryption details, if the content is encrypted with SSE-C. `size` and `parts` then refer to the ciphertext,
     /// and the checksums are stored encrypted in this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sealed: Option<Sealed>,
@@ -324,7 +324,7 @@ impl Attributes {
         self.content.as_ref()?.sealed.as_ref()
     }
 
-    /// The checksum of a part of a multipart upload. The first one has the number 1.
+    /// Returns the checksum of one part of a multipart upload. Parts are numbered from 1.
     pub(crate) fn part_checksum(&self, number: i32) -> Option<StoredChecksum> {
         let content = self.content.as_ref()?;
         let index = usize::try_from(number).ok()?.checked_sub(1)?;

@@ -72,7 +72,7 @@ impl UploadBody for SourceRange {
 }
 
 /// Copies `source`, which must have been looked up with `Find::Content`. The copy gets the headers, the metadata and
-/// the tags of `attributes`, and a checksum of `algorithm`.
+/// the tags of `object.attributes`. If `algorithm` is given, the copy also gets a checksum of that algorithm.
 pub(crate) async fn copy(
     session: &Session,
     source: &Object,

@@ -16,7 +16,7 @@ use crate::store::session::Session;
 use crate::store::uploads::{self, NewPart, part_number};
 use crate::store::write::MAX_PUT;
 
-/// Copies some bytes of `source` to a part of the upload `id`. Returns the ETag of the part.
+/// Copies the byte range `range` of `source` to `part` of a multipart upload. Returns the ETag of the part.
 pub(crate) async fn copy_part(
     session: &Session,
     source: &Object,

@@ -63,7 +63,7 @@ pub(crate) enum StoreError {
 }
 
 impl StoreError {
-    /// Whether the user lacks a right.
+    /// Returns whether the MetaServers refused the operation because the user lacks a right.
     pub(crate) fn is_denied(&self) -> bool {
         matches!(self, Self::Cluster(failure) if failure.reason() == Some(Reason::PermissionDenied))
     }

@@ -16,7 +16,7 @@ use crate::store::objects::{self, Find};
 use crate::store::session::{Session, TRIES};
 use crate::store::settings::Versioning;
 
-/// The directory of a key that ends with a slash.
+/// Returns the path of the directory that corresponds to `key`, which must end with a slash.
 fn directory_of(session: &Session, bucket: &str, key: &str) -> String {
     let mut path = session.path(bucket, key);
     path.truncate(path.len() - FOLDER.len() - 1);

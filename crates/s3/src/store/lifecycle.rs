@@ -31,14 +31,14 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 /// An incomplete multipart upload is removed after this many days, unless a lifecycle rule sets another limit.
 const UPLOAD_DAYS: u32 = 7;
 
-/// The maximum number of uploads that one pass removes from a bucket.
+/// The maximum number of abandoned multipart uploads that one lifecycle scan removes from a bucket.
 const MAX_EXPIRED_UPLOADS: usize = 10_000;
 
 /// The number of expired objects that are deleted concurrently.
 const DELETED_AT_ONCE: usize = 16;
 
-/// A bucket with at most this many objects and versions is listed in every pass. A larger bucket is skipped if nothing
-/// new can have expired.
+/// A bucket with at most this many objects and versions is listed in every lifecycle scan. A larger bucket is skipped
+/// if nothing new can have expired.
 const SMALL_BUCKET: u64 = 10_000;
 
 /// The inputs that determine which objects and versions of a bucket have expired. Objects expire only at midnight, so
@@ -117,7 +117,7 @@ pub(crate) async fn run(session: Session) {
     }
 }
 
-/// Deletes what has expired at `now`, Unix milliseconds.
+/// Deletes the objects, versions and uploads of all buckets that have expired at `now`, which is in Unix milliseconds.
 async fn apply_rules(session: &Session, now: i64, settled: &mut Settled) -> Result<()> {
     let before = std::mem::take(settled);
     for (name, _) in buckets::buckets(session, |_| true, usize::MAX).await? {
@@ -157,7 +157,8 @@ async fn apply_rules_of(
     Ok((!is_unsettled && node.files + node.version_files > SMALL_BUCKET).then_some(pass))
 }
 
-/// Deletes the objects and versions that have expired. Returns whether it deleted any, or failed to.
+/// Deletes the objects and versions that have expired. Returns whether any deletion was attempted, not counting
+/// versions that object lock protects.
 async fn expire_listed(session: &Session, node: &Node, pass: &Pass, now: i64) -> Result<bool> {
     let (rules, has_versions, mut any) = (&pass.rules, pass.has_versions, false);
     for rule in rules {

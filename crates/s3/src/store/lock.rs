@@ -11,7 +11,8 @@ use crate::store::error::{Result, StoreError};
 use crate::store::objects::Object;
 use crate::store::session::Session;
 
-/// The lock that a client wants for a new object, in place of the bucket's default.
+/// The object lock settings (retention and legal hold) that a client requests. For a new object, they override the
+/// bucket's default retention.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lock {
     /// The retention: the numeric value of a `RetentionMode`, and the end of the retention in Unix milliseconds.

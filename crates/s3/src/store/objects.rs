@@ -40,7 +40,8 @@ impl Object {
         size_of_object(&self.node, &self.attributes)
     }
 
-    /// The checksum that the client sent with the object, or else the CRC-32C that MinFS has of each file.
+    /// Returns the checksum that the client sent with the object. Falls back to the file's CRC-32C, if that is known
+    /// and the object is not encrypted with SSE-C.
     pub(crate) fn checksum(&self) -> Option<StoredChecksum> {
         let content = self.attributes.content.as_ref();
         let stored = content.and_then(|content| content.checksum.clone());
@@ -107,8 +108,8 @@ impl Object {
         Ok(())
     }
 
-    /// Reconstructs the SSE-C attributes from the prefixes of the parts in the file. This is needed when the attributes
-    /// were lost, as happens when another program copies the file.
+    /// Reconstructs the SSE-C attributes from the unencrypted header (`Prefix`) at the start of each part in the file.
+    /// This is needed when the attributes were lost, as happens when another program copies the file.
     async fn recognize(&mut self, key: &CustomerKey) -> Result<()> {
         let Some(opened) = &self.opened else { return Ok(()) };
         let (mut prefixes, mut at) = (Vec::new(), 0);
@@ -145,7 +146,7 @@ impl Object {
         Ok(())
     }
 
-    /// The id of this version, if the bucket has versions.
+    /// Returns the id of this version, or `None` if the bucket has never had versioning.
     pub(crate) fn version_id(&self, versioning: Versioning) -> Option<String> {
         let id = || match (self.node.has_version_id, &self.attributes.version) {
             (true, _) => version_id(stored_at(&self.node)),

@@ -72,7 +72,7 @@ impl Store {
         }
     }
 
-    /// The client that acts for no user.
+    /// Returns the gateway's base client, which does not act on behalf of any user.
     pub(crate) fn client(&self) -> &Client {
         self.files.client()
     }

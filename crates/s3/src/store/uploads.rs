@@ -262,7 +262,7 @@ pub(crate) struct NewPart<'a> {
     pub customer_key: Option<&'a CustomerKey>,
 }
 
-/// Writes a part of the upload `id`.
+/// Stores `content` as one part of a multipart upload.
 pub(crate) async fn put_part<C: UploadBody>(
     session: &Session,
     part: NewPart<'_>,

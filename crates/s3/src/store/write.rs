@@ -90,8 +90,8 @@ pub(crate) struct StoredObject {
     pub(crate) version: Option<String>,
     /// The stamp at which the object or part was stored.
     pub(crate) at: u64,
-    /// Whether a completed multipart upload is encrypted with SSE-C. The completing request need not contain the key,
-    /// so it does not show this.
+    /// Whether a completed multipart upload is encrypted with SSE-C. The handler cannot tell this from the
+    /// `CompleteMultipartUpload` request, in which the SSE-C key is optional.
     pub(crate) is_sealed: bool,
 }
 
@@ -127,7 +127,7 @@ pub(crate) struct NewObject<'a> {
     pub customer_key: Option<&'a CustomerKey>,
 }
 
-/// Puts an object with the headers, the metadata and the tags of `attributes`.
+/// Stores `content` as a new object, with the headers, the metadata and the tags of `object.attributes`.
 pub(crate) async fn put<C: UploadBody>(
     session: &Session,
     object: NewObject<'_>,

@@ -12,9 +12,9 @@ use tokio::time::timeout;
 use crate::events::file_at;
 use crate::events::targets::Target;
 
-/// The attribute with the stamp up to which all changes have been sent. The next attribute stores [`Target::lost`].
-/// Both are decimal numbers.
+/// The extended attribute with the stamp up to which the events of all changes have been sent, as a decimal number.
 const CURSOR: &str = "s3.cursor";
+/// The extended attribute that stores [`Target::lost`], as a decimal number.
 const LOST: &str = "s3.lost";
 
 /// The attribute with the refused events that the cursor has already passed.
