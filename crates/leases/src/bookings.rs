@@ -32,13 +32,14 @@ impl Room {
     }
 }
 
-/// Returns the total room that all sessions have booked under the quota of `directory`.
+/// Returns the total bytes and files that all sessions have booked for their queued changes under the quota of
+/// `directory`.
 pub fn booked<S: Store>(store: &S, directory: u64) -> Result<Room, S::Error> {
     get(store, (BOOKED, directory, 0))
 }
 
-/// Returns the unused room of a session's booking. The booking covers the directories whose nearest quota is the one on
-/// `directory`.
+/// Returns the unused part of the quota share that a session has booked. The booking covers the directories whose
+/// nearest quota is the one on `directory`.
 pub fn room<S: Store>(store: &S, session: u64, directory: u64) -> Result<Room, S::Error> {
     Ok(get::<_, Booking>(store, (BOOKING, session, directory))?.room)
 }
@@ -56,7 +57,7 @@ pub fn book<S: StoreMut>(store: &mut S, session: u64, quotas: &[u64], room: Room
     put(store, key, &Booking { room, quotas })
 }
 
-/// Gives back what is left of a booking.
+/// Ends a session's booking under the quota of `directory`, and frees the unused part of the booked share.
 pub(crate) fn end<S: StoreMut>(store: &mut S, session: u64, directory: u64) -> Result<(), S::Error> {
     let key = (BOOKING, session, directory);
     let old: Booking = get(store, key)?;

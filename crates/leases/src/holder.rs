@@ -15,12 +15,13 @@ use crate::{Mode, Renewal, TERM};
 /// A write lease that has not been used for this long is downgraded to a read lease.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// A busy mount keeps a recalled write lease until its turn has lasted this long. If it then still holds a file lock,
-/// it gets the same time again.
+/// The length of a turn when several mounts pass a write lease between them. A busy mount keeps a recalled write lease
+/// until its turn has lasted this long. If the mount then still holds a file lock, it gets the same time again.
 const TURN: Duration = Duration::from_millis(100);
 
-/// The longest extra time for a file lock at the end of a turn. It applies while the mount keeps using the lease,
-/// because a database transaction on slow disks can take longer than `TURN`.
+/// The longest extra time for which a mount keeps a recalled write lease after its turn, because it still holds a file
+/// lock. This limit applies while the mount keeps using the lease, because a database transaction on slow disks can
+/// take longer than `TURN`.
 const SLOW_LOCK: Duration = Duration::from_millis(400);
 
 /// A mount counts as busy if it has used the lease within this time.
@@ -97,7 +98,7 @@ impl Holder {
         Some(turn.get_or_insert_with(|| (now, Arc::default())).1.clone())
     }
 
-    /// Ends the turn in `directory`, so that the next recall is obeyed immediately.
+    /// Ends this mount's turn with the write lease on `directory`, so that the mount obeys the next recall immediately.
     pub fn end_turn(&mut self, directory: u64) {
         self.written.entry(directory).and_modify(|it| it.turn = None);
     }
@@ -121,7 +122,7 @@ impl Holder {
         })
     }
 
-    /// Obeys the recalls that were postponed, if their turns are over.
+    /// Obeys the postponed lease recalls, if this mount's turns with the recalled write leases are over.
     pub fn obey_if_due(&mut self, now: Duration) -> Duties {
         let Some((renewal, since)) = self.postponed.take() else {
             return Duties::default();
@@ -156,7 +157,7 @@ impl Holder {
     }
 
     /// Starts a request for a lease. Returns `None` if the lease is already held, requested or being given up, or if
-    /// the term has run out.
+    /// the session's last granted renewal has expired.
     pub fn ask(&mut self, directory: u64, mode: Mode, now: Duration) -> Option<Request> {
         let has =
             self.written.contains_key(&directory) || mode == Mode::Read && self.held.contains(&directory);

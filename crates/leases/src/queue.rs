@@ -13,8 +13,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The maximum number of uncommitted steps that have already returned. `MAX_BYTES` limits their size, and `MAX_DELAY`
-/// the age of the oldest. These limits keep recalls short, because a recall waits for the queue.
+/// The maximum number of uncommitted changes (steps) that the mount has already reported as successful. `MAX_BYTES`
+/// limits their size, and `MAX_DELAY` the age of the oldest. These limits keep lease recalls short, because a recall
+/// waits for the queue.
 pub(crate) const MAX_STEPS: usize = 4096;
 const MAX_BYTES: usize = 2 << 20;
 const MAX_DELAY: Duration = Duration::from_millis(500);
@@ -24,33 +25,34 @@ const MAX_DELAY: Duration = Duration::from_millis(500);
 const MIN_BYTES: usize = 256 << 10;
 const PACE: Duration = Duration::from_secs(1);
 
-/// The approximate size of a step without its file content, in bytes.
+/// The approximate size of a queued change without its file content, in bytes.
 const STEP_BYTES: usize = 128;
 
 /// The ordered changes of one session that the servers have not answered yet.
 #[derive(Debug)]
 pub struct Queue<T> {
-    /// The steps, each with a flag that tells whether it has already returned to its caller.
+    /// The queued changes (steps), each with a flag that tells whether the mount has already reported it as successful.
     steps: VecDeque<(T, bool)>,
-    /// The queueing time and the size of each uncommitted step that has returned.
+    /// The queueing time and the size of each step that was reported as successful but is not committed yet.
     returned: VecDeque<(Duration, usize)>,
     bytes: usize,
-    /// The queueing time and the size of each returned step that was committed recently.
+    /// The queueing time and the size of each recently committed step that was reported as successful before its
+    /// commit.
     recent: VecDeque<(Duration, usize)>,
     recent_bytes: usize,
     committed: u64,
     has_ended: bool,
 }
 
-/// The servers' answer to one step. If a step that has already returned is not `Done`, they apply none of the later
-/// steps.
+/// The MetaServers' answer to one queued change (step). If the mount has already reported a step as successful and its
+/// verdict is not `Done`, the MetaServers apply none of the later steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The step is committed.
     Done,
     /// The step conflicts with a lease of another session, and was not applied.
     Leased,
-    /// The step was refused.
+    /// The MetaServers refused the change.
     Refused,
 }
 
@@ -69,12 +71,13 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// Appends a step whose caller waits for the answer.
+    /// Appends a change (step) whose caller waits for the MetaServers' answer.
     pub fn push(&mut self, step: T) {
         self.steps.push_back((step, false));
     }
 
-    /// Returns whether the queue's limits allow one more step to return before it is committed.
+    /// Returns whether the queue's limits allow the mount to report one more change as successful before it is
+    /// committed.
     pub fn has_room(&self, now: Duration) -> bool {
         let is_quick = self
             .returned
@@ -86,7 +89,8 @@ impl<T> Queue<T> {
             && self.bytes < self.recent_bytes.clamp(MIN_BYTES, MAX_BYTES)
     }
 
-    /// Appends a step that returns to its caller immediately. `bytes` is the size of its file content.
+    /// Appends a change that the mount reports as successful at once, before it is committed. `bytes` is the size of
+    /// its file content.
     pub fn push_returned(&mut self, step: T, bytes: usize, now: Duration) {
         self.steps.push_back((step, true));
         self.returned.push_back((now, STEP_BYTES + bytes));
@@ -97,8 +101,8 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Returns the total number of steps that have returned before their commit. To flush the queue, wait until
-    /// [`Self::committed`] reaches this number.
+    /// Returns the total number of changes that the mount has reported as successful before their commit. To flush the
+    /// queue, wait until [`Self::committed`] reaches this number.
     pub fn returned(&self) -> u64 {
         self.committed
             + if planted!(NoBarrier) {
@@ -113,16 +117,16 @@ impl<T> Queue<T> {
         self.committed
     }
 
-    /// Iterates over the queued steps in order, each with whether it has already returned. The next request must
-    /// consist of the first steps.
+    /// Iterates over the queued changes in order, each with whether it was already reported as successful. The next
+    /// request to the MetaServers must consist of the first changes.
     pub fn steps(&mut self) -> impl DoubleEndedIterator<Item = (&mut T, bool)> + ExactSizeIterator {
         self.steps
             .iter_mut()
             .map(|(step, has_returned)| (step, *has_returned))
     }
 
-    /// Removes the steps selected by `is_withdrawn`, except those that have already returned. Must not be called while
-    /// a request is in flight.
+    /// Removes the queued changes selected by `is_withdrawn`, except for changes that were already reported as
+    /// successful. Must not be called while a request is in flight.
     pub fn withdraw(&mut self, is_withdrawn: impl Fn(&T) -> bool) {
         self.steps
             .retain(|(step, has_returned)| *has_returned || !is_withdrawn(step));

@@ -70,7 +70,7 @@ pub(crate) struct Lease {
     pub reads: i64,
     #[prost(int64, tag = "4")]
     pub writes: i64,
-    /// The session has a [`Booking`] here.
+    /// Whether the session has a [`Booking`] under the quota of this directory.
     #[prost(bool, tag = "5")]
     pub has_booking: bool,
 }
@@ -156,7 +156,8 @@ pub(crate) struct Recall {
     pub is_soft: bool,
 }
 
-/// The client that is waiting for a directory. It has priority over any other mount that asks for a turn.
+/// The client that is waiting for the leases on a directory to be given back. This client has priority over any other
+/// mount that asks for a turn with the write lease.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Waiter {
     /// When the waiter loses its priority, in Unix milliseconds.
@@ -203,7 +204,7 @@ pub(crate) fn rows<S: Store, R: Message + Default>(
     found.into_iter().map(decoded).collect()
 }
 
-/// The first key of a kind whose first number is `from` or more.
+/// Returns the lowest key `(kind, first, _)` in which `first` is at least `from`.
 pub(crate) fn first_key<S: Store>(store: &S, kind: u8, from: u64) -> Result<Option<Key>, S::Error> {
     let found = store.scan((kind, from, 0)..=(kind, u64::MAX, u64::MAX), 1)?;
     Ok(found.first().map(|(key, _)| *key))

@@ -59,16 +59,16 @@ pub const MAX_DEPTH: usize = 64;
 /// The maximum number of leases that one operation gives back.
 pub const MAX_GIVEN_BACK: usize = 32;
 
-/// The minimum and the maximum duration of a back-off, in milliseconds. Within these bounds, it lasts ten times as long
-/// as the recall took.
+/// The minimum and the maximum duration, in milliseconds, of the back-off in which a directory gets no new conflicting
+/// lease after a recall. Within these bounds, the back-off lasts ten times as long as the recall took.
 const BACKOFF_MS: (i64, i64) = (1000, 30_000);
 
-/// A request for a turn ignores a back-off that ends within this many milliseconds. A longer back-off results from a
-/// slow recall, and applies to turns, too.
+/// A mount that asks for its turn with a write lease ignores a back-off that ends within this many milliseconds. A
+/// longer back-off results from a slow recall, and blocks such requests, too.
 const SHORT_BACKOFF_MS: i64 = 7000;
 
-/// How long a change waits for a soft recall, in milliseconds. This is less than the 4 s for which a request waits for
-/// leases in total.
+/// How long a change waits for a soft recall (a recall that never revokes the lease), in milliseconds. This is less
+/// than the 4 s for which a request waits for leases in total.
 pub const SOFT_MS: i64 = 3000;
 
 /// How long a change of rights waits for a [`flush`], in milliseconds. Without this limit, a slow mount could prevent
@@ -102,7 +102,7 @@ pub struct Standing {
     pub recall: u64,
     /// The number of the session's newest recall.
     pub last_recall: u64,
-    /// The session has read leases.
+    /// Whether the session holds any read leases.
     pub has_reads: bool,
     /// Whether the session has ended.
     pub has_ended: bool,
@@ -150,7 +150,7 @@ pub fn in_the_way<S: Store>(
         .find(|holder| is_foreign(*holder, need, session)))
 }
 
-/// The account of a session.
+/// Returns the session-wide lease data of `session`, or default values if none is stored.
 pub fn account<S: Store>(store: &S, session: u64) -> Result<Account, S::Error> {
     get(store, (ACCOUNT, session, 0))
 }
@@ -338,7 +338,8 @@ fn count<S: StoreMut>(store: &mut S, by: By, way: &[u64], reads: i64, writes: i6
     Ok(())
 }
 
-/// Writes or removes a `Lease` record, and updates the booking, the obstacle index and the counters that depend on it.
+/// Writes or removes a `Lease` record, and updates what depends on it: the session's quota booking, the index of
+/// conflicting leases (obstacles), and the record counts.
 fn save<S: StoreMut>(
     store: &mut S,
     by: By,
@@ -529,7 +530,7 @@ pub fn recall_all<S: StoreMut>(store: &mut S, session: u64) -> Result<(), S::Err
 }
 
 /// Marks a session as ended, and recalls all its leases. The leases stay until they are revoked, because the mount may
-/// not know of the end and may rely on them for another term.
+/// not know of the end and may rely on them until its last renewal expires.
 pub fn end<S: StoreMut>(store: &mut S, session: u64) -> Result<(), S::Error> {
     if planted!(LeasesEndWithTheirSession) {
         remove_all(store, By { session, now_ms: 0 }, true)?;
@@ -612,7 +613,8 @@ fn below<S: Store>(store: &S, session: u64, mut tops: Vec<u64>, need: Need) -> R
     Ok(found)
 }
 
-/// The oldest recall of each session that has one. Soft recalls do not count.
+/// Returns the oldest pending recall of each session that has one. Soft recalls are skipped, because they never lead to
+/// a revocation.
 pub fn standing<S: Store>(store: &S) -> Result<Vec<Standing>, S::Error> {
     let (mut all, mut from) = (Vec::new(), 0);
     while let Some((_, session, mut recall)) = first_key(store, RECALL, from)? {

@@ -35,8 +35,8 @@ use crate::Need;
 use crate::records::{Key, Store, StoreMut, WAITER, Waiter, put};
 use crate::table::{By, SLOTS, in_the_way};
 
-/// How long a waiter keeps its priority, in milliseconds. A live waiter extends this time by repeating its recall twice
-/// a second.
+/// How long a client that waits for a leased directory keeps its priority, in milliseconds. A live client extends this
+/// time by repeating its recall twice a second.
 const WAITS_MS: i64 = 1000;
 
 /// The minimum time, in milliseconds, for which the waiter keeps its priority after the lease was given back. After a
@@ -63,14 +63,15 @@ fn other_waiter<S: Store>(store: &S, by: By, directory: u64) -> Result<Option<Wa
     Ok(waiter.filter(|it| it.session != by.session))
 }
 
-/// Returns whether another session is waiting for the next turn. If so, this session's request for a turn must wait.
+/// Returns whether another session is waiting for the next turn with the write lease on `directory`. If so, this
+/// session's request for a turn must wait.
 pub fn is_of_other<S: Store>(store: &S, by: By, directory: u64) -> Result<bool, S::Error> {
     Ok(other_waiter(store, by, directory)?.is_some_and(|it| it.wants_turn))
 }
 
-/// Returns whether a request for a turn is pointless at the moment, because it would only be told to wait and would
-/// recall nothing new. With `awaits_visitors`, also returns `true` if the request would be declined because a visitor
-/// has priority.
+/// Returns whether asking for a turn with the write lease is pointless at the moment, because the request would only be
+/// told to wait and would recall nothing new. With `awaits_visitors`, also returns `true` if the request would be
+/// declined because a visitor (a waiting client that wants no lease) has priority.
 pub fn is_awaited<S: Store>(
     store: &S,
     by: By,
@@ -95,7 +96,8 @@ pub fn wait<S: StoreMut>(store: &mut S, by: By, directory: u64) -> Result<(), S:
     put(store, key(directory), &waiter)
 }
 
-/// Starts a turn for the session, unless another client is waiting. Returns whether the turn has started.
+/// Starts the session's turn with the write lease on `directory`, unless another client is waiting. Returns whether the
+/// turn has started.
 pub(crate) fn begin<S: StoreMut>(store: &mut S, by: By, directory: u64) -> Result<bool, S::Error> {
     if other_waiter(store, by, directory)?.is_some() {
         return Ok(false);

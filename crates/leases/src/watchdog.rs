@@ -18,7 +18,7 @@ pub struct Watchdog {
     seen: BTreeMap<u64, SessionActivity>,
 }
 
-/// What is known of one session.
+/// The pending recalls and the queue progress that the watchdog has observed for one session.
 #[derive(Debug, Default)]
 struct SessionActivity {
     /// When the session's recalls were first seen, oldest first. Each item holds the highest recall number at that

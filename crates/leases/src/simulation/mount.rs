@@ -14,7 +14,7 @@ use crate::{Duties, Holder, Manner, Mode, Need, Queue, Verdict};
 /// A message without an answer is sent again after this time.
 const REPEAT: u64 = 200;
 
-/// A call that has met a lease is tried again after this time.
+/// A call that another session's lease has blocked is retried after this many milliseconds.
 const RETRY: u64 = 100;
 
 /// Without faults, each call ends within this time.
@@ -27,7 +27,7 @@ enum Call {
         before: usize,
         may_cache: bool,
     },
-    /// A write. It contains its step while that step is not in the queue.
+    /// A write call. The variant holds the change while that change is not in the queue.
     Write(Option<Step>),
     Sync,
 }

@@ -13,7 +13,8 @@
 /// ([`RaiseFormat`](crate::domain::command::UpkeepOp::RaiseFormat)).
 pub const FORMAT: u32 = 16;
 
-/// The oldest format that this server reads. It writes this one until all members can read a newer one.
+/// The oldest format that this server reads. The server keeps writing this format until all members can read a newer
+/// one.
 pub const OLDEST_FORMAT: u32 = 5;
 
 /// DataServers have a zone.
@@ -60,14 +61,15 @@ pub const WITH_GUARDED_SETTINGS: u32 = 12;
 pub const WITH_RIGHTS_ON_THE_WAY: u32 = 12;
 /// No two users have a key with the same id.
 pub const WITH_UNIQUE_KEY_IDS: u32 = 12;
-/// The leader can encrypt the secret of a key again.
+/// The leader can re-encrypt the secret of an access key with the cluster's current secret.
 pub const WITH_RESEALED_KEYS: u32 = 12;
 /// An allocation from before a restore or a recovery is not given out again.
 pub const WITH_NO_REUSE_ACROSS_EPOCHS: u32 = 12;
 
 /// Mounts have sessions, locks, hard links and special files.
 pub const WITH_MOUNTS: u32 = 13;
-/// A block can consist of extents of other blocks, and DataServers say whether they assemble such blocks.
+/// A block can consist of extents (byte ranges) of other blocks, and DataServers report whether they can assemble such
+/// blocks for old clients.
 pub const WITH_PATCHED_BLOCKS: u32 = 13;
 /// A file keeps its inode number and its times when its blocks are rewritten.
 pub const WITH_STABLE_INODES: u32 = 13;
@@ -75,7 +77,8 @@ pub const WITH_STABLE_INODES: u32 = 13;
 pub const WITH_SUBDIRECTORY_COUNTS: u32 = 13;
 /// Lost blocks can get new DataServers, for a repair from a backup.
 pub const WITH_PLACE_BLOCKS: u32 = 13;
-/// Buckets have object lock, and commands carry the leader's tenure, which measures retention.
+/// Buckets can have S3 object lock. Commands carry the time for which their leader has been leader (its tenure), which
+/// advances the clock for retention periods.
 pub const WITH_OBJECT_LOCK: u32 = 13;
 /// Buckets have policies and ACLs, and a command can come from an anonymous caller.
 pub const WITH_BUCKET_POLICIES: u32 = 13;
@@ -102,7 +105,7 @@ pub const WITH_CREATION_TIMES: u32 = 15;
 pub const WITH_UNNAMED_FILES: u32 = 15;
 /// A rename can leave a whiteout (`RENAME_WHITEOUT`).
 pub const WITH_WHITEOUTS: u32 = 15;
-/// Each step of a session can name the inode, mode and owner that it expects.
+/// Each change from a mount can specify, as a precondition, the inode, mode and owner that the entry must have.
 pub const WITH_EXPECTED_STATE: u32 = 15;
 /// A write or a change of the owner clears the setuid bit and the capabilities of a file.
 pub const WITH_SETUID_CLEARING: u32 = 15;
@@ -112,7 +115,7 @@ pub const WITH_REVOCABLE_LOCKS: u32 = 15;
 pub const WITH_RENEWABLE_SESSIONS: u32 = 15;
 /// A write lease below a quota books a share of that quota for the mount's queued changes.
 pub const WITH_BOOKINGS: u32 = 15;
-/// A user loses a right only after its mounts have committed what they have queued.
+/// A user loses a right only after that user's mounts have committed their queued changes.
 pub const WITH_FLUSH_BEFORE_RIGHTS: u32 = 15;
 /// The work of a write in place does not grow with the number of earlier writes to the file.
 pub const WITH_STEADY_WRITES: u32 = 15;

@@ -65,7 +65,7 @@ pub trait ReadTables {
         name: &str,
         after: Stamp,
     ) -> Result<Option<(String, PastEntry)>, Self::Error>;
-    /// The last past entry called `name` in the directory `parent` that ended at `until` or before.
+    /// The last history entry called `name` in the directory `parent` that ended at `until` or before.
     fn past_before(
         &self,
         parent: InodeId,
@@ -84,9 +84,9 @@ pub trait ReadTables {
     /// Returns the stamp in the latest mark at or before `served_ms`. A mark records which stamp was the newest when
     /// leaders had served for a given total time.
     fn mark_before(&self, served_ms: u64) -> Result<Option<Stamp>, Self::Error>;
-    /// The run whose first block is `first`.
+    /// The block run whose first block is `first`.
     fn run(&self, first: BlockId) -> Result<Option<UsedRun>, Self::Error>;
-    /// The run that contains `block`.
+    /// The block run that contains `block`.
     fn run_of(&self, block: BlockId) -> Result<Option<UsedRun>, Self::Error>;
     /// Returns the first patched block in `blocks` that has extents, together with those extents.
     fn next_extents(&self, blocks: Range<u64>) -> Result<Option<(BlockId, Vec<Extent>)>, Self::Error>;
@@ -107,18 +107,19 @@ pub trait ReadTables {
     /// Declares that the current change needs this kind of access to a directory, so that conflicting leases are
     /// recalled. Use it for needs that the [table accesses](crate::domain::mounts::claims) do not reveal.
     fn claim(&self, _directory: InodeId, _need: Need) {}
-    /// Returns up to `limit` runs whose first block is in `firsts`, in block order. Runs of patched blocks have the
-    /// highest numbers, so they come last.
+    /// Returns up to `limit` block runs whose first block is in `firsts`, in block order. Runs of patched blocks have
+    /// the highest numbers, so they come last.
     fn all_runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, Self::Error>;
-    /// Returns up to `limit` runs whose first block is in `firsts`, excluding runs of patched blocks.
+    /// Returns up to `limit` block runs whose first block is in `firsts`, excluding runs of patched blocks.
     fn runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, Self::Error> {
         self.all_runs_within(firsts.start..firsts.end.min(PATCHED_FROM), limit)
     }
-    /// Returns up to `limit` runs that start at or after the block `from`, excluding runs of patched blocks.
+    /// Returns up to `limit` block runs that start at or after the block `from`, excluding runs of patched blocks.
     fn runs_from(&self, from: BlockId, limit: usize) -> Result<Vec<UsedRun>, Self::Error> {
         self.runs_within(from.0..u64::MAX, limit)
     }
-    /// The blocks with moved replicas among `count` blocks from `first` on, in order.
+    /// Returns the blocks in `first..first + count` whose replicas were moved after the allocation, in block order,
+    /// each with its current DataServers.
     fn moved_in(&self, first: BlockId, count: u64) -> Result<Vec<(BlockId, Vec<ServerId>)>, Self::Error>;
     /// The garbage record whose first block is `first`.
     fn garbage(&self, first: BlockId) -> Result<Option<Garbage>, Self::Error>;
@@ -134,7 +135,8 @@ pub trait ReadTables {
     /// its deletion.
     fn first_expired_directory(&self) -> Result<Option<(InodeId, Stamp)>, Self::Error>;
     /// Returns the newest *unreleased* list: pieces of a removed entry whose reference counts are still to be
-    /// decremented. A list may also contain patched blocks whose run is gone but whose extents still hold references.
+    /// decremented. A list may also contain patched blocks whose block run is gone but whose extents still hold
+    /// references.
     fn last_unreleased(&self) -> Result<Option<Vec<Piece>>, Self::Error>;
     /// Returns the next file that needs a rewrite (defragmentation) after the position `after`, ordered by directory
     /// inode and name.
@@ -148,7 +150,8 @@ pub trait ReadTables {
     fn session(&self, id: SessionId) -> Result<Option<Session>, Self::Error>;
     /// All sessions, in the order of their numbers.
     fn sessions(&self) -> Result<Vec<Session>, Self::Error>;
-    /// The last request of a session. Its `sequence` is the number that the session gave it.
+    /// Returns the stored answer to the last request of a session. The record's `sequence` is the request number that
+    /// the mount assigned.
     fn session_answer(&self, id: SessionId) -> Result<Option<RequestRecord>, Self::Error>;
     /// Returns a session's pin on a file, including its locks there.
     fn hold(&self, inode: InodeId, session: SessionId) -> Result<Option<Hold>, Self::Error>;
@@ -158,7 +161,8 @@ pub trait ReadTables {
     fn is_held(&self, inode: InodeId) -> Result<bool, Self::Error>;
     /// Returns the first file that the session has pinned.
     fn first_hold_of(&self, session: SessionId) -> Result<Option<InodeId>, Self::Error>;
-    /// The names of a file, if it has such a record.
+    /// Returns the `Names` record of a file. Only hard-linked files have one, and files that were renamed or deleted
+    /// while a mount may have had them open.
     fn names(&self, inode: InodeId) -> Result<Option<Names>, Self::Error>;
     /// Returns the oldest `Names` record of a renamed or deleted file that is [queued](Names::queued) for removal.
     fn first_forward(&self) -> Result<Option<(Stamp, InodeId)>, Self::Error>;
@@ -179,7 +183,8 @@ pub trait ReadTables {
 
 /// Changes the state. Readers see the changes of a batch only after the whole batch is committed.
 pub trait Tables: ReadTables {
-    /// Whether the present change has taken so much work that it should leave the rest to a later command, if it can.
+    /// Returns whether the current change has used so much of its work budget that it should leave the rest to a later
+    /// command, if it can.
     fn has_done_enough(&self) -> bool {
         false
     }
@@ -213,9 +218,9 @@ pub trait Tables: ReadTables {
     fn put_directory(&mut self, inode: InodeId, directory: &Directory) -> Result<(), Self::Error>;
     /// Removes the record of a directory.
     fn remove_directory(&mut self, inode: InodeId) -> Result<(), Self::Error>;
-    /// Writes a past entry.
+    /// Writes a history entry.
     fn put_past(&mut self, parent: InodeId, name: &str, past: &PastEntry) -> Result<(), Self::Error>;
-    /// Removes the past entry that ended at `until`.
+    /// Removes the history entry that ended at `until`.
     fn remove_past(&mut self, parent: InodeId, name: &str, until: Stamp) -> Result<(), Self::Error>;
     /// Sets [`ReadTables::expiry_position`].
     fn set_expiry_position(&mut self, position: &ExpiryKey) -> Result<(), Self::Error>;
@@ -223,18 +228,18 @@ pub trait Tables: ReadTables {
     fn put_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), Self::Error>;
     /// Removes a snapshot.
     fn remove_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), Self::Error>;
-    /// Records the last stamp when leaders had served for `served_ms`. Removes marks that are older than `horizon`,
-    /// except the last of them.
+    /// Stores a mark, which records that `stamp` was the newest stamp when leaders had served for `served_ms` in total.
+    /// Removes the marks that are older than `horizon`, except for the newest of them.
     fn put_mark(&mut self, served_ms: u64, stamp: Stamp, horizon: Stamp) -> Result<(), Self::Error>;
-    /// Writes a run.
+    /// Writes a block run.
     fn put_run(&mut self, run: &UsedRun) -> Result<(), Self::Error>;
-    /// Removes a run, written or not.
+    /// Removes the record of a block run, whether its write is open or finalized.
     fn remove_run(&mut self, first: BlockId) -> Result<(), Self::Error>;
     /// Writes the extents of a patched block. An empty list removes the block's record.
     fn put_extents(&mut self, block: BlockId, extents: &[Extent]) -> Result<(), Self::Error>;
-    /// Writes the content of a small block.
+    /// Stores the content of a small block inline, in the MetaServers' state.
     fn put_content(&mut self, block: BlockId, content: &[u8]) -> Result<(), Self::Error>;
-    /// Removes the content of a block, if there is one.
+    /// Removes the inline content of a block from the state, if there is any.
     fn remove_content(&mut self, block: BlockId) -> Result<(), Self::Error>;
     /// Records which DataServers have the replicas of a block now.
     fn put_moved(&mut self, block: BlockId, servers: &[ServerId]) -> Result<(), Self::Error>;
@@ -248,17 +253,18 @@ pub trait Tables: ReadTables {
     fn put_garbage(&mut self, garbage: &Garbage) -> Result<(), Self::Error>;
     /// Removes a garbage record.
     fn remove_garbage(&mut self, first: BlockId) -> Result<(), Self::Error>;
-    /// Marks a directory whose deletion, at `deleted`, has expired: the records of its children are to be removed.
+    /// Adds a deleted directory to the list of expired directories, whose children are still to be removed. `deleted`
+    /// is the stamp of its deletion.
     fn put_expired_directory(&mut self, directory: InodeId, deleted: Stamp) -> Result<(), Self::Error>;
-    /// Removes the mark of a directory that has no children left.
+    /// Takes a directory off the list of expired directories, after all its children have been removed.
     fn remove_expired_directory(&mut self, directory: InodeId) -> Result<(), Self::Error>;
     /// Queues pieces whose references are released later. They become the [`ReadTables::last_unreleased`] list.
     fn push_unreleased(&mut self, pieces: &[Piece]) -> Result<(), Self::Error>;
-    /// Removes [`ReadTables::last_unreleased`].
+    /// Removes the newest queued list of pieces, which [`ReadTables::last_unreleased`] returns.
     fn pop_unreleased(&mut self) -> Result<(), Self::Error>;
     /// Writes a session.
     fn put_session(&mut self, session: &Session) -> Result<(), Self::Error>;
-    /// Removes a session with its answer.
+    /// Removes a session, together with the stored answer to its last request.
     fn remove_session(&mut self, id: SessionId) -> Result<(), Self::Error>;
     /// Sets [`ReadTables::session_answer`].
     fn put_session_answer(&mut self, id: SessionId, answer: &RequestRecord) -> Result<(), Self::Error>;

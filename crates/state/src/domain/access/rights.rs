@@ -292,7 +292,8 @@ impl Access {
 #[derive(Clone, Debug)]
 pub struct Visible<'a> {
     access: &'a Access,
-    /// The directory's path, if only some names may be seen.
+    /// The directory's path if the caller may see only some of its children, or `None` if the caller may see all of
+    /// them.
     above: Option<String>,
 }
 
@@ -385,9 +386,10 @@ impl Demand<'_> {
         Demand { access, ..self }
     }
 
-    /// Returns whether a link has led `target` to `name` in `directory`, and so bypassed a bucket policy that might
-    /// deny the request. An S3 gateway evaluates the policy only for the requested key, so its decision is valid only
-    /// if that key is the real path of the object.
+    /// Returns whether a request from an S3 gateway has bypassed a bucket policy that might deny it. That happens if a
+    /// link leads from the requested path `target` to a different real path, which is `name` in `directory`. The
+    /// gateway evaluates the policy only for the requested key, so its decision is valid only if that key is the real
+    /// path of the object.
     pub(crate) fn evades_policy<T: ReadTables>(
         self,
         tables: &T,

@@ -87,7 +87,8 @@ pub(crate) fn change<T: Tables>(
 }
 
 /// Returns whether a grant or revocation leaves all effective rights of its user intact. In that case the leases of the
-/// user's mounts are not recalled, because a frozen mount would lose its session for no reason.
+/// user's mounts are not recalled, because an unresponsive mount would miss the recall and lose its session for no
+/// reason.
 pub(crate) fn takes_nothing<T: ReadTables>(tables: &T, op: &UserOp) -> Result<bool, T::Error> {
     let (path, new) = match &op.change {
         _ if tables.counters()?.format < WITH_FLUSH_BEFORE_RIGHTS => return Ok(false),

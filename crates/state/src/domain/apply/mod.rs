@@ -69,9 +69,9 @@ pub fn apply<T: Tables>(tables: &mut T, command: &Command, spent: &mut u64) -> R
     Ok(applied)
 }
 
-/// Starts or extends a clock correction if the stamps are ahead of the command's time. Only commands from a leader
-/// count; they are recognized by their `tenure`. A restore also writes commands into the log, but uses the clock of a
-/// single machine.
+/// Starts or extends a clock correction if the state's stamps (the ever-increasing timestamps of changes) are ahead of
+/// the command's time. Only commands from a leader are used for this; they are recognized by their `tenure`. A restore
+/// from a backup also writes commands into the log, but their time comes from the clock of a single machine.
 fn read_clock<T: Tables>(tables: &mut T, command: &Command) -> Result<(), T::Error> {
     let before = tables.counters()?;
     let mut counters = before;
@@ -91,8 +91,9 @@ fn perform_bounded<T: Tables>(
 ) -> Result<Applied, T::Error> {
     let has_limits = tables.counters()?.format >= WITH_LIMITS;
     let allowed = if has_limits { allowance(*spent) } else { u64::MAX };
-    // Upkeep and user commands must not fail for lack of work, so they run without a limit. Their work is bounded
-    // anyway: upkeep comes in small commands, and a user command reads each user at most once.
+    // Upkeep commands and commands that change a user must not fail by exceeding the work budget, so they run without a
+    // limit. Their work is bounded anyway: upkeep comes in small commands, and a change to a user reads each user
+    // record at most once.
     let limit = match &command.op {
         Op::Client(_) | Op::Group(_) | Op::Session(_) => allowed,
         Op::User(_) | Op::Upkeep(_) if allowed < MAX_WORK => return Ok(Ok(Outcome::Postponed)),

@@ -126,7 +126,7 @@ impl Participants {
     }
 }
 
-/// The first index at which a node of `against` differs from this node.
+/// Finds the first log index at which the state hash of a node in `against` differs from this node's hash.
 fn first_difference(
     ours: &Hashes,
     peers: &BTreeMap<NodeId, Hashes>,

@@ -1,7 +1,7 @@
 //! Applies the commands for erasure coding. `apply` calls these functions.
 //!
-//! The record of a run specifies one storage form for its blocks: either replicas, or the shards of one scheme. These
-//! commands only change the record. The old form is deleted later, and only after [the
+//! The record of a block run specifies one storage form for its blocks: either replicas, or the shards of one scheme.
+//! These commands only change the record. The old form is deleted later, and only after [the
 //! judge](crate::domain::upkeep::judge) has seen block reports that confirm the recorded form. So a command that
 //! arrives late cannot cause data loss.
 
@@ -21,8 +21,8 @@ pub(crate) fn set_erasure<T: Tables>(tables: &mut T, erasure: Option<Erasure>) -
     Ok(Ok(Outcome::Changed))
 }
 
-/// Records the scheme and the DataServers that `runs` specify for their blocks. Skips an element of `runs` unless all
-/// its blocks still belong to a single written run.
+/// Records the erasure coding scheme and the DataServers that `runs` specify for their blocks. Skips an element of
+/// `runs` unless all its blocks still belong to a single block run that is stored on DataServers.
 pub(crate) fn set_storage<T: Tables>(tables: &mut T, runs: &[BlockRun]) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
     for new in runs {

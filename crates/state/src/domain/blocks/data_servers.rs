@@ -8,8 +8,8 @@ use crate::domain::command::{Applied, Outcome, Refusal};
 use crate::domain::state::{DataServer, ServerMode, ServerStatus};
 use crate::domain::tables::Tables;
 
-/// The highest next block number that an admission may set: half of all numbers. An admission that skips more is
-/// refused.
+/// The highest value to which the admission of a DataServer with another cluster's blocks may advance the next free
+/// block number. It is half of all block numbers. An admission that would skip further is refused.
 const ADMISSION_LIMIT: u64 = ID_LIMIT / 2;
 
 /// Registers a DataServer, or its new address, and records it as healthy. `own_from` applies only to a new DataServer.
@@ -90,7 +90,8 @@ pub(crate) fn set_zone<T: Tables>(tables: &mut T, server: ServerId, zone: &str) 
     })
 }
 
-/// Records whether a DataServer assembles patched blocks.
+/// Records whether a DataServer can assemble patched blocks (blocks that consist of byte ranges of other blocks) for
+/// old clients.
 pub(crate) fn set_assembles<T: Tables>(
     tables: &mut T,
     server: ServerId,
@@ -103,7 +104,7 @@ pub(crate) fn set_assembles<T: Tables>(
     })
 }
 
-/// Records how a DataServer encrypts.
+/// Records the encryption status that a DataServer has reported.
 pub(crate) fn set_encryption<T: Tables>(
     tables: &mut T,
     server: ServerId,

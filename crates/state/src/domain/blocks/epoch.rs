@@ -21,20 +21,20 @@ use crate::domain::formats::WITH_PATCHED_BLOCKS;
 use crate::domain::state::Counters;
 use crate::domain::tables::Tables;
 
-/// The minimum count of numbers that a new epoch skips. That many blocks hold 4 EiB, so the previous epoch cannot have
-/// used more.
+/// The minimum count of inode and block numbers that the cluster skips when it starts a new epoch after a recovery.
+/// That many blocks of 4 MiB hold 4 EiB, so the previous epoch cannot have used more.
 const SKIPPED: u64 = 1 << 40;
 
-/// The random part of a skip is less than `1 / SPREAD_SHARE` of the remaining numbers, which is 2^50 at first. That
-/// leaves room for more than 90,000 epochs.
+/// A new epoch also skips a random count of inode and block numbers. That count is less than `1 / SPREAD_SHARE` of the
+/// unused numbers, which is about 2^50 at first. That leaves room for more than 90,000 epochs.
 const SPREAD_SHARE: u64 = 1 << 13;
 
-/// The blocks of lost epochs are assumed to lie within the next `1 / LOST_SHARE` of the remaining numbers. That range
-/// covers 256 lost epochs.
+/// The blocks of lost epochs (other recoveries from the same state) are assumed to lie within the next `1 / LOST_SHARE`
+/// of the unused block numbers. That range covers 256 lost epochs.
 const LOST_SHARE: u64 = 1 << 5;
 
-/// Returns how many numbers a new epoch skips, or `None` if too few numbers are left. `random` must be uniformly
-/// distributed.
+/// Returns how many inode and block numbers the cluster skips after a recovery, or `None` if too few numbers are left.
+/// `random` must be uniformly distributed.
 pub fn skip(counters: &Counters, random: u64) -> Option<u64> {
     let left = PATCHED_FROM.saturating_sub(counters.next_inode.max(counters.next_block));
     let spread = (left / SPREAD_SHARE).max(SKIPPED);
@@ -43,8 +43,9 @@ pub fn skip(counters: &Counters, random: u64) -> Option<u64> {
 
 /// Returns how many block numbers are skipped when a MetaServer moves. `random` must be uniformly distributed.
 ///
-/// An accidental second cluster gets no heartbeats, so it allocates blocks only for a few seconds after each election
-/// and never uses up the skipped numbers.
+/// The gap protects against a second cluster that is started by accident from the old data directories. Such a cluster
+/// gets no heartbeats from DataServers, so it allocates blocks only for a few seconds after each election and never
+/// uses up the gap.
 pub fn skip_for_move(random: u64) -> u64 {
     (1 << 32) + random % SKIPPED
 }
@@ -61,7 +62,7 @@ pub(crate) fn skip_blocks<T: Tables>(tables: &mut T, skip: u64) -> Result<Applie
     Ok(Ok(Outcome::Changed))
 }
 
-/// The limit for the numbers of stored blocks (exclusive).
+/// Returns the exclusive upper bound for the block numbers of stored (not patched) blocks.
 pub(crate) fn stored_limit(counters: &Counters) -> u64 {
     match counters.format >= WITH_PATCHED_BLOCKS {
         true => PATCHED_FROM,
@@ -78,20 +79,22 @@ pub fn own_numbers_end(counters: &Counters) -> u64 {
     }
 }
 
-/// Returns how many numbers to skip in order to get past the reported blocks of lost epochs, plus a random [`skip`].
-/// `last_below` returns the highest reported block below a given number. Returns `None` if no reported block has
-/// reached the next free number, or if too few numbers are left.
+/// Returns how many inode and block numbers to skip in order to get past the blocks of lost epochs (other recoveries
+/// from the same state), plus a random [`skip`]. `last_below` returns the highest block number below its argument that
+/// a DataServer has reported. Returns `None` if no reported block has reached the next free block number, or if too few
+/// numbers are left.
 pub fn skip_past(counters: &Counters, last_below: impl Fn(u64) -> Option<u64>, random: u64) -> Option<u64> {
     let highest = last_below(own_numbers_end(counters))?;
     Some(highest.checked_sub(counters.next_block)? + skip(counters, random)?)
 }
 
-/// Whether `block` was allocated before the present epoch.
+/// Returns whether `block` was allocated before the current epoch, that is, before the last recovery, restore or move
+/// of a MetaServer.
 pub fn is_earlier(counters: &Counters, block: BlockId) -> bool {
     block.0 < counters.epoch_from
 }
 
-/// Begins an epoch: skips `skip` numbers of inodes and of blocks.
+/// Begins a new epoch after a recovery or restore: advances the next inode number and the next block number by `skip`.
 pub(crate) fn begin<T: Tables>(tables: &mut T, skip: u64) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
     let limit = stored_limit(&counters);

@@ -3,7 +3,7 @@
 //! A patched block has no replicas of its own. It consists of *extents*, which are byte ranges of stored blocks, and
 //! reads as zeros between them. `content/write_at.rs` explains how writes create patched blocks. They are recorded in a
 //! [`UsedRun`] like other blocks, so a file lists them as an ordinary piece. A block without extents needs no further
-//! record, so a hole of any length costs only one run.
+//! record, so a hole of any length costs only one block run.
 //!
 //! Invariants:
 //!
@@ -47,7 +47,7 @@ pub fn extents_of<T: ReadTables>(tables: &T, block: BlockId) -> Result<Vec<Exten
 }
 
 /// Returns the first block in `blocks` that is not a hole, together with the extents that hold its bytes. `blocks` must
-/// lie within the run `used`.
+/// lie within the block run `used`.
 ///
 /// # Errors
 /// Fails if the tables cannot be read.
@@ -66,8 +66,8 @@ pub fn next_with_bytes<T: ReadTables>(
     }
 }
 
-/// Iterates over the stored runs that hold the bytes of `used`: the run itself or, for a patched run, the runs that its
-/// extents refer to. Each stored run is paired with the first block of `used` that needs it.
+/// Iterates over the stored block runs that hold the bytes of `used`: the run itself or, for a patched run, the runs
+/// that its extents refer to. Each stored run is paired with the first block of `used` that needs it.
 pub fn stored_runs<T: ReadTables>(
     tables: &T,
     used: UsedRun,
@@ -139,8 +139,8 @@ impl References {
         }
     }
 
-    /// Writes the new reference counts. Each affected block must be the only block in its run. A block whose count
-    /// reaches zero becomes garbage.
+    /// Writes the new reference counts. Each affected block must be the only block in its block run. A block whose
+    /// count reaches zero becomes garbage.
     pub(crate) fn write<T: Tables>(self, tables: &mut T, now: i64) -> Result<(), T::Error> {
         for (block, change) in self.0.into_iter().filter(|(_, change)| *change != 0) {
             if let Some(mut used) = tables.run(block)?
@@ -157,8 +157,8 @@ impl References {
     }
 }
 
-/// Removes a patched run that no entry refers to. Its extents are only queued for a later release, because one file can
-/// have a million of them.
+/// Removes a patched block run that no entry refers to. Its extents are only queued for a later release, because one
+/// file can have a million of them.
 pub(crate) fn discard<T: Tables>(tables: &mut T, used: &UsedRun) -> Result<(), T::Error> {
     let (first, count) = (used.run.first, used.run.count);
     let piece = Piece { first, count };
@@ -169,8 +169,9 @@ pub(crate) fn discard<T: Tables>(tables: &mut T, used: &UsedRun) -> Result<(), T
     }
 }
 
-/// Returns the patched blocks of `list` if [`discard`] queued that list, and `None` otherwise. Such a list is
-/// recognized by its missing run: the pieces in all other unreleased lists still have their runs.
+/// Returns the patched blocks of `list`, a list of pieces that await release, if [`discard`] queued that list. Returns
+/// `None` otherwise. A list from `discard` is recognized by its missing block run: the pieces in all other queued lists
+/// still have their runs.
 pub(crate) fn discarded<T: ReadTables>(tables: &T, list: &[Piece]) -> Result<Option<Range<u64>>, T::Error> {
     Ok(match list {
         [piece] if piece.first.is_patched() && tables.run(piece.first)?.is_none() => Some(piece.blocks()),
@@ -178,8 +179,8 @@ pub(crate) fn discarded<T: ReadTables>(tables: &T, list: &[Piece]) -> Result<Opt
     })
 }
 
-/// Removes the extents of the next patched block in `blocks`, which must be the newest unreleased list. Subtracts their
-/// references in `references`, and queues the remaining blocks again.
+/// Removes the extents of the next patched block in `blocks`, which must be the range that was queued for release last.
+/// Subtracts the extents' references in `references`, and queues the remaining blocks again.
 pub(crate) fn release_next<T: Tables>(
     tables: &mut T,
     blocks: Range<u64>,

@@ -1,7 +1,7 @@
 //! The metadata of blocks: their numbers, the DataServers that store them, and their reference counts.
 //!
 //! The rules for file content and history call these modules, and `apply` calls them for upkeep commands. Begin with
-//! [`placement`], which explains runs, and continue with [`pieces`].
+//! [`placement`], which explains block runs, and continue with [`pieces`].
 //!
 //! - [`failure_domains`]: spreads replicas and shards over zones and hosts.
 //! - [`placement`]: chooses the DataServers for new blocks.

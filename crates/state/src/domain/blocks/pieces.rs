@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //!
-//! - Every piece begins and ends at the boundary of a run. Runs are split where necessary.
+//! - Every piece begins and ends at the boundary of a block run. Runs are split where necessary.
 //! - Each run counts the references from current entries and from entries in the history. So a block becomes garbage
 //!   only when no readable file uses it. An entry with very many runs releases them over several commands; meanwhile
 //!   its remaining pieces are stored as an *unreleased* list.
@@ -21,8 +21,8 @@ use crate::domain::formats::WITH_STEADY_WRITES;
 use crate::domain::state::{Entry, GarbageReason, Piece, Storage, UsedRun, WriteState};
 use crate::domain::tables::{ReadTables, Tables};
 
-/// Iterates over the runs that hold the content of `entry`, in file order. The runs are read lazily, because a file can
-/// refer to the same runs very many times.
+/// Iterates over the block runs that hold the content of `entry`, in file order. The runs are read lazily, because a
+/// file can refer to the same runs very many times.
 pub fn runs_of<T: ReadTables>(tables: &T, entry: &Entry) -> impl Iterator<Item = Result<UsedRun, T::Error>> {
     entry
         .pieces()
@@ -30,7 +30,7 @@ pub fn runs_of<T: ReadTables>(tables: &T, entry: &Entry) -> impl Iterator<Item =
         .flat_map(|piece| each_run(tables, piece.blocks()))
 }
 
-/// Collects the runs of a file ([`runs_of`]) into a vector.
+/// Collects the block runs of a file ([`runs_of`]) into a vector.
 ///
 /// # Errors
 /// Fails if the tables cannot be read.
@@ -38,7 +38,7 @@ pub fn runs_of_file<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Vec<Used
     runs_of(tables, entry).collect()
 }
 
-/// The runs of a piece.
+/// Returns the block runs that make up the range `blocks`, which must begin at the start of a run.
 pub(crate) fn runs_in<T: ReadTables>(tables: &T, blocks: Range<u64>) -> Result<Vec<UsedRun>, T::Error> {
     each_run(tables, blocks).collect()
 }
@@ -57,7 +57,7 @@ fn each_run<T: ReadTables>(
 }
 
 /// Returns the blocks of `pieces` as sorted, disjoint ranges, each with the number of pieces that contain it. This lets
-/// the caller update each run only once, even if a file repeats a piece.
+/// the caller update each block run only once, even if a file repeats a piece.
 fn counted(pieces: &[Piece]) -> Vec<(Range<u64>, u64)> {
     if let [piece] = pieces {
         return vec![(piece.blocks(), 1)];
@@ -77,7 +77,7 @@ fn counted(pieces: &[Piece]) -> Vec<(Range<u64>, u64)> {
     counted
 }
 
-/// Increments the reference counts of all runs that `entry` uses.
+/// Increments the reference counts of all block runs that `entry` uses.
 pub(crate) fn add_references<T: Tables>(tables: &mut T, entry: &Entry) -> Result<(), T::Error> {
     for (blocks, times) in counted(entry.pieces()) {
         add_references_in(tables, blocks, times)?;
@@ -85,7 +85,7 @@ pub(crate) fn add_references<T: Tables>(tables: &mut T, entry: &Entry) -> Result
     Ok(())
 }
 
-/// Adds `times` references to each written run in `blocks`.
+/// Adds `times` references to each written block run in `blocks`.
 pub(crate) fn add_references_in<T: Tables>(
     tables: &mut T,
     blocks: Range<u64>,
@@ -100,7 +100,7 @@ pub(crate) fn add_references_in<T: Tables>(
     Ok(())
 }
 
-/// Decrements the reference counts of all runs that `entry` uses. Runs without references become garbage.
+/// Decrements the reference counts of all block runs that `entry` uses. Runs without references become garbage.
 pub(crate) fn remove_references<T: Tables>(tables: &mut T, now: i64, entry: &Entry) -> Result<(), T::Error> {
     release_pieces(tables, now, entry.pieces())
 }
@@ -127,8 +127,8 @@ pub(crate) fn differing(old: &[Piece], new: &[Piece], format: u32) -> [Vec<Piece
     differing
 }
 
-/// Updates the reference counts for an entry whose pieces change from `old` to `new`. Only the runs that differ are
-/// touched.
+/// Updates the reference counts for an entry whose pieces change from `old` to `new`. Only the block runs that differ
+/// are touched.
 pub(crate) fn move_references<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -158,8 +158,8 @@ pub(crate) fn move_references<T: Tables>(
     release_pieces(tables, now, &lost)
 }
 
-/// Decrements the reference counts of the runs in `pieces`. Runs without references become garbage. If the work budget
-/// runs out, the remaining pieces are queued as an unreleased list.
+/// Decrements the reference counts of the block runs in `pieces`. Runs without references become garbage. If the work
+/// budget is used up, the remaining pieces are queued, and a later command releases them.
 pub(crate) fn release_pieces<T: Tables>(tables: &mut T, now: i64, pieces: &[Piece]) -> Result<(), T::Error> {
     let mut has_begun = false;
     for (blocks, times) in counted(pieces) {
@@ -190,7 +190,8 @@ pub(crate) fn release_pieces<T: Tables>(tables: &mut T, now: i64, pieces: &[Piec
     Ok(())
 }
 
-/// Continues to release the newest unreleased list of pieces. Returns `false` if there is no such list.
+/// Continues to release block references that an earlier change has queued, starting with the newest list of pieces.
+/// Returns `false` if the queue is empty.
 pub(crate) fn release_more<T: Tables>(tables: &mut T, now: i64) -> Result<bool, T::Error> {
     let Some(pieces) = tables.last_unreleased()? else {
         return Ok(false);
@@ -215,7 +216,7 @@ fn from_block(pieces: &[Piece], from: u64) -> Vec<Piece> {
     pieces.iter().filter_map(rest).collect()
 }
 
-/// Splits the run that contains `block`, if any, so that a run begins at `block`. Both halves keep the original
+/// Splits the block run that contains `block`, if any, so that a run begins at `block`. Both halves keep the original
 /// reference count.
 pub(crate) fn split_before<T: Tables>(tables: &mut T, block: u64) -> Result<(), T::Error> {
     let found = tables.run_of(BlockId(block))?;

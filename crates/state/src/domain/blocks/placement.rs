@@ -38,16 +38,18 @@ use super::failure_domains::{FailureDomains, Spread, arrange, spreads_shards, ta
 use crate::domain::command::{AllocationPlan, Refusal};
 use crate::domain::state::BlockRun;
 
-/// The minimum size of an erasure-coded run, in bytes. A smaller run stays replicated, because the saved space would
-/// not be worth the extra seeks and files.
+/// The minimum size of an erasure-coded block run, in bytes. A smaller run stays replicated, because the saved space
+/// would not be worth the extra seeks and files.
 pub const MIN_CODED_BYTES: u64 = 256 << 10;
 
 /// The number of replicas of a new file's blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replicas {
-    /// `cluster.default_replication`. With fewer DataServers, the blocks get the missing replicas when there are more.
+    /// The replication factor, from `cluster.default_replication`. If the cluster has fewer DataServers than this, the
+    /// blocks get their missing replicas when more DataServers become available.
     pub wanted: u32,
-    /// `cluster.min_write_replicas`. With fewer DataServers, an allocation is refused. From 1 to `wanted`.
+    /// The minimum number of replicas, from `cluster.min_write_replicas`; between 1 and `wanted`. An allocation is
+    /// refused if fewer DataServers are available.
     pub at_least: u32,
 }
 
@@ -137,7 +139,8 @@ pub fn blocks_in(size: u64, block_size: u64) -> u64 {
 }
 
 impl AllocationPlan {
-    /// Whether the plan can be carried out. A leader makes only sound plans, but a command from the log is checked
+    /// Returns whether the placement plan is valid: its block size and replication factor are not 0, and it lists
+    /// enough DataServers, each only once. A leader makes only valid plans, but a command from the log is checked
     /// anyway.
     pub fn is_sound(&self) -> bool {
         let distinct: std::collections::BTreeSet<_> = self.servers.iter().collect();
@@ -154,7 +157,7 @@ impl BlockRun {
         (self.first.0..self.first.0 + self.count).map(BlockId)
     }
 
-    /// Whether `block` is in the run.
+    /// Whether `block` is in the block run.
     pub fn contains(&self, block: BlockId) -> bool {
         block >= self.first && block.0 - self.first.0 < self.count
     }
@@ -164,16 +167,16 @@ impl BlockRun {
         self.scheme.map_or(self.replication as usize, Scheme::width)
     }
 
-    /// Returns the DataServers on which the run's rule places `block`, ignoring later moves. `block` must be in the
-    /// run. If the run lists fewer DataServers than `replication`, returns all of them.
+    /// Returns the DataServers on which the block run's rule places `block`, ignoring later moves. `block` must be in
+    /// the run. If the run lists fewer DataServers than `replication`, returns all of them.
     pub fn placed(&self, block: BlockId) -> impl Iterator<Item = ServerId> + '_ {
         let len = self.servers.len() as u64;
         let index = block.0 - self.first.0;
         (0..len.min(self.width() as u64)).map(move |j| self.servers[((index + j) % len) as usize])
     }
 
-    /// Shortens the run to its first `kept` blocks (fewer than `count`), and returns the remaining blocks as a new run.
-    /// Every block stays on the same DataServers.
+    /// Shortens the block run to its first `kept` blocks (fewer than `count`), and returns the remaining blocks as a
+    /// new run. Every block stays on the same DataServers.
     pub fn split_off(&mut self, kept: u64) -> BlockRun {
         let mut rest = self.clone();
         rest.first = BlockId(self.first.0 + kept);

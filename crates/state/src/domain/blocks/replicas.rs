@@ -2,8 +2,8 @@
 //!
 //! `apply` calls the functions that change the state.
 //!
-//! Invariant: from its allocation until no DataServer holds it, a block is either in a used run or in a garbage record,
-//! never in both. So each deletion of a block is justified by a replicated record.
+//! Invariant: from its allocation until no DataServer holds it, a block is either in a used block run or in a garbage
+//! record, never in both. So each deletion of a block is justified by a replicated record.
 
 use std::collections::BTreeSet;
 
@@ -30,10 +30,10 @@ pub fn replicas_of<T: ReadTables>(
     })
 }
 
-/// A run, and the DataServers that have the replicas of one of its blocks.
+/// A block run, and the DataServers that have the replicas of one of its blocks.
 type Replicas = (BlockRun, Vec<ServerId>);
 
-/// Checks that a block may get a replica on `to`. Returns its run and the DataServers of its present replicas.
+/// Checks that a block may get a replica on `to`. Returns its block run and the DataServers of its present replicas.
 fn check_new_replica<T: Tables>(
     tables: &T,
     block: BlockId,
@@ -99,8 +99,9 @@ pub(crate) fn move_replica<T: Tables>(
     Ok(Ok(Outcome::ReplicaMoved))
 }
 
-/// Records the new placement that `runs` specify. If a whole run moves, its server list is replaced, so it stays a
-/// single record. Otherwise each block gets a moved record. Blocks that no file uses are skipped.
+/// Records the new placement that `runs` specify. If a whole block run moves, its server list is replaced, so it stays
+/// a single record. Otherwise each block gets its own list of DataServers, which overrides the run's list. Skips blocks
+/// that no file uses, and erasure-coded blocks.
 pub(crate) fn place_blocks<T: Tables>(tables: &mut T, runs: &[BlockRun]) -> Result<Applied, T::Error> {
     for new in runs {
         let last = BlockId(new.first.0 + new.count - 1);
@@ -136,7 +137,7 @@ pub(crate) fn discard_open_writes<T: Tables>(
     Ok(())
 }
 
-/// Turns a run into garbage.
+/// Turns a block run into garbage.
 pub(crate) fn discard_run<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -167,11 +168,10 @@ pub(crate) fn release_garbage<T: Tables>(tables: &mut T, runs: &[BlockId]) -> Re
     Ok(Ok(Outcome::GarbageReleased))
 }
 
-/// Turns orphans into garbage.
+/// Turns orphans (blocks on DataServers that no record refers to) into garbage.
 ///
-/// The leader's list may be out of date, so each block is checked again here. Two kinds of blocks are skipped: those
-/// that a record names by now, and those whose numbers were never allocated, because a file may get such a number
-/// next.
+/// The leader's list may be out of date, so each block is checked again here. A block is skipped if a record refers to
+/// it by now. It is also skipped if its number was never allocated, because a file may get that number next.
 pub(crate) fn discard_orphans<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -188,7 +188,7 @@ pub(crate) fn discard_orphans<T: Tables>(
         if skip {
             continue;
         }
-        // A set, because a run must not name a DataServer twice.
+        // Remove duplicates, because a block run must not list a DataServer twice.
         let holders: BTreeSet<ServerId> = holders.iter().copied().collect();
         tables.put_garbage(&Garbage {
             run: BlockRun {

@@ -20,8 +20,8 @@ pub fn check_factor(replicas: u32, target: impl std::fmt::Display) -> Result<(),
     }
 }
 
-/// Returns the runs of `file` whose replication factor must change to become `replicas`. The factor of a run that is
-/// shared with another entry is lowered only if `lowers_shared` is set.
+/// Returns the block runs of `file` whose replication factor must change to become `replicas`. The factor of a run that
+/// is shared with another entry is lowered only if `lowers_shared` is set.
 ///
 /// # Errors
 /// Fails if the tables cannot be read.
@@ -113,7 +113,8 @@ pub(crate) fn set_of_pieces<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// Sets the replication factor of `runs`, and drops surplus DataServers from their moved records.
+/// Sets the replication factor of `runs`. Blocks that were moved have their own lists of DataServers; those lists are
+/// shortened to the new factor.
 pub(crate) fn set<T: Tables>(tables: &mut T, runs: Vec<UsedRun>, replicas: u32) -> Result<(), T::Error> {
     for mut used in runs {
         used.run.replication = replicas;

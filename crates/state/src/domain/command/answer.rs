@@ -77,7 +77,7 @@ pub enum Outcome {
         /// The number of writes. Writes that were already finalized or removed are not counted.
         writes: u32,
     },
-    /// The block's record names the new DataServer.
+    /// The new location of the replicas or shards was recorded.
     ReplicaMoved,
     /// The DataServer is registered.
     DataServerRegistered {
@@ -88,9 +88,10 @@ pub enum Outcome {
     StatusSet,
     /// The garbage records were removed.
     GarbageReleased,
-    /// Orphans became garbage.
+    /// Orphans (blocks that no record refers to) were marked as garbage.
     OrphansDiscarded {
-        /// The number of blocks. Blocks that a record names by now, or that were never allocated, are not counted.
+        /// The number of blocks that became garbage. Blocks that a record refers to by now, or that were never
+        /// allocated, are not counted.
         blocks: u32,
     },
     /// Expired records were removed.

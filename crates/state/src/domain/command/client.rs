@@ -27,7 +27,7 @@ pub enum ClientOp {
     Delete {
         /// What to delete. A symbolic link is deleted, not what it points to.
         target: Target,
-        /// Whether a directory may have children.
+        /// Whether a directory that is not empty is deleted with its contents. If `false`, such a directory is refused.
         recursive: bool,
     },
     /// Atomically renames or moves an entry, including everything below it.
@@ -52,12 +52,13 @@ pub enum ClientOp {
         target: Target,
         /// The new quota; `None` leaves it as it is.
         quota: Option<Quota>,
-        /// See [`Directory::keeps_versions`](crate::domain::state::Directory::keeps_versions); `None` leaves it as it is.
+        /// The new value of [`Directory::keeps_versions`](crate::domain::state::Directory::keeps_versions), or `None`
+        /// to leave the setting unchanged.
         keeps_versions: Option<bool>,
     },
     /// Changes the replication factor of a file's blocks. The leader adds or removes replicas later, in the background.
     SetReplicas {
-        /// The file. Copies and versions with the same blocks have the same replicas.
+        /// The file. The change also affects the copies and older versions that share its blocks.
         target: Target,
         /// The new replication factor, from 1 to [`MAX_REPLICAS`].
         replicas: u32,
@@ -100,13 +101,14 @@ pub enum ClientOp {
     Allocate {
         /// The file.
         target: Target,
-        /// Bytes to make room for; more than 0.
+        /// The number of bytes to allocate; more than 0.
         size: u64,
-        /// Bytes in earlier allocations for the same version.
+        /// The number of bytes that the client has already allocated for the same version of the file.
         before: u64,
         /// The placement of the blocks. The leader sets it before the command enters the log.
         plan: Option<AllocationPlan>,
-        /// Keeps the blocks and their inode outside the tree until they are finalized.
+        /// Whether the write is staged: the blocks belong to a new inode, which appears in the directory tree only when
+        /// the write is finalized.
         staged: bool,
         /// The writer's preferences for the placement. The leader clears them before the command enters the log.
         wishes: Wishes,
@@ -122,7 +124,8 @@ pub enum ClientOp {
     Finalize {
         /// The file.
         target: Target,
-        /// The inode that was written. If another inode is there, the command is refused.
+        /// The inode for which the blocks were allocated. A write that is not staged is refused if the file at `target`
+        /// has a different inode by now.
         inode: InodeId,
         /// Bytes written.
         size: u64,
@@ -167,9 +170,9 @@ pub enum ClientOp {
     },
     /// Permanently deletes the entry at a path together with its whole history. It disappears from snapshots, too.
     DeleteForever {
-        /// What to delete. It may be deleted already.
+        /// The path to delete. If the entry is already deleted, only its history is removed.
         target: Target,
-        /// Whether an existing directory may have children.
+        /// Whether a directory that is not empty is deleted with its contents. If `false`, such a directory is refused.
         recursive: bool,
     },
     /// Erases one change of a file from the history, as if it had never happened. The state before that change then
@@ -191,7 +194,7 @@ pub enum ClientOp {
     /// Moves the S3 object at a path into a directory of the same name, so that keys below that name can exist, too.
     /// The object keeps its version.
     MoveInside {
-        /// A file, or a directory that is an object. Anything else stays as it is.
+        /// The path of a file, or of a directory that is itself an S3 object. Any other entry is left unchanged.
         target: Target,
     },
     /// Deletes the present object of a key. In a bucket with versioning the key gets a delete marker.
@@ -255,7 +258,8 @@ pub enum Purpose {
     /// An ordinary copy, which creates a new entry.
     #[default]
     Copy,
-    /// A restore: the entry also gets back the protection and the settings that it had at that moment.
+    /// The copy is part of a restore: it also gets the protection and the settings that the source had at the restored
+    /// moment.
     Restore,
     /// Like `Restore`, but if a directory was deleted at the path, the original directory is brought back where
     /// possible, with the contents that it had when it was deleted.
@@ -330,9 +334,9 @@ pub enum Condition {
 pub struct AttributeChange {
     /// Permission bits.
     pub mode: Option<u32>,
-    /// The owner's number.
+    /// The numeric user id of the owner.
     pub uid: Option<u32>,
-    /// The group's number.
+    /// The numeric group id.
     pub gid: Option<u32>,
     /// The last change of the content, Unix milliseconds.
     pub mtime_ms: Option<i64>,

@@ -48,7 +48,8 @@ pub struct Command {
     /// The client's idempotency key. If this id is already recorded, the command changes nothing and gets the recorded
     /// answer.
     pub request_id: Option<RequestId>,
-    /// The digest of the request that the id belongs to, see [`crate::encoding::digest`]. 0 without an id.
+    /// A hash of the request, which detects the reuse of `request_id` for a different request. See
+    /// [`crate::encoding::digest`]. It is 0 if there is no request id.
     pub digest: u64,
     /// The caller who requested the command.
     pub caller: Caller,
@@ -239,10 +240,10 @@ impl RequestId {
     /// The longest id, in bytes.
     pub const MAX_BYTES: usize = 64;
 
-    /// Takes an id as the client sent it.
+    /// Creates a request id from the bytes that the client sent.
     ///
     /// # Errors
-    /// `InvalidArgument` when it is empty or longer than [`RequestId::MAX_BYTES`].
+    /// Returns an `InvalidArgument` refusal if `bytes` is empty or longer than [`RequestId::MAX_BYTES`].
     pub fn new(bytes: &[u8]) -> Result<Self, Refusal> {
         if bytes.is_empty() || bytes.len() > Self::MAX_BYTES {
             return Err(Refusal::invalid_argument(format!(

@@ -93,9 +93,9 @@ pub enum MountOp {
         file: Handle,
         /// The new attributes. The times are in the separate fields below.
         attributes: AttributeChange,
-        /// The last change of the content.
+        /// The new modification time, or `None` to leave it unchanged.
         mtime: Option<Time>,
-        /// The last access.
+        /// The new access time, or `None` to leave it unchanged.
         atime: Option<Time>,
     },
     /// Pins an open file, so that it stays reachable by its inode even after it is deleted.
@@ -106,7 +106,7 @@ pub enum MountOp {
     Lock {
         /// The file.
         file: Handle,
-        /// The owner and the range.
+        /// The lock, with its owner and its byte range.
         lock: Lock,
         /// Whether to take, test or release the lock.
         action: LockAction,
@@ -175,14 +175,16 @@ pub struct Write {
     /// Whether this write amends the version that the session wrote last, so that the history need not keep that
     /// version.
     pub amends: bool,
-    /// Whether the amended version belongs to the same save, which means that no program has synced it.
+    /// Whether this write and the version that it amends belong to one save of the file by a program, which means that
+    /// no program has synced the file in between.
     pub is_same_save: bool,
     /// Whether this write only defragments the file: the ranges contain the bytes that the file already has at those
     /// offsets.
     pub compacts: bool,
     /// Whether the writer is unprivileged, so that the write clears the file's setuid and similar privileges.
     pub clears_setuid: bool,
-    /// The block that the file must have at each of these offsets.
+    /// Preconditions, as pairs of a file offset and a block. The write is refused unless the file still has each block
+    /// at its offset.
     pub expected: Vec<(u64, BlockId)>,
     /// The placement for the ranges whose content is in the command. The leader sets this field.
     pub plan: Option<AllocationPlan>,

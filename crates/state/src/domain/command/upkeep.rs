@@ -62,12 +62,12 @@ pub enum UpkeepOp {
     /// Assigns new DataServers to blocks that have lost all their replicas, so that the blocks can be restored from a
     /// backup.
     PlaceBlocks {
-        /// The blocks, and the rule that places them. Each is a written run, or a part of one.
+        /// The blocks with their new DataServers. Each element covers a finalized block run, or a part of one.
         runs: Vec<BlockRun>,
     },
     /// Changes the replication factor of blocks, regardless of which files use them.
     SetReplication {
-        /// The blocks. Each piece was one run when the command was made.
+        /// The ranges of blocks to change. Each range was exactly one block run when the leader built the command.
         runs: Vec<Piece>,
         /// The new factor.
         replicas: u32,
@@ -76,7 +76,8 @@ pub enum UpkeepOp {
     SetErasure(Option<Erasure>),
     /// Records that blocks were converted from replicas to erasure-coded shards, or back.
     SetStorage {
-        /// The blocks, their scheme and their DataServers. Each is a written run, or a part of one.
+        /// The blocks with their new scheme and DataServers. Each element covers a finalized block run, or a part of
+        /// one.
         runs: Vec<BlockRun>,
     },
     /// Registers a DataServer or updates its address, and marks the DataServer as healthy.
@@ -85,8 +86,8 @@ pub enum UpkeepOp {
         id: String,
         /// The DataServer's address, as `host:port`.
         addr: String,
-        /// [`DataServer::own_from`](crate::domain::state::DataServer::own_from) for a new DataServer. A registered one keeps
-        /// its value.
+        /// The value of [`DataServer::own_from`](crate::domain::state::DataServer::own_from) for a new DataServer. A
+        /// DataServer that is already registered keeps its value.
         own_from: Option<BlockId>,
     },
     /// Lets a DataServer take blocks although it holds blocks of another cluster.
@@ -148,7 +149,7 @@ pub enum UpkeepOp {
         /// The orphans.
         orphans: Vec<Orphan>,
     },
-    /// Removes past entries that have expired, and the records below deleted directories.
+    /// Removes expired history entries, and the contents of deleted directories that have expired.
     Reclaim {
         /// The maximum number of records to remove.
         limit: u32,
@@ -164,12 +165,12 @@ pub enum UpkeepOp {
     },
     /// Begins an epoch, after a recovery or a restore. See [`epoch`](crate::domain::blocks::epoch).
     BeginEpoch {
-        /// How many numbers of inodes and of blocks are skipped.
+        /// How many inode numbers and block numbers are skipped.
         skip: u64,
     },
     /// Skips block numbers, because a MetaServer moves. See [`epoch`](crate::domain::blocks::epoch).
     SkipBlocks {
-        /// How many numbers are skipped.
+        /// How many block numbers are skipped.
         skip: u64,
     },
     /// Ends sessions and releases a batch of their pins and locks. Also removes *forwards* (records that lead to a

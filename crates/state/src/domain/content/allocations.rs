@@ -9,7 +9,7 @@
 //! - A *staged* allocation has a new inode, which appears in the tree only when the write is finalized. It counts
 //!   against quotas immediately.
 //!
-//! Invariants: a run is [`WriteState::Open`] from its allocation until it is finalized. An open run records the
+//! Invariants: a block run is [`WriteState::Open`] from its allocation until it is finalized. An open run records the
 //! directory and name of its file, so an abandoned write can be cleaned up without searching the tree.
 
 use minfs_proto::ids::{BlockId, InodeId};
@@ -36,8 +36,8 @@ use crate::domain::tree::quotas::{Quotas, quotas_above};
 use crate::domain::tree::totals::Growth;
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, assign_inode, is_in_tree};
 
-/// The maximum number of open plain allocations per file. Further allocations are refused. The server must not drop an
-/// old allocation instead, because a client may still be writing its blocks.
+/// The maximum number of open plain (unstaged) allocations per file. Further allocations are refused. The MetaServer
+/// must not drop an old allocation instead, because a client may still be writing its blocks.
 pub const OPEN_MAX: usize = 8;
 
 /// What a client asks for when it begins a write.
@@ -80,8 +80,8 @@ impl Request<'_> {
     }
 }
 
-/// Allocates blocks for new content of a file. If a plain allocation of the same size is open, the answer is that
-/// allocation.
+/// Allocates blocks for new content of a file. If the request is not staged and the file already has an open allocation
+/// of the same size, returns that allocation instead.
 pub(crate) fn allocate<T: Tables>(
     tables: &mut T,
     context: ChangeContext<'_>,
@@ -155,7 +155,7 @@ pub(crate) fn allocate<T: Tables>(
     Ok(Ok(Outcome::Allocated { inode, blocks }))
 }
 
-/// Assigns the block numbers and the inode of a new write. The caller stores the returned run.
+/// Assigns the block numbers and the inode of a new write. The caller stores the returned block run.
 fn begin<T: Tables>(
     tables: &mut T,
     context: ChangeContext<'_>,
@@ -191,8 +191,8 @@ fn begin<T: Tables>(
     Ok(Ok((run, write)))
 }
 
-/// Builds a run for `size` bytes from the next free block numbers, without consuming them. Call [`take_numbers`] once
-/// the command cannot be refused any more.
+/// Builds a block run for `size` bytes from the next free block numbers, without consuming them. Call [`take_numbers`]
+/// once the command cannot be refused any more.
 pub(crate) fn next_run<T: ReadTables>(
     tables: &T,
     size: u64,
@@ -213,7 +213,7 @@ pub(crate) fn next_run<T: ReadTables>(
     }))
 }
 
-/// Marks the block numbers of a run from [`next_run`] as used.
+/// Marks the block numbers of a block run from [`next_run`] as used.
 pub(crate) fn take_numbers<T: Tables>(tables: &mut T, run: &BlockRun) -> Result<(), T::Error> {
     let mut counters = tables.counters()?;
     counters.next_block = run.first.0 + run.count;
@@ -228,8 +228,8 @@ pub(crate) fn take_numbers<T: Tables>(tables: &mut T, run: &BlockRun) -> Result<
 struct Credit(Totals);
 
 impl Credit {
-    /// Computes the credit for a write to `place`. Earlier allocations of the same write have already used `before`
-    /// bytes of the credit.
+    /// Computes the quota usage that a write to `place` frees by replacing the old version. Earlier allocations of the
+    /// same write have already used `before` bytes of this credit.
     fn at<T: ReadTables>(tables: &T, place: &Dentry, before: u64) -> Result<Credit, T::Error> {
         let old = place.entry.as_ref();
         let goes = what_stays(tables, place.directory, &place.name, old)? == Growth::default();
@@ -312,7 +312,7 @@ fn file_to_write<T: Tables>(
     Ok(Ok(entry.inode))
 }
 
-/// The open plain allocations of a file, oldest first.
+/// Returns the plain (unstaged) allocations of a file that are not finalized yet, oldest first.
 pub(crate) fn open_runs<T: ReadTables>(tables: &T, file: &Entry) -> Result<Vec<UsedRun>, T::Error> {
     let EntryKind::File { open, .. } = &file.kind else {
         return Ok(Vec::new());
@@ -321,7 +321,8 @@ pub(crate) fn open_runs<T: ReadTables>(tables: &T, file: &Entry) -> Result<Vec<U
     runs.filter_map(Result::transpose).collect()
 }
 
-/// The bytes that the client asked for when it allocated the run. 0 if the run is written.
+/// Returns the number of bytes that the client asked for when it allocated the block run, or 0 if the write is already
+/// finalized.
 pub(crate) fn requested_size(used: &UsedRun) -> u64 {
     match &used.write {
         WriteState::Open(open) => open.size,

@@ -29,8 +29,8 @@ use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::Claim;
 use crate::domain::tree::walk::{LastLink, allowed, assign_inode};
 
-/// The maximum number of runs in a composed file in formats before [`WITH_MANY_PIECES`]. There is a limit because each
-/// new version and each copy updates the records of all its runs.
+/// The maximum number of block runs in a composed file in formats before [`WITH_MANY_PIECES`]. There is a limit because
+/// each new version and each copy updates the records of all its runs.
 const FEW_RUNS: usize = 1024;
 
 /// The parameters of a `Compose` operation.
@@ -45,9 +45,9 @@ pub(crate) struct Composition<'a> {
     pub(crate) is_judged_later: bool,
 }
 
-/// The range of blocks that a composed file takes from one run.
+/// The range of blocks that a composed file takes from one block run.
 struct Slice {
-    /// The whole run, as it is stored in the tables.
+    /// The whole block run, as it is stored in the tables.
     used: UsedRun,
     blocks: Range<u64>,
     bytes: u64,
@@ -58,14 +58,14 @@ impl Slice {
         self.blocks.end - self.blocks.start
     }
 
-    /// Whether all its blocks, except for the last one, have `size` bytes.
+    /// Returns whether all blocks of the slice, except for the last one, have `size` bytes.
     fn has_blocks_of(&self, size: u64) -> bool {
         self.count() == 1 || self.used.run.block_size == size
     }
 }
 
-/// Returns whether the composed file is *uneven*: some block does not match the block size of the first run. A short
-/// last block is allowed.
+/// Returns whether the composed file is *uneven*: some block does not match the block size of the first block run. A
+/// short last block is allowed.
 fn is_uneven(slices: &[Slice]) -> bool {
     let Some((last, before)) = slices.split_last() else {
         return false;
@@ -196,7 +196,8 @@ pub(crate) fn compose<T: Tables>(
     Ok(Ok(Outcome::Finalized { since: context.stamp }))
 }
 
-/// Adds the composed file's references to its runs. Finalizes staged runs, and splits runs that are used only in part.
+/// Adds the composed file's references to its block runs. Finalizes staged runs, and splits runs that are used only in
+/// part.
 fn take_over<T: Tables>(tables: &mut T, now: i64, slices: &[Slice]) -> Result<(), T::Error> {
     for slice in slices {
         match slice.used.write {
@@ -215,7 +216,7 @@ fn take_over<T: Tables>(tables: &mut T, now: i64, slices: &[Slice]) -> Result<()
     Ok(())
 }
 
-/// The file at `target` as it was at a moment.
+/// Looks up the file at `target` as it was at the moment `at`, and checks the right to read it.
 fn file_at<T: ReadTables>(
     tables: &T,
     context: ChangeContext<'_>,

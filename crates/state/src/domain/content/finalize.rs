@@ -5,7 +5,7 @@
 //! For a staged [allocation](super::allocations), the `FinalizeWrite` request specifies the first block. For a plain
 //! allocation it does not, so [`run_to_end`] finds the allocation by its size.
 //!
-//! Invariant: all runs in the content of a file are [`WriteState::Written`].
+//! Invariant: all block runs in the content of a file are [`WriteState::Written`].
 
 use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::refusals;
@@ -417,7 +417,8 @@ pub(crate) fn put_version<T: Tables>(
             let factor = replication::inherited(tables, &old)?;
             replication::raise(tables, entry.pieces(), factor)?;
         }
-        // A program that has the file open must not notice a rewrite.
+        // A program that has the file open must not notice a rewrite (defragmentation), so the file keeps its inode and
+        // its times.
         let ctime = (keeps_inode && revision == Revision::Rewrite).then(|| old.ctime());
         if ctime.is_some() {
             discard_open_writes(tables, context.now_ms, &old)?;
@@ -509,8 +510,8 @@ fn is_placeholder<T: ReadTables>(
             || was_only_created && versioning_at(tables, place.0, place.1)?.is_some()))
 }
 
-/// Marks the blocks that hold the first `size` bytes of an open run as written, and turns the remaining blocks into
-/// garbage. Returns the written blocks, or `None` if `size` is 0.
+/// Marks the blocks that hold the first `size` bytes of an open block run as written, and turns the remaining blocks
+/// into garbage. Returns the written blocks, or `None` if `size` is 0.
 pub(crate) fn close_run<T: Tables>(
     tables: &mut T,
     now: i64,

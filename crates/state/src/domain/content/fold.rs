@@ -1,5 +1,5 @@
-//! Limits the number of pieces and runs in a file without moving data. To *fold* adjacent pieces means to replace them
-//! with a single patched run, whose extents point to the original blocks.
+//! Limits the number of pieces and block runs in a file without moving data. To *fold* adjacent pieces means to replace
+//! them with a single patched run, whose extents point to the original blocks.
 //!
 //! For example, the three pieces `[10] [P1] [12]` become the one piece `[P2 P3 P4]`. The patched blocks `P2` and `P4`
 //! each have one extent for the whole block 10 or 12, and `P3` has the extents of `P1`.
@@ -22,37 +22,42 @@ use crate::domain::blocks::pieces::runs_in;
 use crate::domain::state::Extent;
 use crate::domain::tables::ReadTables;
 
-/// A file with at least this many pieces is folded if that is cheap.
+/// A file with at least this many pieces is folded (adjacent pieces are merged into one patched block run) if that is
+/// cheap.
 const FEW_PIECES: usize = 2048;
 
-/// A file is considered for folding whenever its number of pieces reaches the next multiple of this value.
+/// A `Write` considers merging (folding) the pieces of a file whenever their number reaches the next multiple of this
+/// value.
 const STEP: usize = 256;
 
-/// A fold counts as cheap if it converts at most this many blocks for each piece that it saves.
+/// Merging (folding) pieces counts as cheap if it converts at most this many blocks to patched blocks for each piece
+/// that it saves.
 const CHEAP: u64 = 16;
 
-/// When a file has too many runs, this many extra runs are folded, so that the next `Write` need not fold again.
+/// When a file has too many block runs, this many extra runs are merged (folded), so that the next `Write` need not
+/// fold again.
 const FOLDED_AHEAD: usize = 16;
 
-/// The maximum number of blocks that one `Write` folds, not counting holes.
+/// The maximum number of blocks that one `Write` converts to patched blocks in order to merge pieces. Holes are not
+/// counted.
 const MAX_FOLDED: u64 = 2048;
 
-/// The facts about a `Write` that decide whether its file is folded.
+/// The facts about a `Write` that decide whether adjacent pieces of its file are merged (folded).
 pub(crate) struct Folding {
     /// Whether the format is at least [`WITH_STEADY_WRITES`](crate::domain::formats::WITH_STEADY_WRITES). In older
-    /// formats, every `Write` counts the runs.
+    /// formats, every `Write` counts the block runs.
     pub(crate) is_steady: bool,
     /// The number of pieces that the file had before the write.
     pub(crate) pieces: usize,
-    /// Whether the write may have joined several runs into one piece, so that the number of pieces understates the
-    /// number of runs.
+    /// Whether the write may have joined several block runs into one piece, so that the number of pieces understates
+    /// the number of runs.
     pub(crate) hides_runs: bool,
     /// Whether the client asked for a fold, by sending a compacting write without ranges. The file is then folded even
     /// if that is not cheap.
     pub(crate) is_asked: bool,
 }
 
-/// Returns whether two adjacent spans both need new patched blocks that can share one run.
+/// Returns whether two adjacent spans both need new patched blocks that can share one block run.
 pub(super) fn is_one_new_run(before: &Span, span: &Span) -> bool {
     let is_new = |span: &Span| !matches!(span.content, SpanKind::Blocks(_));
     is_new(before) && is_new(span) && before.is_full() && before.block_size == span.block_size
@@ -63,7 +68,8 @@ fn count(spans: &[Span]) -> usize {
 }
 
 impl Folding {
-    /// Folds the `spans` of a file if that is due. Returns `false` if the file still has more than `MAX_PIECES` runs.
+    /// Merges (folds) adjacent `spans` of a file if the file has too many pieces or block runs. Returns `false` if the
+    /// file still has more than `MAX_PIECES` runs.
     pub(super) fn fold<T: ReadTables>(&self, tables: &T, spans: &mut Vec<Span>) -> Result<bool, T::Error> {
         let (mut room, pieces) = (MAX_FOLDED, count(spans));
         if self.is_steady {
@@ -80,7 +86,7 @@ impl Folding {
                 return Ok(true);
             }
         }
-        // A file has no more runs than blocks.
+        // A file has no more block runs than blocks.
         if spans.iter().map(Span::count).sum::<u64>() <= MAX_PIECES as u64 {
             return Ok(true);
         }
@@ -102,8 +108,8 @@ impl Folding {
         Ok(count(spans) <= MAX_PIECES)
     }
 
-    /// Folds the spans in `window` into one run, starting with the first span. `room` is the number of blocks that may
-    /// still be folded; the fold stops when it is used up.
+    /// Folds the spans in `window` into one block run, starting with the first span. `room` is the number of blocks
+    /// that may still be folded; the fold stops when it is used up.
     fn fold_window<T: ReadTables>(
         &self,
         tables: &T,
@@ -185,8 +191,8 @@ impl Folding {
     }
 }
 
-/// Returns whether the block numbers of the first new run will directly follow those of the preceding span. In that
-/// case both form one piece.
+/// Returns whether the block numbers of the first new block run will directly follow those of the preceding span. In
+/// that case both form one piece.
 fn continues_last_run<T: ReadTables>(tables: &T, spans: &[Span]) -> Result<bool, T::Error> {
     let next = draw(&mut tables.counters()?, 1);
     let ends = spans.iter().map_while(|span| match span.content {
@@ -198,7 +204,7 @@ fn continues_last_run<T: ReadTables>(tables: &T, spans: &[Span]) -> Result<bool,
         .is_some_and(|(first, span)| Some(BlockId(first.0 + span.count())) == next))
 }
 
-/// Splits `span` at the boundaries of its runs, and appends the parts to `runs`.
+/// Splits `span` at the boundaries of its block runs, and appends the parts to `runs`.
 fn split_into_runs<T: ReadTables>(tables: &T, span: &Span, runs: &mut Vec<Span>) -> Result<(), T::Error> {
     let mut rest = span.clone();
     if let SpanKind::Blocks(first) = span.content
@@ -231,8 +237,8 @@ fn cheapest<T: ReadTables>(
                 count * u64::from(tables.next_extents(first.0..first.0 + count)?.is_some())
             }
             (SpanKind::Blocks(_), count) => count,
-            // New blocks may already share one run, in which case folding them gains nothing. So they are given a cost,
-            // too.
+            // New blocks may already share one block run, in which case folding them gains nothing. So they are given a
+            // cost, too.
             (SpanKind::Hole | SpanKind::Patch(_), _) => 2,
         };
         sums.push(sums[sums.len() - 1] + cost);

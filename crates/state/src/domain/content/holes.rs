@@ -15,8 +15,8 @@ const MAX_READS: usize = 512;
 /// # Errors
 /// Fails if the tables cannot be read.
 pub fn holes<T: ReadTables>(tables: &T, file: &Entry) -> Result<u64, T::Error> {
-    // Skip a file with uneven block sizes: finding the offsets of its pieces would require reading its runs, and it
-    // will be rewritten soon anyway.
+    // Skip a file with uneven block sizes: finding the offsets of its pieces would require reading its block runs, and
+    // it will be rewritten soon anyway.
     if !file.is_patched() || matches!(file.kind, EntryKind::File { uneven: true, .. }) {
         return Ok(0);
     }

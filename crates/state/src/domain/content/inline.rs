@@ -115,7 +115,8 @@ pub(crate) fn store<T: Tables>(
     Ok(Piece { first, count: 1 })
 }
 
-/// Records that DataServers have the `delivered` blocks, and removes the content of the `dropped` ones.
+/// Records that DataServers have stored the `delivered` blocks. Removes the MetaServers' inline copy of each `dropped`
+/// block, unless that block is still undelivered.
 pub(crate) fn record_delivery<T: Tables>(
     tables: &mut T,
     now: i64,

@@ -65,7 +65,7 @@ impl Span {
     }
 }
 
-/// Bytes in consecutive stored blocks.
+/// The location of written bytes within a sequence of consecutive stored blocks.
 #[derive(Clone, Copy)]
 pub(crate) struct StoredRange {
     pub(crate) first: BlockId,
@@ -108,7 +108,7 @@ fn is_uneven(file: &Entry) -> bool {
 
 impl Layout {
     /// Builds the layout of `file`. `block_size` is used only if the file has no blocks yet. If all blocks have the
-    /// same size, only one run needs to be read.
+    /// same size, only one block run needs to be read.
     pub(crate) fn of<T: ReadTables>(tables: &T, file: &Entry, block_size: u64) -> Result<Layout, T::Error> {
         let block_size = block_size_of(tables, file)?.unwrap_or(block_size);
         let (mut spans, mut size) = (Vec::with_capacity(file.pieces().len()), 0);

@@ -1,4 +1,5 @@
-//! Writes the records for a [`Layout`]: the pieces of the file, and the runs and extents of its new patched blocks.
+//! Writes the records for a [`Layout`]: the pieces of the file, and the block runs and extents of its new patched
+//! blocks.
 //!
 //! Invariants: a patched block has at most [`MAX_WIDE_EXTENTS`] extents, and the total size of the stored blocks that
 //! they refer to is bounded. Without that bound, a few bytes that count against a quota could keep many whole blocks on
@@ -25,11 +26,11 @@ use crate::domain::tree::walk::allowed;
 /// `MAX_INLINE_BYTES`.
 const KEPT_FACTOR: u64 = 3;
 
-/// The new content of a file, after its runs and extents have been written.
+/// The new content of a file, after its block runs and extents have been written.
 pub(crate) struct Patched {
     pub(crate) pieces: Vec<Piece>,
     pub(crate) is_uneven: bool,
-    /// The new patched runs. Each has one temporary reference, which `settle` releases.
+    /// The new patched block runs. Each has one temporary reference, which `settle` releases.
     held: Vec<Piece>,
     /// The references from new extents to stored blocks that the replaced extents also used. `settle` writes them.
     inherited: References,
@@ -37,8 +38,8 @@ pub(crate) struct Patched {
     patches: usize,
 }
 
-/// Writes the runs and extents for `layout`. `file` is the name that refusals show. After a refusal, the caller must
-/// roll back.
+/// Writes the block runs and extents for `layout`. `file` is the name that refusals show. After a refusal, the caller
+/// must roll back.
 pub(crate) fn record<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -92,8 +93,8 @@ pub(crate) fn record<T: Tables>(
 }
 
 impl Patched {
-    /// Splits runs so that each new piece begins and ends at a run boundary. `old` contains the file's previous pieces,
-    /// and `format` is the format version of the state.
+    /// Splits block runs so that each new piece begins and ends at a run boundary. `old` contains the file's previous
+    /// pieces, and `format` is the format version of the state.
     pub(crate) fn split_runs<T: Tables>(
         &self,
         tables: &mut T,
@@ -115,8 +116,8 @@ impl Patched {
     /// If the write has freed the replaced patched blocks, the references of their extents cancel out against those of
     /// the new extents. So a small `Write` changes few records, however many extents its block has.
     ///
-    /// `stored` contains the new stored blocks. Like the new patched runs, each has one temporary reference that is
-    /// released here.
+    /// `stored` contains the new stored blocks. Like the new patched block runs, each has one temporary reference that
+    /// is released here.
     pub(crate) fn settle<T: Tables>(
         mut self,
         tables: &mut T,
@@ -137,7 +138,7 @@ impl Patched {
         release_pieces(tables, now, &self.held)
     }
 
-    /// Writes the extents of the new run that begins with `block`. Counts their references.
+    /// Writes the extents of the new block run that begins with `block`. Counts their references.
     fn put_extents<T: Tables>(
         &mut self,
         tables: &mut T,
@@ -255,7 +256,7 @@ fn is_uneven(spans: &[Span]) -> bool {
     !spans.windows(2).all(is_regular)
 }
 
-/// Writes a patched run for these spans, with one reference. Returns its first block.
+/// Writes a patched block run for these spans, with one reference. Returns its first block.
 fn new_run<T: Tables>(
     tables: &mut T,
     now: i64,

@@ -345,7 +345,7 @@ fn store_inline<T: Tables>(
     })))
 }
 
-/// A Write whose new bytes are in stored blocks.
+/// A `Write` command whose new bytes, including its inline content, have all been assigned to stored blocks.
 struct PreparedWrite<'w> {
     context: ChangeContext<'w>,
     write: &'w Write,

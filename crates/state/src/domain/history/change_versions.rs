@@ -73,8 +73,8 @@ pub(crate) fn store<T: Tables>(
     }
 }
 
-/// Sets `Counters::keeps_versions` if `entry` is a bucket with versioning. Without that flag, changes skip the search
-/// for their bucket.
+/// Sets `Counters::keeps_versions` if `entry` is a bucket with versioning. While that flag is not set, a change to a
+/// file does not look for a versioned bucket above the file.
 pub(crate) fn note_versioning<T: Tables>(tables: &mut T, entry: &Entry) -> Result<(), T::Error> {
     let mut counters = tables.counters()?;
     if counters.format < WITH_VERSIONS || counters.keeps_versions || Versioning::of(entry).is_none() {

@@ -238,7 +238,8 @@ fn forget<T: Tables>(
     }
 }
 
-/// Removes one child of an expired directory, or the mark of the directory if no child is left.
+/// Removes one child of an expired directory. If no child is left, takes the directory off the list of expired
+/// directories.
 fn remove_child<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -286,8 +287,8 @@ fn expire_next<T: Tables>(tables: &mut T, now: i64, horizon: Stamp) -> Result<bo
     Ok(true)
 }
 
-/// Expires `past` immediately if the expiry position has already passed it. Expiry does not revisit entries that it has
-/// skipped, so code that stops protecting an entry must call this function.
+/// Expires `past` immediately if the cursor of the expiry scan has already passed it. The scan does not revisit entries
+/// that it has skipped, so code that stops protecting an entry must call this function.
 pub(crate) fn expire_if_passed<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -307,7 +308,7 @@ pub(crate) fn expire_if_passed<T: Tables>(
 }
 
 /// Removes an expired history entry, except for the parts that a snapshot or versioning still needs. If `is_next` is
-/// set and the entry stays, the expiry position moves past it.
+/// set and the entry stays, the cursor of the expiry scan moves past it.
 fn expire<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -335,8 +336,8 @@ fn expire<T: Tables>(
     }
     if let Some(record) = deleted.filter(|_| !is_kept) {
         expire_directory(tables, past.entry.inode, key.until)?;
-        // Expiry has already skipped the object versions in this directory, which have just lost their protection.
-        // Restart it from the beginning.
+        // The expiry scan has already skipped the object versions in this directory, which have just lost their
+        // protection. So restart the scan from the beginning.
         if record.versions.files > 0 {
             tables.set_expiry_position(&ExpiryKey::default())?;
         }
@@ -396,7 +397,8 @@ pub(crate) fn create_snapshot<T: Tables>(
     Ok(Ok(Outcome::SnapshotCreated { at }))
 }
 
-/// Deletes a snapshot, and rewinds the expiry position so that the entries it protected can expire.
+/// Deletes a snapshot, and rewinds the cursor of the expiry scan so that the history entries which the snapshot
+/// protected can expire.
 pub(crate) fn delete_snapshot<T: Tables>(
     tables: &mut T,
     context: ChangeContext<'_>,

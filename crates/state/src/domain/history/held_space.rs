@@ -14,7 +14,7 @@ use crate::domain::tables::{ExpiryKey, ReadTables};
 /// space.
 const MAX_RECORDS: usize = 2000;
 
-/// The names of the snapshots that hold space, the oldest first.
+/// Returns the names of the snapshots that keep deleted or replaced files on disk, oldest first.
 ///
 /// # Errors
 /// Fails if the tables cannot be read.
@@ -41,7 +41,8 @@ pub fn snapshots_holding_space<T: ReadTables>(tables: &T) -> Result<Vec<String>,
         }
         budget -= 1;
         let past = tables.past_before(key.directory, &key.name, key.until)?;
-        // The entries below a deleted directory have no past entries of their own.
+        // The entries below a deleted directory have no history entries of their own, so the loop below walks its
+        // subtree.
         let is_gone = |ended_by| matches!(ended_by, Change::Deleted | Change::Replaced);
         let past = past.filter(|past| is_gone(past.ended_by) || !past.entry.is_directory());
         let mut entries = Vec::from_iter(past.map(|past| past.entry));

@@ -159,7 +159,7 @@ pub(crate) fn unlinked<T: Tables>(
     save(tables, context.stamp, entry.inode, names)
 }
 
-/// Keeps a new file without a name, as if it was deleted at `place`.
+/// Stores a new file that has no name (`O_TMPFILE`), as if it had been deleted at `place` while it was open.
 pub(crate) fn keep_unnamed<T: Tables>(
     tables: &mut T,
     context: ChangeContext<'_>,
@@ -265,8 +265,9 @@ fn remove<T: Tables>(tables: &mut T, now: i64, inode: InodeId, names: Names) -> 
     tables.remove_names(inode)
 }
 
-/// Removes the oldest queued forward if it was created at or before `through`. If its file is pinned, the forward only
-/// leaves the queue. Returns `false` if no forward was due.
+/// Removes the oldest queued forward (a record that leads mounts to a renamed or deleted file) if it was queued at or
+/// before the stamp `through`. If its file is pinned, the forward only leaves the queue. Returns `false` if no forward
+/// was due.
 pub(crate) fn end_forward<T: Tables>(tables: &mut T, now: i64, through: Stamp) -> Result<bool, T::Error> {
     let Some((stamp, inode)) = tables.first_forward()?.filter(|(stamp, _)| *stamp <= through) else {
         return Ok(false);

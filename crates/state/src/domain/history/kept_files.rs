@@ -91,7 +91,8 @@ pub struct KeptFile {
     pub at: Stamp,
 }
 
-/// Returns whether any snapshot or noncurrent version exists. If not, a walk would find no kept files.
+/// Returns whether any snapshot or noncurrent version exists. If not, no file outside the current tree is kept for
+/// them, so a `Walk` need not search for such files.
 ///
 /// # Errors
 /// Fails if the tables cannot be read.
@@ -102,7 +103,7 @@ pub fn may_exist<T: ReadTables>(tables: &T) -> Result<bool, T::Error> {
     Ok(has_versions || !tables.snapshots()?.is_empty())
 }
 
-/// A walk over the kept files.
+/// A scan over the files that are not in the current tree, but are kept for a snapshot or as noncurrent S3 versions.
 pub struct Walk<'t, T> {
     tables: &'t T,
     snapshots: Vec<Snapshot>,
@@ -149,7 +150,8 @@ impl<'t, T: ReadTables> Walk<'t, T> {
         self.position.as_ref()
     }
 
-    /// Advances the walk by one record, and returns that record if it is a kept file.
+    /// Advances the walk by one record, and returns that record if it is a file that is kept for a snapshot or as a
+    /// version.
     ///
     /// # Errors
     /// Fails if the tables cannot be read.

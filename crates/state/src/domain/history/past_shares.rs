@@ -15,8 +15,8 @@ use crate::domain::state::{Change, PastEntry, Quota};
 use crate::domain::tables::{ExpiryKey, ReadTables};
 use crate::domain::tree::quotas::quotas_above;
 
-/// Heavy directories are singled out only if together they hold more than `1 / PARTS_OF_PAST` of the history. A smaller
-/// share would not free space quickly enough.
+/// Directories with an oversized history lose their history first only if together they hold more than
+/// `1 / PARTS_OF_PAST` of the whole history. A smaller share would not free space quickly enough.
 const PARTS_OF_PAST: u64 = 10;
 
 /// The maximum number of directories in the cache `Shares::owners`.
@@ -31,7 +31,7 @@ pub enum Shortage {
     Records,
 }
 
-/// A past entry that can expire early.
+/// A history entry that can expire early.
 #[derive(Debug)]
 pub struct Share {
     /// The key of the history entry.
@@ -147,8 +147,9 @@ impl Sums {
         }
     }
 
-    /// Returns the heavy directories, whose history expires first, and the total size of their history. Returns `None`
-    /// if the oldest history should expire regardless of its directory.
+    /// Returns the quota directories whose history expires first, because it exceeds their quota or half of the whole
+    /// history. Also returns the total size of their history. Returns `None` if the oldest history should expire
+    /// regardless of its directory.
     pub fn heavy(&self) -> Option<(BTreeSet<InodeId>, u64)> {
         let (mut heavy, mut weight) = (BTreeSet::new(), 0_u64);
         for (&(directory, limit), &sum) in &self.owners {

@@ -23,7 +23,7 @@ use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
 /// the search falls back to reading all versions.
 const NEAR: usize = 64;
 
-/// Which records of a bucket are versions.
+/// The settings that decide which entries of a bucket count as S3 versions, and which ids they get.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct View {
     /// Whether the bucket has versioning. Without versioning, the id `null` always means the current object.
@@ -110,7 +110,7 @@ pub(crate) enum RecordKind {
     /// The entry of a directory that is itself the object. The record's directory and name are those that a file for
     /// this object would have.
     Folder(Entry),
-    /// The past entry of a file.
+    /// The history entry of a file.
     Past(PastEntry),
 }
 
@@ -142,7 +142,7 @@ struct PathLevel {
     until: Option<Stamp>,
 }
 
-/// Reads the records of a key, the newest first.
+/// A reader for the current entry and the history entries of an S3 key, newest first.
 #[derive(Clone)]
 pub(crate) struct Records {
     names: Vec<String>,
@@ -318,7 +318,7 @@ impl Versions {
         Ok(None)
     }
 
-    /// The record of the present object.
+    /// Returns the record of the key's current object, or `None` if the key has no current object.
     pub(crate) fn present<T: ReadTables>(mut self, tables: &T) -> Result<Option<VersionRecord>, T::Error> {
         self.records.only_present = tables.counters()?.format >= WITH_VERSION_SEEK;
         let newest = self.next(tables)?.map(|newest| newest.record);
@@ -341,7 +341,7 @@ impl Versions {
         let Some(step) = rest.records.way.last_mut().filter(is_there) else {
             return Ok(None);
         };
-        // A change of attributes makes another past entry of the same version.
+        // A change of attributes makes another history entry of the same version.
         let mut until = stored.before();
         for _ in 0..NEAR {
             match tables.next_past(record.directory, &record.name, until)? {

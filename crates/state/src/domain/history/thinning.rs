@@ -72,8 +72,9 @@ pub(crate) fn unseen_before<T: ReadTables>(
     })
 }
 
-/// Returns whether `entry`, which was valid until `until`, may be thinned out: no guaranteed moment lies in its
-/// lifetime, and no ancestor directory keeps all versions.
+/// Returns whether `entry`, which was valid until `until`, may be dropped from the history early. That requires that no
+/// full minute, snapshot or expiry horizon lies in its lifetime, and that no ancestor directory has versioning or keeps
+/// all versions.
 pub(crate) fn is_unseen<T: ReadTables>(
     tables: &T,
     now_ms: i64,

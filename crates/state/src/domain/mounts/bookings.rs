@@ -18,14 +18,15 @@ use crate::domain::state::{Directory, Totals};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::{quotas_above, used};
 
-/// The largest booking of one session under one quota. A mount asks for more when it has used half of its booking.
+/// The largest share of one quota that one session can book for its queued changes. A mount asks for more when it has
+/// used half of its booking.
 const MOST: Room = Room {
     bytes: 32 << 20,
     files: 4096,
 };
 
-/// A session books at most `1 / SHARE` of the free quota, so that other clients rarely need the booked room. Taking it
-/// back from a frozen mount ends that mount's session.
+/// A session books at most `1 / SHARE` of the free quota, so that other clients rarely need the booked share. Taking
+/// that share back from an unresponsive mount ends the mount's session.
 const SHARE: u64 = 16;
 
 /// Returns how much of a directory's quota remains after subtracting the given usage.
@@ -42,9 +43,9 @@ fn taken(record: &Directory) -> Totals {
     used(record).plus(record.reserved.growth)
 }
 
-/// Books room for a session that has just got a write lease. `quotas` lists the quota directories at and above the
-/// lease, nearest first. The booking never shrinks here, because the mount may already have queued changes that rely on
-/// it.
+/// Books a share of the quota for the queued changes of a session that has just got a write lease. `quotas` lists the
+/// quota directories at and above the lease, nearest first. The booking never shrinks here, because the mount may
+/// already have queued changes that rely on it.
 pub(super) fn book<T: Tables>(
     tables: &mut T,
     session: u64,
@@ -66,8 +67,8 @@ fn numbers(quotas: &[(InodeId, Directory)]) -> Vec<u64> {
     quotas.iter().map(|(inode, _)| inode.0).collect()
 }
 
-/// Subtracts the growth of a queued change from its session's booking. Returns `false`, and subtracts nothing, if the
-/// booking does not cover the change.
+/// Subtracts the bytes and files that a queued change adds from the share of the quota that its session has booked.
+/// Returns `false`, and subtracts nothing, if that share does not cover the change.
 pub(crate) fn use_room<T: Tables>(
     tables: &mut T,
     context: ChangeContext<'_>,

@@ -97,7 +97,8 @@ impl Claims {
         Ok(())
     }
 
-    /// Must be called before the entry at a name is replaced with `new` or removed. Claims the affected directories.
+    /// Must be called before the entry at a name is replaced with `new` or removed. Records the affected directories,
+    /// so that they are checked for conflicting leases.
     pub(crate) fn write<T: ReadTables>(
         &self,
         tables: &T,

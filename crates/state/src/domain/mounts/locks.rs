@@ -167,7 +167,8 @@ fn right_for(lock: &Lock) -> Right {
     }
 }
 
-/// Whether the user of `holder` could take `lock` now, at any name of the file.
+/// Returns whether the user of the session `holder` still has the right that `lock` requires, at any of the file's hard
+/// links.
 fn may_keep<T: ReadTables>(
     tables: &T,
     context: ChangeContext<'_>,

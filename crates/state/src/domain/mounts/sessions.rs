@@ -81,7 +81,8 @@ pub fn check<T: ReadTables>(
         return Ok(Err(Refusal::permission_denied("a DataServer has no session")));
     }
     let is_renewable = tables.counters()?.format >= WITH_RENEWABLE_SESSIONS;
-    // Accept both digests, because the session may have been opened in an older format.
+    // Accept the credential's digest both with and without its key and expiry time, because the session may have been
+    // opened in an older format.
     let owners = [owner(subject, false), owner(subject, is_renewable)];
     Ok(match tables.session(id)? {
         Some(session) if !session.has_ended && owners.contains(&(&session.user, session.credential)) => {

@@ -34,8 +34,8 @@ pub(crate) enum Operation {
     Rescue,
 }
 
-/// Removes what `operation` does not carry over. The owner, tags and the user's own extended attributes always stay, and so do
-/// the permissions, except setuid and setgid.
+/// Removes the attributes that an entry loses through `operation`. The entry always keeps its owner, its object tags,
+/// its user-defined extended attributes, and its permission bits other than setuid and setgid.
 pub(crate) fn carry(context: ChangeContext<'_>, attributes: &mut Attributes, operation: Operation) {
     if operation == Operation::Copy {
         attributes.access.clear();

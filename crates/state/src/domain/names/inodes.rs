@@ -41,7 +41,7 @@ const LONGEST_PAUSE_MS: i64 = 60_000;
 /// The entry that a [`Handle`] refers to, together with one of its names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedHandle {
-    /// The directory. [`HIDDEN`] for a deleted file.
+    /// The directory that contains the entry, or [`HIDDEN`] for a deleted file.
     pub directory: InodeId,
     /// The entry's name in `directory`.
     pub name: String,
@@ -119,7 +119,7 @@ pub fn resolve<T: ReadTables>(
     Ok(follow(tables, demand, handle)?.ok_or_else(|| denial.unwrap_or_else(stale)))
 }
 
-/// Looks for an inode that is not where the client saw it.
+/// Looks up the inode of `handle` when it is not at the handle's path, for example after a rename or deletion.
 fn follow<T: ReadTables>(
     tables: &T,
     demand: Demand<'_>,
@@ -170,7 +170,7 @@ fn follow<T: ReadTables>(
     Ok(below_deleted.filter(|_| demand.only_reads()))
 }
 
-/// How a version differs from the one before.
+/// How a new version of a file differs from the previous version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Revision {
     /// The content has changed. If `amends` is set and the same session wrote the previous version, the history need
@@ -319,7 +319,8 @@ fn is_draft<T: ReadTables>(
         && is_unseen(tables, context.now_ms, place, entry, context.stamp)?)
 }
 
-/// Whether a file that is deleted now needs no past entry.
+/// Returns whether a file that is being deleted needs no history entry, because the same session created it only
+/// seconds ago and the history is not required to keep it.
 pub(crate) fn is_short_lived<T: ReadTables>(
     tables: &T,
     context: ChangeContext<'_>,

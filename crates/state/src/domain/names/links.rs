@@ -135,7 +135,8 @@ fn give_first_name<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
-/// Renames, and marks the old name as deleted for overlayfs.
+/// Atomically renames an entry and leaves a whiteout (the character device 0:0) at the old name. overlayfs treats such
+/// a name as deleted.
 pub(crate) fn rename_whiteout<T: Tables>(
     tables: &mut T,
     context: ChangeContext<'_>,

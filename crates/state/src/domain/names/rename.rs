@@ -36,7 +36,7 @@ pub(crate) fn rename<T: Tables>(
     if directory == InodeId::NONE || place.directory == InodeId::NONE {
         return Ok(Err(Refusal::invalid_argument("the root cannot be renamed: /")));
     }
-    // As in POSIX, nothing happens if both are names of one file.
+    // As in POSIX, nothing happens if the source and the destination are hard links to the same file.
     let is_same_file =
         mode != Replace::No && place.entry.as_ref().is_some_and(|old| old.inode == source.inode);
     if (directory, &name) == (place.directory, &place.name) || is_same_file {

@@ -153,8 +153,9 @@ fn as_it_was(
     is_of_moment: bool,
 ) -> Option<Attributes> {
     let mut new = then.clone();
-    // The directory may still contain files from after the requested moment, and neither policy is safe for the files
-    // of both times. `RESTORING` makes S3 gateways deny all access meanwhile.
+    // The directory may still contain files from after the requested moment. Neither the bucket policy of that moment
+    // nor the last policy is safe for the files of both times. `RESTORING` makes S3 gateways deny all access until the
+    // restore is complete.
     if !(is_of_moment || last.access.is_empty() && then.access.is_empty()) {
         new.access = RESTORING.to_vec();
     }

@@ -124,8 +124,8 @@ pub(crate) fn change_version<T: Tables>(
         }
         // With the attribute `MARKED`, the entry would not count as a version after it is replaced or deleted.
         entry.attributes.extended.remove(MARKED);
-        // Somebody relies on exactly these bytes. Clear the writer, so that a mount which is still saving the file
-        // cannot amend this version.
+        // The client that sets the lock relies on exactly this content. Clear the writer, so that a mount which is
+        // still saving the file cannot change this version in place.
         entry
             .origin
             .writer

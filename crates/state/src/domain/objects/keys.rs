@@ -126,7 +126,8 @@ impl Way {
         Ok(Err(refusals::not_a_directory(&key.target).into()))
     }
 
-    /// Creates the missing directories. Returns the place of the key's file.
+    /// Creates the missing directories on the key's path. Returns the directory and name for the key's file, and the
+    /// file itself if it exists.
     fn make<T: Tables>(mut self, tables: &mut T, context: ChangeContext<'_>) -> Result<Dentry, T::Error> {
         let name = self.names.pop().unwrap_or_default();
         for above in &self.names {
@@ -250,7 +251,8 @@ pub(crate) fn move_inside<T: Tables>(
     if let Some(inner) = tables.entry(directory, name)?.filter(Entry::is_directory) {
         (directory, name) = (inner.inode, ITSELF);
     }
-    // If that file already exists, it already represents the object.
+    // If a file with this name already exists inside the directory, that file already represents the folder's S3
+    // object.
     if tables.entry(directory, name)?.is_none() {
         let inode = next_inode(tables)?;
         put_same_version(
@@ -332,7 +334,8 @@ pub(crate) fn delete_object<T: Tables>(
     done
 }
 
-/// The directory that is the object with this key, if there is one.
+/// Returns the directory that itself represents the S3 object with this key, if there is one. Such a key ends in a
+/// slash.
 fn folder_of<T: ReadTables>(tables: &T, key: &Key) -> Result<Option<InodeId>, T::Error> {
     let Some((_, above)) = key
         .names

@@ -1,4 +1,4 @@
-//! The records of blocks: runs, open writes and garbage.
+//! The records of blocks: block runs, open writes and garbage.
 
 use std::ops::Range;
 
@@ -13,13 +13,14 @@ use super::Reservation;
 /// later have records of their own: [`ReadTables::moved`](crate::domain::tables::ReadTables::moved).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockRun {
-    /// The number of the first block. Block `i` of the run has the number `first + i`.
+    /// The number of the first block. Block `i` of the block run has the number `first + i`.
     pub first: BlockId,
     /// The number of blocks; more than 0.
     pub count: u64,
     /// Bytes per block. The last block may be shorter.
     pub block_size: u64,
-    /// Replicas per block. With fewer `servers`, a block has one replica on each of them.
+    /// The number of replicas per block. If `servers` lists fewer DataServers than this, a block has one replica on
+    /// each of them.
     pub replication: u32,
     /// Replica `j` of block `i` was placed on `servers[(i + j) % servers.len()]`.
     pub servers: Vec<ServerId>,
@@ -48,10 +49,10 @@ pub struct UsedRun {
     pub write: WriteState,
 }
 
-/// The state of the write for which a run was allocated.
+/// The state of the write for which a block run was allocated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteState {
-    /// Allocated, not finalized. DataServers may not have the blocks yet.
+    /// The blocks are allocated, but the write is not finalized. DataServers may not have the blocks yet.
     Open(OpenWrite),
     /// The write is finalized and a file uses the blocks, so every replica should exist.
     Written {
@@ -60,7 +61,7 @@ pub enum WriteState {
         at_ms: i64,
         /// The content's size in bytes. The last block may be shorter than the others.
         size: u64,
-        /// The number of references to this run from current entries, history entries and extents; at least 1.
+        /// The number of references to this block run from current entries, history entries and extents; at least 1.
         references: u64,
     },
 }
@@ -74,12 +75,12 @@ impl UsedRun {
         }
     }
 
-    /// The size of `block` in bytes. `block` must be in the run. While the write is open, this is the block size.
+    /// The size of `block` in bytes. `block` must be in the block run. While the write is open, this is the block size.
     pub fn bytes_of(&self, block: BlockId) -> u64 {
         self.bytes_in(block.0..block.0 + 1)
     }
 
-    /// Returns the total size in bytes of `blocks`, which must lie within the run.
+    /// Returns the total size in bytes of `blocks`, which must lie within the block run.
     pub fn bytes_in(&self, blocks: Range<u64>) -> u64 {
         let before = |block: u64| (block - self.run.first.0).saturating_mul(self.run.block_size);
         let size = match self.write {
@@ -89,8 +90,8 @@ impl UsedRun {
         before(blocks.end).min(size) - before(blocks.start).min(size)
     }
 
-    /// Shortens a written run to its first `kept` blocks (fewer than its count). Returns the remaining blocks as a new
-    /// run with the same reference count.
+    /// Shortens a written block run to its first `kept` blocks (fewer than its count). Returns the remaining blocks as
+    /// a new run with the same reference count.
     pub fn split_off(&mut self, kept: u64) -> UsedRun {
         let mut rest = self.clone();
         rest.run = self.run.split_off(kept);
@@ -142,13 +143,13 @@ pub struct Garbage {
 /// Why blocks became garbage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GarbageReason {
-    /// The last past entry with this content has expired.
+    /// The last history entry with this content has expired.
     Expired,
     /// The file was finalized with fewer bytes than were allocated.
     Truncated,
     /// The write was not finalized for `scheduler.write_lease`, or its file was deleted.
     Abandoned,
-    /// A DataServer held the block for `scheduler.orphan_grace`, and no record named it.
+    /// A DataServer held the block for `scheduler.orphan_grace`, although no record in the state referred to it.
     Orphaned,
 }
 

@@ -45,7 +45,7 @@ impl Corrections {
         self.len += 1;
     }
 
-    /// The correction that a stamp belongs to.
+    /// Returns the clock correction whose range of stamps contains `stamp`, if any.
     fn of(&self, stamp: Stamp) -> Option<&ClockCorrection> {
         self.all()
             .iter()
@@ -101,7 +101,8 @@ impl Counters {
         }
     }
 
-    /// Whether a correction would begin with a command at `now_ms`.
+    /// Returns whether a command with the time `now_ms` would start a new clock correction, which maps stamps that are
+    /// ahead of the clock to real times.
     pub fn needs_correction(mut self, now_ms: i64) -> bool {
         let newest = |counters: &Counters| counters.corrections.all().last().map(|it| it.first);
         let before = newest(&self);
@@ -134,8 +135,8 @@ impl Counters {
         });
     }
 
-    /// The stamp of the first of `count` changes at `now_ms`. People name moments in milliseconds, so all the changes get stamps
-    /// of one millisecond, and a read sees all of them or none.
+    /// Returns the stamp for the first of `count` changes at `now_ms`. All these changes get stamps within one
+    /// millisecond. Point-in-time reads specify milliseconds, so such a read sees either all of the changes or none.
     pub(crate) fn next_stamp(&self, now_ms: i64, count: u64) -> Stamp {
         let Some(open) = self.correction_at(now_ms) else {
             return match count {

@@ -14,8 +14,8 @@ pub struct DataServer {
     /// The DataServer's health, as the leader last recorded it.
     pub status: ServerStatus,
     /// The lowest block number that can belong to this cluster on this DataServer. Blocks with lower numbers belong to
-    /// another cluster: they are never read, counted, replaced or deleted. `None`: the DataServer holds such blocks and
-    /// no operator has admitted it yet, so it gets no blocks.
+    /// another cluster: they are never read, counted, replaced or deleted. The value is `None` if the DataServer holds
+    /// another cluster's blocks and no operator has admitted it yet; it then gets no blocks.
     pub own_from: Option<BlockId>,
     /// The name of the DataServer's zone, for example a rack. All DataServers with an empty name are in one common
     /// zone.
@@ -39,9 +39,9 @@ pub const ALL_OWN: Option<BlockId> = Some(BlockId(0));
 pub enum ServerStatus {
     /// The DataServer sends heartbeats and can take new blocks.
     Healthy,
-    /// No heartbeat came for `cluster.heartbeat_timeout`.
+    /// The DataServer has sent no heartbeat for `cluster.heartbeat_timeout`.
     Unhealthy,
-    /// No heartbeat came for `cluster.permanent_down_threshold`. Its replicas count as lost.
+    /// The DataServer has sent no heartbeat for `cluster.permanent_down_threshold`. Its replicas count as lost.
     Down,
 }
 
@@ -59,8 +59,8 @@ pub enum ServerMode {
         /// The end of the maintenance, in Unix milliseconds by the leader's clock.
         until_ms: i64,
     },
-    /// The DataServer was down, and an operator has declared that it will not return. Its record stays, because runs
-    /// refer to its number, but listings hide it. If it registers again, it becomes `Normal`.
+    /// The DataServer was down, and an operator has declared that it will not return. Its record stays, because block
+    /// runs refer to its number, but listings hide it. If it registers again, it becomes `Normal`.
     Forgotten,
 }
 

@@ -14,7 +14,7 @@ pub struct Reserved {
     pub all: Totals,
 }
 
-/// What one open write has reserved, and where.
+/// The quota that one open write has reserved, and the directories under which it is reserved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reservation {
     /// The ancestor directories that had a quota when the reservation was made. The reservation stays with them even if

@@ -73,8 +73,8 @@ pub enum EntryKind {
         /// Whether the blocks differ in size, apart from a short last block. Old clients compute block positions from
         /// one fixed size, so they cannot read such a file until it is rewritten.
         uneven: bool,
-        /// The first block of each plain allocation that is not finalized, oldest first. Staged allocations are not in
-        /// this list. Past entries and copies have none.
+        /// The first block of each plain (unstaged) allocation that is not finalized, oldest first. The list is empty
+        /// in history entries and in new copies.
         open: Vec<BlockId>,
     },
     /// A symbolic link.
@@ -197,9 +197,9 @@ impl Entry {
 pub struct Attributes {
     /// Permission bits, as in POSIX: at most 0o7777.
     pub mode: u32,
-    /// The owner's number.
+    /// The numeric user id of the owner.
     pub uid: u32,
-    /// The group's number.
+    /// The numeric group id.
     pub gid: u32,
     /// Extended attributes by name.
     pub extended: BTreeMap<String, Vec<u8>>,
@@ -283,7 +283,7 @@ pub struct Directory {
     pub keeps_versions: bool,
     /// The part of the directory's quota that open writes have reserved.
     pub reserved: Reserved,
-    /// How many directories have a quota: this one and those below it.
+    /// The number of directories that have a quota, counting this directory and all directories below it.
     pub quotas: u64,
     /// The greatest depth of subdirectories that has ever existed below this directory.
     pub height: u64,
@@ -421,7 +421,8 @@ pub struct Snapshot {
     pub at: Stamp,
 }
 
-/// The cluster-wide record: the next numbers to assign, and the settings and flags that most commands need.
+/// The cluster-wide record: the next inode, block and DataServer numbers to assign, and the settings and flags that
+/// most commands need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counters {
     /// The next [`InodeId`].
@@ -460,7 +461,7 @@ pub struct Counters {
     pub latest_horizon: Stamp,
     /// The number of sessions that have not ended. If it is 0, no mount can have a file open.
     pub sessions: u64,
-    /// How many numbers of patched blocks are used or skipped.
+    /// How many of the block numbers that are reserved for patched blocks have been used or skipped.
     pub patched_blocks: u64,
     /// The clock that measures object lock retentions, or `None` if no bucket has ever had object lock.
     pub lock_clock: Option<LockClock>,
@@ -468,7 +469,7 @@ pub struct Counters {
     pub erasure: Option<Erasure>,
     /// An upper bound for erasure-coded blocks: no block with this number or a higher one has ever been erasure-coded.
     pub coded_below: u64,
-    /// All servers must encrypt their data.
+    /// Whether all servers must encrypt their data.
     pub encryption_required: bool,
     /// The stamp of the last permanent deletion. It is stored here because such a deletion leaves no trace in the
     /// history.

@@ -19,13 +19,13 @@ pub struct Time {
 }
 
 impl Time {
-    /// The beginning of a millisecond.
+    /// Returns the time at the start of the Unix millisecond `ms`.
     pub fn of_ms(ms: i64) -> Time {
         Time { ms, ns: 0 }
     }
 }
 
-/// A file that is not a regular one. It has no content.
+/// The type of a special file: a FIFO, a socket or a device. Such a file has no content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Special {
     /// A named pipe.
@@ -87,11 +87,11 @@ pub struct Lock {
     pub owner: u64,
     /// Whether the lock comes from `flock` rather than `fcntl`. Locks of different kinds never conflict.
     pub is_flock: bool,
-    /// Nobody else may have a lock in the range.
+    /// Whether the lock is exclusive, so that no other owner may hold a lock of the same kind in its byte range.
     pub is_exclusive: bool,
-    /// The first byte.
+    /// The offset of the first locked byte.
     pub start: u64,
-    /// The last byte.
+    /// The offset of the last locked byte (inclusive).
     pub end: u64,
     /// The id of the process that holds the lock. It is reported to clients whose lock requests conflict with this
     /// lock.
@@ -107,8 +107,8 @@ pub struct Names {
     pub places: Vec<(InodeId, String)>,
     /// When the set of names last changed. Such a change also counts for the file's ctime.
     pub changed: Time,
-    /// The record's position in the queue of forwards that wait for removal. `None` if the file has several names or is
-    /// pinned.
+    /// The stamp under which this record waits in the queue for removal. `None` if the file has several names, or if
+    /// the record has left the queue because the file is pinned.
     pub queued: Option<Stamp>,
     /// Set if the file has no names left and is stored in [`HIDDEN`].
     pub deleted: Option<Unlinked>,

@@ -12,8 +12,9 @@ pub enum RetentionMode {
     Compliance,
 }
 
-/// A point in time according to both the wall clock and the lock clock. It is reached only when both clocks have
-/// reached it, so setting the wall clock forward cannot end a lock.
+/// A point in time according to both the wall clock and the [`LockClock`], which counts how long leaders have served.
+/// The time is reached only when both clocks have reached it, so setting the wall clock forward cannot end an object
+/// lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LockTime {
     /// The wall-clock time in Unix milliseconds.
@@ -115,12 +116,12 @@ pub struct Tenure {
 pub struct LockClock {
     /// For how long leaders have led since object lock was first enabled.
     pub ms: u64,
-    /// The tenure in the last command that advanced the clock.
+    /// The leader's term and time in office, as given by the last command that advanced the clock.
     pub read: Tenure,
 }
 
 impl LockClock {
-    /// The clock after a command with this tenure.
+    /// Returns the clock advanced to `tenure`, which is how long the leader had been leader when it proposed a command.
     pub fn at(self, tenure: Tenure) -> LockClock {
         let passed = match tenure.term.cmp(&self.read.term) {
             // The command comes from an earlier leader. Ignore it, so that no time is counted twice.

@@ -22,8 +22,7 @@ impl Stamp {
     /// Clock readings are capped at this value (the year 6429), so that later stamps always remain available.
     const MAX_MS: u64 = 1 << 47;
 
-    /// The last stamp in a millisecond: what people mean by a time, because it includes every change of that
-    /// millisecond.
+    /// Returns the last stamp in the millisecond `ms`. A read at this stamp sees every change of that millisecond.
     #[cfg(test)]
     pub fn end_of(ms: i64) -> Stamp {
         Stamp::start_of(ms).plus(Stamp::PER_MS - 1)

@@ -1,4 +1,4 @@
-//! Defines the ways in which the blocks of a run can be stored, and how the run's record encodes them.
+//! Defines the ways in which the blocks of a block run can be stored, and how the run's record encodes them.
 //!
 //! Invariant: all other code calls [`UsedRun::storage`], and never infers the kind of storage from the fields of the
 //! record.
@@ -7,19 +7,19 @@ use minfs_proto::admin::StoredBlocks;
 
 use super::{BlockRun, Piece, UsedRun, WriteState};
 
-/// How the blocks of a run are stored.
+/// How the blocks of a block run are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Storage {
     /// The blocks are allocated, and a client is still writing them.
     Allocated,
-    /// Only the MetaServers have the content. The leader delivers it to the DataServers of the run.
+    /// Only the MetaServers have the content. The leader delivers it to the DataServers of the block run.
     Inline,
-    /// DataServers have whole copies.
+    /// DataServers store complete replicas of the blocks.
     Replicated {
         /// When the DataServers received the blocks, in Unix milliseconds by the leader's clock.
         since_ms: i64,
     },
-    /// DataServers store erasure-coded shards, according to the run's scheme.
+    /// DataServers store erasure-coded shards, according to the block run's scheme.
     Coded {
         /// When DataServers first got the blocks.
         since_ms: i64,
@@ -29,7 +29,8 @@ pub enum Storage {
 }
 
 impl Storage {
-    /// Whether the blocks are written, and have bytes of their own.
+    /// Returns whether the blocks are finalized and contain their own data. Patched blocks do not: they only refer to
+    /// other blocks.
     pub fn is_stored(self) -> bool {
         match self {
             Storage::Inline | Storage::Replicated { .. } | Storage::Coded { .. } => true,
@@ -39,7 +40,7 @@ impl Storage {
 }
 
 impl UsedRun {
-    /// Returns how the blocks of this run are stored.
+    /// Returns how the blocks of this block run are stored.
     pub fn storage(&self) -> Storage {
         match self.write {
             WriteState::Open(_) => Storage::Allocated,
@@ -52,12 +53,12 @@ impl UsedRun {
         }
     }
 
-    /// A new [`Storage::Inline`] run of `size` bytes.
+    /// A new [`Storage::Inline`] block run of `size` bytes.
     pub fn inline(run: BlockRun, size: u64) -> UsedRun {
         UsedRun::written(run, size, StoredBlocks::INLINE_MS)
     }
 
-    /// A new [`Storage::Patched`] run of `size` bytes.
+    /// A new [`Storage::Patched`] block run of `size` bytes.
     pub fn patched(blocks: Piece, block_size: u64, replication: u32, size: u64, now_ms: i64) -> UsedRun {
         let run = BlockRun {
             scheme: None,

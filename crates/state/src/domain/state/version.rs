@@ -40,7 +40,8 @@ impl Entry {
         }
     }
 
-    /// When the name got this content.
+    /// Returns the stamp at which the entry's content was stored under its name. A later change of attributes does not
+    /// affect this stamp.
     pub fn stored(&self) -> Stamp {
         self.origin.stored.unwrap_or(self.since)
     }
@@ -81,7 +82,7 @@ pub struct Role {
 }
 
 impl Role {
-    /// Neither a version nor a delete marker.
+    /// The role of a history entry that counts as neither an S3 version nor a delete marker.
     pub const NONE: Role = Role {
         kept: false,
         no_version: true,

@@ -144,7 +144,7 @@ pub(crate) fn id_of_gateway(entry: &Entry) -> Option<String> {
     serde_json::from_slice::<Stored>(stored).ok()?.version
 }
 
-/// Whether an object is the version `null`.
+/// Returns whether an object has no version id of its own, which S3 shows as the version id `null`.
 pub(crate) fn is_null(entry: &Entry) -> bool {
     !entry.origin.has_id && id_of_gateway(entry).is_none()
 }
@@ -159,7 +159,7 @@ pub struct Arrival {
     pub renamed: Stamp,
 }
 
-/// The [`Arrival`] of the keys in `directory`.
+/// Returns when `directory` or one of its ancestors was last renamed or restored. See [`Arrival`].
 pub fn arrival<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<Arrival, T::Error> {
     let mut latest = Arrival::default();
     while directory != InodeId::ROOT

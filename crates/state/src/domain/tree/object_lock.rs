@@ -51,7 +51,8 @@ pub(crate) fn start_clock<T: Tables>(tables: &mut T, tenure: Option<Tenure>) -> 
     tables.put_counters(counters)
 }
 
-/// Returns the current time by both clocks. `date_ms` is the leader's wall clock in Unix milliseconds.
+/// Returns the current time by both the wall clock and the clock for object locks. `date_ms` is the leader's wall clock
+/// in Unix milliseconds.
 pub fn now<T: ReadTables>(tables: &T, date_ms: i64) -> Result<LockTime, T::Error> {
     Ok(LockTime {
         date_ms: date_ms.max(0),
@@ -59,7 +60,8 @@ pub fn now<T: ReadTables>(tables: &T, date_ms: i64) -> Result<LockTime, T::Error
     })
 }
 
-/// Returns the end, by both clocks, of a retention that starts at `now` and lasts until the date `date_ms`.
+/// Returns the end of a retention that starts at `now` and lasts until the date `date_ms`, by both the wall clock and
+/// the clock for object locks.
 pub(crate) fn end_at(now: LockTime, date_ms: i64) -> LockTime {
     let length = u64::try_from(date_ms.saturating_sub(now.date_ms)).unwrap_or(0);
     LockTime {
@@ -68,7 +70,7 @@ pub(crate) fn end_at(now: LockTime, date_ms: i64) -> LockTime {
     }
 }
 
-/// The date at which a period ends that begins at `date_ms`.
+/// Returns the end date of a retention period that begins at `date_ms`. Both dates are in Unix milliseconds.
 pub(crate) fn date_after(date_ms: i64, period: Period) -> i64 {
     match period {
         Period::Days(days) => date_ms.saturating_add(i64::from(days) * 86_400_000),
@@ -78,7 +80,7 @@ pub(crate) fn date_after(date_ms: i64, period: Period) -> i64 {
     }
 }
 
-/// The lock that a new version gets.
+/// Returns the object lock that a new version gets from the default retention of its bucket.
 pub(crate) fn default_lock(bucket: BucketLock, now: LockTime) -> ObjectLock {
     let retention = |(mode, period)| (mode, end_at(now, date_after(now.date_ms, period)));
     ObjectLock {
@@ -248,8 +250,8 @@ fn was_deleted_at<T: ReadTables>(tables: &T, directory: InodeId, until: Stamp) -
     Ok(record.is_some_and(|record| record.deleted == Some(until)))
 }
 
-/// Returns whether any version below `top` is locked. If the search exceeds the work budget, the change is refused,
-/// too.
+/// Returns whether any object version below the directory `top` is locked. If the search exceeds the work budget, the
+/// change that asked for it fails.
 fn has_locked<T: ReadTables>(tables: &T, now: LockTime, top: InodeId) -> Result<bool, T::Error> {
     any_locked(tables, now, top, |_| Ok(true))
 }

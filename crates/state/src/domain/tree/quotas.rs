@@ -4,7 +4,7 @@
 //! Invariants:
 //!
 //! - [`Directory::reserved`] is the sum of all reservations under that directory's quota. They come from open writes,
-//!   and from deleted files that are still open. Code that removes an open run must call [`release`].
+//!   and from deleted files that are still open. Code that removes an open block run must call [`release`].
 //! - [`Directory::quotas`] counts the quotas at and below a directory. Quotas from older formats are added to this
 //!   count gradually.
 
@@ -22,16 +22,17 @@ use crate::domain::state::{
 };
 use crate::domain::tables::{Leases, ReadTables, Tables};
 
-/// All open writes together may be at most this multiple of the quota. An overwrite needs such a limit because it uses
-/// extra space until it is finalized. With 2, a file that fills the quota can be overwritten while one failed attempt
-/// is still open.
+/// All open writes together may be at most this multiple of the quota, or of the usage if that is greater. An overwrite
+/// needs such a limit because it uses extra space until it is finalized. With 2, a file that fills the quota can be
+/// overwritten while one failed attempt is still open.
 const OPEN_FACTOR: u64 = 2;
 
 /// Replaces `OPEN_FACTOR` for an allocation that substitutes the unused end of an earlier allocation. A writer makes
 /// such an allocation each time its DataServers fail.
 const REPLACING_FACTOR: u64 = 5;
 
-/// The number of open writes that is allowed even under the smallest quota.
+/// For the limit on open writes, every quota counts as at least this many files and bytes. So even a very small quota
+/// allows many open writes.
 const MIN_OPEN_WRITES: u64 = 1000;
 
 /// The number of directories that one step examines while it counts the quotas from older formats.
@@ -50,7 +51,8 @@ pub(crate) enum Claim {
 }
 
 impl Claim {
-    /// Returns `Reserved` if any of the runs that a change finalizes has a quota reservation, and `New` otherwise.
+    /// Returns `Reserved` if any of the block runs that a change finalizes has a quota reservation, and `New`
+    /// otherwise.
     pub(crate) fn of<'r>(mut ended: impl Iterator<Item = &'r UsedRun>) -> Claim {
         match ended.any(|used| matches!(&used.write, WriteState::Open(open) if open.reservation.is_some())) {
             true => Claim::Reserved,
@@ -381,7 +383,7 @@ pub(crate) fn reserve_bytes<T: Tables>(
     Ok(())
 }
 
-/// Releases the quota reservation of an open run. Does nothing for a written run.
+/// Releases the quota reservation of an open block run. Does nothing for a written run.
 pub(crate) fn release<T: Tables>(tables: &mut T, used: &UsedRun) -> Result<(), T::Error> {
     match &used.write {
         WriteState::Open(write) => book(tables, write, Totals::minus),

@@ -63,16 +63,16 @@ pub(crate) use allowed;
 /// What happens to a symbolic link at the end of a path. Links before the end are always followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LastLink {
-    /// The path means what the link points to.
+    /// The link is followed, so the path refers to the link's target.
     Follow,
-    /// The path means the link itself.
+    /// The link is not followed, so the path refers to the link itself.
     Keep,
 }
 
 /// The result of resolving a path: a directory, a name in it, and the entry with that name if one exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dentry {
-    /// The directory. [`InodeId::NONE`] for the root.
+    /// The directory that contains the name, or [`InodeId::NONE`] if the path is the root itself.
     pub directory: InodeId,
     /// The name within `directory`.
     pub name: String,
@@ -416,7 +416,7 @@ fn parent_at<T: ReadTables>(tables: &T, directory: InodeId, at: Stamp) -> Result
     Ok(place.entry.map(|_| place.directory))
 }
 
-/// Whether a directory exists, and neither it nor one above it is deleted.
+/// Returns whether a directory exists, and neither the directory nor any of its ancestors is deleted.
 pub(crate) fn is_in_tree<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<bool, T::Error> {
     while directory != InodeId::ROOT {
         match tables.directory(directory)? {

@@ -37,7 +37,7 @@ fn numbers(region: Region, offsets: &[u16]) -> impl DoubleEndedIterator<Item = u
     offsets.iter().map(move |offset| first + u64::from(*offset))
 }
 
-/// The part of an ascending list that is in a region.
+/// Returns the part of a sorted list of block numbers that lies within `region`.
 fn part(list: &[u64], region: Region) -> &[u64] {
     let rest = &list[list.partition_point(|block| Region::of(*block) < region)..];
     &rest[..rest.partition_point(|block| Region::of(*block) == region)]
@@ -60,13 +60,13 @@ impl BlockSet {
         offsets.is_some_and(|offsets| offsets.binary_search(&offset(block)).is_ok())
     }
 
-    /// All blocks, ascending.
+    /// Iterates over all block and shard numbers in the set, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u64> {
         let regions = self.regions.iter();
         regions.flat_map(|(region, offsets)| numbers(*region, offsets))
     }
 
-    /// The blocks in a range, ascending.
+    /// Iterates in ascending order over the set's block numbers within `blocks`.
     pub fn range(&self, blocks: Range<u64>) -> Blocks<'_> {
         let mut range = Blocks {
             regions: &self.regions,
@@ -124,8 +124,9 @@ impl BlockSet {
             .sum()
     }
 
-    /// Iterates, for each lane, over the regions within `blocks` for which the set contains a replica or a shard. Shard
-    /// numbers are mapped to the regions of their blocks.
+    /// Iterates over the regions (fixed ranges of block numbers) within `blocks` for which the set contains a replica
+    /// or a shard. There is one inner iterator for the replicas, and one for each scheme and shard index. Shard numbers
+    /// are mapped to the regions of their blocks.
     pub fn whole_regions(&self, blocks: Range<u64>) -> impl Iterator<Item = impl Iterator<Item = Region>> {
         let lanes = self.lanes(blocks).filter(|(_, numbers)| !numbers.is_empty());
         lanes.map(|(_, it)| {

@@ -70,7 +70,7 @@ pub enum Health {
     Missing,
 }
 
-/// The state of a replica that the record names.
+/// The state of a replica on one of the DataServers that the block's record lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
     /// A running DataServer reports the replica as good.
@@ -103,7 +103,7 @@ pub struct Judgement<'j> {
     needs_replica: bool,
 }
 
-/// Determines the health of the block in `view`. `storage` tells how the block's run is stored.
+/// Determines the health of the block in `view`. `storage` tells how the block's block run is stored.
 pub fn judge<'j>(replica_map: &'j ReplicaMap, mut view: BlockView<'j>, storage: Storage) -> Judgement<'j> {
     let (written_ms, is_pending) = match storage {
         Storage::Replicated { since_ms } | Storage::Coded { since_ms } => (Some(since_ms), false),
@@ -183,19 +183,20 @@ impl<'j> Judgement<'j> {
         }
     }
 
-    /// The DataServers of the record whose replica has this state.
+    /// Iterates over the DataServers in the block's record whose replica is in `state`.
     pub fn with(self, state: ReplicaState) -> impl Iterator<Item = ServerId> + Clone + 'j {
         self.recorded()
             .filter_map(move |(server, found)| (found == state).then_some(server))
     }
 
-    /// The DataServers of the record whose replica is not known to be good.
+    /// Iterates over the DataServers in the block's record whose replica is not known to be good.
     pub fn missing(self) -> impl Iterator<Item = ServerId> + 'j {
         self.recorded()
             .filter_map(|(server, state)| (state != ReplicaState::Good).then_some(server))
     }
 
-    /// The DataServers at which readers find the block. They need [`BlockView::needed`] of them.
+    /// Iterates over the DataServers in the block's record whose replica is good or not yet reported. A reader needs
+    /// [`BlockView::needed`] of these DataServers.
     pub fn sources(self) -> impl Iterator<Item = ServerId> + Clone + 'j {
         self.recorded()
             .filter_map(|(server, state)| state.is_source().then_some(server))

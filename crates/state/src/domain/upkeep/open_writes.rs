@@ -2,7 +2,7 @@
 //! `scheduler.write_lease`.
 //!
 //! A write makes progress when the DataServers report more replicas of its blocks than in the previous pass. The client
-//! protocol offers no other sign of life. FSCK passes every open run to this module in each pass.
+//! protocol offers no other sign of life. FSCK passes every open block run to this module in each pass.
 //!
 //! Invariant: the timeout starts when the current leader first observes the write, and a monotonic clock measures it.
 //! So neither a new leader nor a change of the system time abandons a write early.
@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use minfs_proto::ids::BlockId;
 
-/// The maximum number of writes that are tracked at a time. The others are tracked when there is room.
+/// The maximum number of open writes that are tracked at a time. Further writes are tracked once earlier writes have
+/// ended.
 const MAX_TRACKED: usize = 1_000_000;
 
 /// The open writes that this leader has observed.
@@ -35,12 +36,12 @@ struct OpenRun {
 }
 
 impl OpenWrites {
-    /// Begins a pass.
+    /// Begins an FSCK pass, in which the caller passes every open write to `observe`.
     pub fn begin_pass(&mut self) {
         self.pass += 1;
     }
 
-    /// Records that the run with the first block `first` is open, and that `replicas` replicas of its blocks are
+    /// Records that the block run with the first block `first` is open, and that `replicas` replicas of its blocks are
     /// reported. For a long run, the caller calls this once for each part.
     pub fn observe(&mut self, first: BlockId, replicas: u64, now: Instant) {
         let (pass, room) = (self.pass, self.writes.len() < MAX_TRACKED);
@@ -60,8 +61,8 @@ impl OpenWrites {
         }
     }
 
-    /// Ends a pass. Removes the writes that are not open any more. Returns those without progress for `lease`, in the
-    /// order of their blocks.
+    /// Ends an FSCK pass, and forgets the writes that are not open any more. Returns the first block of each write that
+    /// has made no progress for the duration `lease`, in block order.
     pub fn end_pass(&mut self, lease: Duration, now: Instant) -> Vec<BlockId> {
         let pass = self.pass;
         self.writes.retain(|_, write| write.pass == pass);

@@ -1,8 +1,8 @@
 //! Reads the records of all blocks in slices, so that a pass never holds a read transaction or a core for long.
 //!
 //! A slice begins at a given block and ends after a number of records or blocks, whichever comes first. It says where
-//! the next slice begins. A long run is cut into several slices. The caller reads each slice in a new transaction, so
-//! a slice shows the records as they are at that time.
+//! the next slice begins. A long block run is cut into several slices. The caller reads each slice in a new
+//! transaction, so a slice shows the records as they are at that time.
 //!
 //! Invariant: the slices of a pass cover every block exactly once, in order.
 
@@ -13,7 +13,8 @@ use minfs_proto::ids::{BlockId, ServerId};
 use crate::domain::state::{BlockRun, Garbage, UsedRun};
 use crate::domain::tables::ReadTables;
 
-/// The size of one slice. Both limits must be more than 0.
+/// The size limits of a slice, which is a batch of block records that is read in one transaction. Both limits must be
+/// more than 0.
 #[derive(Clone, Copy, Debug)]
 pub struct SliceBounds {
     /// The maximum number of records.
@@ -22,7 +23,8 @@ pub struct SliceBounds {
     pub blocks: u64,
 }
 
-/// The size of a slice of the upkeep: some milliseconds of work.
+/// The batch size in which FSCK and garbage collection read block records. One such slice takes a few milliseconds to
+/// check.
 pub const SLICE: SliceBounds = SliceBounds {
     records: 2_000,
     blocks: 200_000,
@@ -31,35 +33,35 @@ pub const SLICE: SliceBounds = SliceBounds {
 /// Blocks with moved replicas, in order, and the DataServers that have them.
 type Moved = Vec<(BlockId, Vec<ServerId>)>;
 
-/// The part of a file's run that is in a slice.
+/// The part of a file's block run that is in a slice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunPart {
-    /// The whole run.
+    /// The whole block run.
     pub used: UsedRun,
     /// The blocks in the slice.
     pub blocks: Range<u64>,
 }
 
-/// A slice of the files' runs.
+/// A batch (slice) of consecutive block runs that was read in one transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunSlice {
-    /// The parts of runs in this slice, in block order.
+    /// The parts of block runs in this slice, in block order.
     pub parts: Vec<RunPart>,
     /// The blocks in this slice whose replicas were moved, in block order.
     pub moved: Moved,
-    /// The beginning of the next slice; `None`: this is the last one.
+    /// The block at which the next slice begins, or `None` if this is the last slice.
     pub next: Option<BlockId>,
 }
 
 impl RunSlice {
-    /// The blocks with moved replicas from `first` on.
+    /// Returns the slice's blocks whose replicas were moved, starting at the block number `first`.
     pub fn moved_from(&self, first: u64) -> &[(BlockId, Vec<ServerId>)] {
         let start = self.moved.partition_point(|(block, _)| block.0 < first);
         &self.moved[start..]
     }
 }
 
-/// A range of consecutive blocks that belongs to one run or one garbage record.
+/// A range of consecutive blocks that belongs to one block run or one garbage record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Named {
     /// The blocks.
@@ -73,22 +75,22 @@ pub struct Named {
 pub struct GarbagePart {
     /// The whole record.
     pub garbage: Garbage,
-    /// The blocks of the part with moved replicas, in order.
+    /// The blocks in this part of the record whose replicas were moved, in block order.
     pub moved: Moved,
 }
 
-/// A slice of all block records: both the runs of files and the garbage records.
+/// A slice of all block records: both the block runs of files and the garbage records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedSlice {
     /// The recorded ranges, in block order. No record refers to a block in the gaps between them.
     pub named: Vec<Named>,
     /// The next block number to allocate.
     pub next_block: u64,
-    /// The beginning of the next slice; `None`: this is the last one, and no record names a block after it.
+    /// The block at which the next slice begins, or `None` if no further record exists in the requested range.
     pub next: Option<BlockId>,
 }
 
-/// Reads a slice of the files' runs, from the beginning of `within` on.
+/// Reads one batch (slice) of block runs, starting at the beginning of the block range `within`.
 ///
 /// # Errors
 /// Fails if the tables cannot be read.
@@ -136,8 +138,8 @@ pub fn read_runs<T: ReadTables>(
     Ok(slice)
 }
 
-/// Reads a slice of the runs and garbage records, starting at the beginning of `within`. If `has_runs` is `false`,
-/// reads only garbage records.
+/// Reads a slice of the block runs and garbage records, starting at the beginning of `within`. If `has_runs` is
+/// `false`, reads only garbage records.
 ///
 /// # Errors
 /// Fails if the tables cannot be read.
@@ -149,7 +151,7 @@ pub fn read_named<T: ReadTables>(
     let (from, next_block) = (BlockId(within.start), tables.counters()?.next_block);
     let runs = tables.runs_within(within.clone(), if has_runs { bounds.records } else { 0 })?;
     let garbage = tables.garbage_within(within.clone(), bounds.records)?;
-    // If a list is full, there may be more records after its end.
+    // If a query has returned the maximum number of records, more records may follow its last one.
     let full = |len| len >= bounds.records;
     let known_to = [
         runs.last()

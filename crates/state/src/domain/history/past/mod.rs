@@ -322,7 +322,7 @@ pub fn last_that_stood<T: ReadTables>(
     Ok(None)
 }
 
-/// Checks that the moment `at` is still readable: it is not before the horizon, or a snapshot preserves it.
+/// Checks that the moment `at` is still readable: its history has not expired, or a snapshot preserves it.
 ///
 /// # Errors
 /// The outer error means that the tables cannot be read. The inner refusal means that the history of that moment has

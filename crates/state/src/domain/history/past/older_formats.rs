@@ -20,7 +20,7 @@ pub(super) fn replace<T: Tables>(
     name: &str,
     mut entry: Entry,
 ) -> Result<(), T::Error> {
-    // Old clients create a file before they write it.
+    // Old clients create an empty file before they write it. The history need not keep that empty version.
     let is_new_file = matches!(&entry.kind, EntryKind::File { pieces, .. } if pieces.is_empty());
     if is_new_file && is_unseen(tables, context.now_ms, (directory, name), &entry, context.stamp)? {
         return close_gap(tables, context, directory, name, entry.since, Change::Replaced);

@@ -48,7 +48,7 @@ pub struct Question {
     pub records: usize,
 }
 
-/// A position in the list.
+/// A position in an S3 listing, after which the listing continues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     /// The listing continues after this key.
@@ -111,7 +111,7 @@ pub struct Version {
     pub until: Stamp,
 }
 
-/// A page of the list.
+/// One page of an S3 listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     /// The items in key order. The versions of one key are listed newest first.
@@ -149,8 +149,9 @@ pub fn list<T: ReadTables>(tables: &T, directory: InodeId, question: &Question) 
     Ok(walk.page)
 }
 
-/// Adds to `files` the time spans in which the folder itself represented the object, because none of the files did.
-/// Both lists are sorted newest first.
+/// Completes the history of a key that ends in a slash. Such an object is represented by a special file inside the
+/// directory or, if there is no such file, by the directory itself. Adds to `files` those time spans of `folders` in
+/// which no such file existed. Both lists are sorted newest first.
 fn add_between(files: &mut Vec<Version>, folders: &[Version]) {
     let mut between = Vec::new();
     for folder in folders {
@@ -304,7 +305,8 @@ impl<T: ReadTables> Walk<'_, T> {
         })
     }
 
-    /// Adds an object, or its common prefix. Ends the page if that is full.
+    /// Adds the versions of an object, or the common prefix of its key, to the page. Returns `Break` if the page is too
+    /// full to take them all.
     fn found(&mut self, key: String, all: Vec<ListItemKind>) -> ControlFlow<()> {
         let Question {
             prefix,

@@ -99,7 +99,7 @@ pub struct Balance<'c> {
     /// The space of each DataServer, indexed like the replica map. `None` if the DataServer is not alive or does not
     /// report its free space.
     space: Vec<Option<Space>>,
-    /// The DataServers that take replicas, as positions in the replica map. The emptiest comes first.
+    /// The DataServers that accept new replicas, as indices into `ReplicaMap::servers`. The emptiest comes first.
     targets: Vec<usize>,
     /// The number of zones and hosts that have a live DataServer.
     all: Spread,
@@ -151,7 +151,8 @@ impl<'c> Balance<'c> {
         balance
     }
 
-    /// Whether the plan has room, and there may be a replica to move.
+    /// Returns whether planning should continue: the plan is below its limit of moves, and there may still be a replica
+    /// to move.
     pub fn goes_on(&self) -> bool {
         let shares = self.space.iter().flatten().map(|space| space.share());
         let fullest = shares.fold(0.0, f64::max);
@@ -160,7 +161,7 @@ impl<'c> Balance<'c> {
         self.planned.len() < self.limit && (uneven || self.has_domains)
     }
 
-    /// How many relocations the plan has.
+    /// Returns the number of replica moves in the plan.
     pub fn planned(&self) -> usize {
         self.planned.len()
     }
@@ -190,8 +191,8 @@ impl<'c> Balance<'c> {
         self.planned
     }
 
-    /// Plans to move one replica of a healthy block, if that improves the spread or the balance. Replicas on draining
-    /// DataServers are moved by FSCK instead.
+    /// Plans to move one replica of a healthy block, if that spreads the block over more failure domains or fills the
+    /// DataServers more evenly. Replicas on draining DataServers are moved by FSCK instead.
     fn consider(&mut self, view: &BlockView<'_>, bytes: u64) {
         if self.planned.len() >= self.limit || self.planned.contains_key(&view.block) {
             return;
@@ -226,7 +227,8 @@ impl<'c> Balance<'c> {
         }
     }
 
-    /// The move that gives a block the best spread, if that is better than `now`.
+    /// Finds the replica move that spreads a block best over zones and hosts, and returns its source and target.
+    /// Returns `None` if no move improves on the current spread, `now`.
     fn to_better_domain(&self, view: &BlockView<'_>, now: Spread) -> Option<(ServerId, ServerId)> {
         let moves = view.expected.iter().flat_map(|from| {
             let targets = self.targets.iter().filter(|at| self.can_take(view, **at));
@@ -239,8 +241,8 @@ impl<'c> Balance<'c> {
         best.map(|(_, from, at)| (from, self.replica_map.servers()[at].server))
     }
 
-    /// Finds a move to an emptier DataServer that does not worsen the block's spread. The fullest holder is tried
-    /// first.
+    /// Finds a replica move to an emptier DataServer that does not worsen the block's spread over zones and hosts. The
+    /// fullest DataServer with a replica is tried first as the source.
     fn to_emptier_server(
         &self,
         view: &BlockView<'_>,
@@ -272,7 +274,8 @@ impl<'c> Balance<'c> {
             && !view.expected.contains(&target.server)
     }
 
-    /// Returns the spread that a block would have after its replica moves from `from` to `to`.
+    /// Returns how well a block would be spread over zones and hosts after its replica moves from `from` to the
+    /// DataServer with the index `to`.
     fn spread_after(&self, view: &BlockView<'_>, from: ServerId, to: usize) -> Spread {
         let stay = view.expected.iter().copied().filter(|server| *server != from);
         let to = self.replica_map.servers()[to].place;

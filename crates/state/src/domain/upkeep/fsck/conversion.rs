@@ -21,12 +21,13 @@ use crate::domain::state::{BlockRun, Erasure, Storage, UsedRun};
 use crate::domain::upkeep::judge::{Health, Judgement};
 use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer, number_of};
 
-/// The number of consecutive blocks that get the same DataServers and are switched together. Smaller groups would split
-/// the largest file into so many runs that copying it would exceed the work budget. `REGION_BLOCKS` is a multiple of
-/// this value.
+/// The number of consecutive blocks that are converted between replicas and shards as a group: they get the same
+/// DataServers, and their records are switched together. Smaller groups would split the largest file into so many block
+/// runs that copying it would exceed the work budget. `REGION_BLOCKS` is a multiple of this value.
 const GROUP: u64 = 256;
 
-/// The maximum number of blocks that one plan converts. During the conversion they use space for both forms.
+/// The maximum number of blocks that one plan converts between replicas and shards. During the conversion, both the old
+/// and the new copies use disk space.
 pub(super) const MAX_CONVERSIONS: usize = 4 * GROUP as usize;
 
 /// Which blocks are erasure-coded.
@@ -39,7 +40,7 @@ pub struct Policy {
     pub replication: u32,
     /// The leader's clock, Unix milliseconds.
     pub now_ms: i64,
-    /// `scheduler.erasure_delay`, in milliseconds.
+    /// How old a replicated block must be before it is erasure-coded, in milliseconds (`scheduler.erasure_delay`).
     pub delay_ms: u64,
 }
 
@@ -73,7 +74,7 @@ pub struct CodingCounts {
 #[derive(Default)]
 pub(super) struct Choice(Option<(Option<Scheme>, u32, u64)>, Option<Vec<ServerId>>);
 
-/// The conversion of one run.
+/// The state of one block run's conversion between replicas and erasure-coded shards.
 pub(super) struct Conversion {
     /// The target scheme, or `None` for a conversion to replicas.
     pub scheme: Option<Scheme>,
@@ -85,7 +86,7 @@ pub(super) struct Conversion {
 }
 
 impl Conversion {
-    /// Returns the conversion that `policy` requires for a run, or `None` if the run stays as it is.
+    /// Returns the conversion that `policy` requires for a block run, or `None` if the run stays as it is.
     pub fn of(used: &UsedRun, policy: Policy) -> Option<Conversion> {
         let run = &used.run;
         let wanted = policy
@@ -116,8 +117,8 @@ impl Conversion {
     }
 }
 
-/// Appends `block` with its new scheme and DataServers to `runs`. Extends the last run if that run's placement rule
-/// already yields these DataServers.
+/// Appends `block` with its new scheme and DataServers to `runs`. Extends the last block run if that run's placement
+/// rule already yields these DataServers.
 fn extend(
     runs: &mut Vec<BlockRun>,
     run: &BlockRun,
@@ -193,8 +194,8 @@ impl RunCheck<'_> {
         }
     }
 
-    /// Marks a block as ready if its new form is complete, and otherwise plans the missing copies. Returns `false` if
-    /// the conversion is blocked.
+    /// Marks a block as ready for the switch of its record if all its new shards or replicas are reported, and
+    /// otherwise plans the missing copies. Returns `false` if the conversion is blocked.
     fn advance(&mut self, conversion: &mut Conversion, judged: Judgement<'_>) -> bool {
         let (block, run, scheme) = (judged.view.block, &self.used.run, conversion.scheme);
         let group = block.0 - block.0 % GROUP;
@@ -230,8 +231,8 @@ impl RunCheck<'_> {
             None => judged.missing().next().is_none() && judged.sources().any(is_new),
         };
         if targets.is_empty() || !has_source {
-            // A block under repair will be convertible soon. Let its group wait, so that the run is not split around
-            // it.
+            // A block under repair will be convertible soon. Let its group wait, so that the block run is not split
+            // around it.
             conversion.is_busy |=
                 !targets.is_empty() && matches!(judged.health, Health::Unreported | Health::UnderReplicated);
             return false;
@@ -267,8 +268,8 @@ impl RunCheck<'_> {
         !waits_for_space
     }
 
-    /// Plans to switch the records of the group's ready blocks, unless other blocks of the group are still being
-    /// converted.
+    /// Ends a group of consecutive blocks that are converted together. Plans to record the new shards or replicas of
+    /// the finished blocks, unless other blocks of the group are still being converted.
     pub(super) fn end_group(&mut self) {
         let Some(conversion) = &mut self.conversion else {
             return;

@@ -11,9 +11,9 @@ use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
 /// Counts the planned copies of each DataServer, so that the repair traffic is spread evenly.
 pub(super) struct Copies<'c> {
     pub replica_map: &'c ReplicaMap,
-    /// The DataServers that take new replicas, as positions in the replica map.
+    /// The DataServers that accept new replicas, as indices into `ReplicaMap::servers`.
     pub candidates: Vec<usize>,
-    /// The planned copies to and from each DataServer, by its position in the replica map.
+    /// The number of planned copies to and from each DataServer, in the order of `ReplicaMap::servers`.
     pub load: Vec<(u32, u32)>,
 }
 
@@ -25,9 +25,9 @@ impl Copies<'_> {
         }
     }
 
-    /// Chooses the DataServer for one more replica: the one in the best failure domain, then the one with the fewest planned
-    /// copies, then the one with the most free space. Among those in equal domains, a DataServer that has a damaged replica of
-    /// the block comes last; the copy replaces that replica.
+    /// Chooses the DataServer for one more replica. The criteria, in order, are: the best spread over failure domains,
+    /// no damaged replica of this block, the fewest planned copies, and the most free space. If the chosen DataServer
+    /// does have a damaged replica, the copy replaces it.
     pub fn choose_target(&mut self, repair: &Repair, taken: &[ServerId]) -> Option<ServerId> {
         let servers = self.replica_map.servers();
         let usable = self.candidates.iter().filter(|at| {

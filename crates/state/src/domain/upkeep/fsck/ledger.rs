@@ -29,23 +29,23 @@ use crate::domain::upkeep::regions::{ChangedRecords, Region, SWEPT};
 use crate::domain::upkeep::replica_map::{ReplicaMap, ReportedServer};
 use crate::domain::upkeep::slices::{RunPart, RunSlice, SLICE, SliceBounds};
 
-/// The number of outdated regions that one pass checks, which takes about a second. The limit lets the first repairs
-/// start before all regions are checked.
+/// The number of regions (fixed ranges of block numbers) with outdated results that one FSCK pass checks, which takes
+/// about a second. The limit lets the first repairs start before all regions are checked.
 const OUTDATED_PER_PASS: usize = 256;
 
-/// Reads a slice of the runs in a range of blocks.
+/// A callback that reads one batch (slice) of the block runs within a range of block numbers.
 pub type Read<'r, E> = &'r mut dyn FnMut(Range<u64>, SliceBounds) -> Result<RunSlice, E>;
 
 /// The remembered FSCK results for each region of block numbers. Drop the ledger when the node stops being leader, and
 /// after any error.
 #[derive(Default)]
 pub struct Ledger {
-    /// The regions that have runs.
+    /// The last results for each region that contains block runs.
     regions: BTreeMap<Region, RegionFindings>,
     outdated: BTreeSet<Region>,
     /// The regions that rebalancing still has to examine.
     unbalanced: BTreeSet<Region>,
-    /// The sums of `regions`.
+    /// The sum of the results in `regions`.
     totals: Totals,
     /// The inputs of the last pass: its block reports, its rules, and the number of the last record change that it saw.
     seen: Option<(ReplicaMap, Rules, u64)>,
@@ -58,10 +58,11 @@ pub struct Ledger {
     pub open_writes: OpenWrites,
 }
 
-/// The first block of the epoch, and the setting of erasure coding.
+/// The settings whose change invalidates all remembered FSCK results: the first block number of the current epoch, and
+/// the erasure coding setting.
 type Rules = (BlockId, Option<Erasure>);
 
-/// What the last check of a region found.
+/// The results of the last FSCK check of one region (a fixed range of block numbers).
 #[derive(Default)]
 struct RegionFindings {
     counts: FsckCounts,
@@ -80,13 +81,13 @@ struct Totals {
     servers: BTreeMap<ServerId, ServerUse>,
 }
 
-/// The result of a pass.
+/// The result of an FSCK pass.
 pub struct Checked {
     /// The plan of this pass. Its totals cover all regions, including those that this pass skipped.
     pub plan: FsckPlan,
     /// The size of the content of all blocks, in bytes.
     pub bytes: u64,
-    /// Whether each region was checked at some time. Until then the totals are too low.
+    /// Whether this leader has checked each region of block numbers at least once. Until then the totals are too low.
     pub has_all: bool,
     /// Whether no region was outdated when the pass began. If some were, the pass did extra work, and the next pass
     /// either continues that work or is much shorter.
@@ -144,8 +145,8 @@ fn state_of(server: &ReportedServer) -> impl PartialEq + use<> {
     )
 }
 
-/// Returns the size of the whole run if `part` is its first part, so that each run is counted once. Returns 0 for later
-/// parts and for open writes.
+/// Returns the size of the whole block run if `part` is its first part, so that each run is counted once. Returns 0 for
+/// later parts and for open writes.
 fn content_bytes(part: &RunPart) -> u64 {
     match part.used.write {
         WriteState::Written { size, .. } if part.blocks.start == part.used.run.first.0 => size,
@@ -341,7 +342,7 @@ impl Ledger {
         Ok(changed)
     }
 
-    /// Finds all regions that contain runs, and marks them as outdated. Reads only one run per region.
+    /// Finds all regions that contain block runs, and marks them as outdated. Reads only one run per region.
     fn find_regions<E>(&mut self, read: Read<'_, E>) -> Result<(), E> {
         let (mut from, records, blocks) = (0, 1, 1);
         while let Some(part) = read(from..u64::MAX, SliceBounds { records, blocks })?
@@ -389,7 +390,8 @@ impl Ledger {
         outdated
     }
 
-    /// The regions that this pass has not checked and that have work, the most urgent first.
+    /// Returns the regions that this pass has not checked yet and that still need copies, record corrections or
+    /// removals. Regions that need no repair copy come first; the others follow in order of urgency.
     fn unfinished(&self) -> Vec<(Region, Unfinished)> {
         let unchecked = self.regions.iter().filter(|(_, found)| found.pass < self.pass);
         let mut all = Vec::from_iter(unchecked.map(|(region, found)| (*region, found.unfinished)));

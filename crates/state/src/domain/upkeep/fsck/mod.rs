@@ -66,7 +66,7 @@ pub use self::conversion::{CodingCounts, Policy};
 use self::copies::Copies;
 pub use self::ledger::{Checked, Ledger};
 
-/// The limits of a plan.
+/// The settings of an FSCK pass, and the size limits of its repair plan.
 #[derive(Clone, Copy, Debug)]
 pub struct FsckSettings {
     /// The maximum number of copies in one plan. The most urgent copies are chosen.
@@ -75,7 +75,8 @@ pub struct FsckSettings {
     pub max_moves: usize,
     /// The maximum number of surplus replicas that one plan removes.
     pub max_surplus: usize,
-    /// The first block of the present [`epoch`](crate::domain::blocks::epoch).
+    /// The first block number of the current [`epoch`](crate::domain::blocks::epoch). Blocks with lower numbers predate
+    /// the last recovery, restore or move of a MetaServer.
     pub epoch_from: BlockId,
     /// Which blocks are erasure-coded.
     pub policy: Policy,
@@ -95,12 +96,13 @@ pub struct Copy {
     pub bytes: u64,
 }
 
-/// A record to correct: it names the wrong DataServer for a replica, or one replica too few.
+/// A correction to a block's record, which either lists the wrong DataServer for a replica or lists too few replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
     /// The block, or the shard.
     pub block: BlockId,
-    /// The DataServer that the record names; `None`: the record names fewer replicas than the file should have.
+    /// The DataServer to replace in the block's record, or `None` if the record lists too few replicas, so that `to` is
+    /// added.
     pub from: Option<ServerId>,
     /// The DataServer that has a good replica.
     pub to: ServerId,
@@ -115,7 +117,7 @@ pub struct Replica {
     pub block: BlockId,
 }
 
-/// The totals of a pass. Only blocks of finalized files are counted.
+/// The totals of an FSCK pass. The block counts cover only finalized writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FsckCounts {
     /// The total number of blocks.
@@ -130,13 +132,13 @@ pub struct FsckCounts {
     pub unreported: u64,
     /// Missing replicas that no DataServer can take: too few are healthy, or their disks are full.
     pub unplaceable: u64,
-    /// Runs that are allocated and not finalized.
+    /// The number of block runs that are allocated but not finalized.
     pub open_writes: u64,
     /// The progress of erasure coding.
     pub coding: CodingCounts,
 }
 
-/// What to do after a pass.
+/// The repairs and other actions that an FSCK pass has planned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FsckPlan {
     /// The replicas to create. Blocks with the fewest good replicas come first.
@@ -146,18 +148,19 @@ pub struct FsckPlan {
     pub conversions: BTreeMap<BlockId, Vec<Copy>>,
     /// The blocks whose records switch to another storage form (replicas or shards), with their new placement.
     pub switches: Vec<BlockRun>,
-    /// The records to correct.
+    /// The corrections to the lists of DataServers in block records.
     pub moves: Vec<Move>,
-    /// The replicas to remove. Every expected DataServer reports a good replica of their blocks.
+    /// The surplus replicas to remove. A replica is listed only if every DataServer in its block's record reports a
+    /// good replica.
     pub surplus: Vec<Replica>,
     /// For each block in `surplus`, the DataServers that keep its replicas or shards. The key is the number of the
     /// block or shard.
     pub keepers: BTreeMap<BlockId, Vec<ServerId>>,
-    /// The moves of replicas that still wait for their copies.
+    /// The rebalancing moves whose new replicas are not recorded yet.
     pub relocations: Relocations,
     /// The statistics of each DataServer, in the order of the replica map.
     pub servers: Vec<ServerUse>,
-    /// The totals.
+    /// The number of blocks in each state of health.
     pub counts: FsckCounts,
 }
 
@@ -169,7 +172,7 @@ type Urgency = (usize, BlockId);
 /// change. It includes work that did not fit into the plan.
 #[derive(Clone, Copy, Debug, Default)]
 struct Unfinished {
-    /// The most urgent copy.
+    /// The urgency of the most urgent copy that the blocks still need, if any.
     copy: Option<Urgency>,
     /// The first block that still needs copies for its conversion between replicas and shards.
     conversion: Option<BlockId>,
@@ -187,17 +190,17 @@ fn lowest<T: Ord + std::marker::Copy>(known: Option<T>, new: T) -> Option<T> {
     Some(known.map_or(new, |known| known.min(new)))
 }
 
-/// The state of one FSCK pass, which checks slices of runs and builds a plan.
+/// The state of one FSCK pass, which checks slices of block runs and builds a plan.
 pub struct Fsck<'c> {
     replica_map: &'c ReplicaMap,
     settings: FsckSettings,
     sweep: Sweep<'c>,
     repairs: BTreeMap<Urgency, Repair>,
     unfinished: Unfinished,
-    /// What [`crate::domain::upkeep::balance`] planned after the last pass.
+    /// The replica moves that [`crate::domain::upkeep::balance`] planned after the last FSCK pass.
     relocations: &'c Relocations,
     plan: FsckPlan,
-    /// The DataServers that take new replicas, as positions in the replica map.
+    /// The DataServers that accept new replicas, as indices into `ReplicaMap::servers`.
     candidates: Vec<usize>,
     choice: Choice,
 }
@@ -211,7 +214,7 @@ struct Repair {
     expected: Vec<ServerId>,
     /// The DataServers in the record that get a fresh copy of the block.
     in_place: Vec<ServerId>,
-    /// How many other DataServers get the block.
+    /// The number of copies that go to DataServers outside the block's record.
     elsewhere: usize,
     scheme: Option<Scheme>,
     /// For an erasure-coded block: the shard that each target gets, with the DataServers that still hold that shard.
@@ -230,7 +233,7 @@ impl Repair {
 }
 
 impl<'c> Fsck<'c> {
-    /// Begins a pass.
+    /// Begins an FSCK pass over the block reports in `replica_map`.
     pub fn new(replica_map: &'c ReplicaMap, relocations: &'c Relocations, settings: FsckSettings) -> Self {
         let servers = replica_map.servers().iter().enumerate();
         let candidates = servers.filter(|(_, reported)| reported.alive && reported.takes_blocks);
@@ -250,7 +253,8 @@ impl<'c> Fsck<'c> {
         }
     }
 
-    /// Checks the next slice. Open runs are not checked; `open` records their progress.
+    /// Checks the next batch (slice) of block runs. The blocks of unfinalized writes are not checked; their progress is
+    /// only recorded in `open`.
     pub fn check(&mut self, slice: &RunSlice, open: &mut OpenWrites, now: Instant) {
         for part in &slice.parts {
             let (run, blocks) = (&part.used.run, part.blocks.clone());
@@ -311,7 +315,8 @@ impl<'c> Fsck<'c> {
         }
     }
 
-    /// Ends the pass. The caller must have given it every slice.
+    /// Ends the FSCK pass, chooses the sources and targets of the copies, and returns the plan. The caller must first
+    /// have passed every slice to `check`.
     pub fn finish(self) -> FsckPlan {
         let Fsck {
             replica_map,
@@ -357,7 +362,7 @@ impl<'c> Fsck<'c> {
     }
 }
 
-/// Checks the blocks of one written run.
+/// Checks the blocks of one written block run.
 struct RunCheck<'j> {
     replica_map: &'j ReplicaMap,
     settings: FsckSettings,
@@ -367,7 +372,7 @@ struct RunCheck<'j> {
     relocations: &'j Relocations,
     candidates: &'j [usize],
     used: &'j UsedRun,
-    /// The state of the run's conversion between replicas and shards, or `None` if it needs no conversion.
+    /// The state of the block run's conversion between replicas and shards, or `None` if it needs no conversion.
     conversion: Option<Conversion>,
     choice: &'j mut Choice,
 }
@@ -452,8 +457,9 @@ impl RunCheck<'_> {
         }
     }
 
-    /// Points the record at spare replicas without waiting for silent DataServers, if the block is unreadable or
-    /// predates the last recovery. Returns whether the record needs such a correction.
+    /// Plans to correct the block's record so that it lists good replicas on other DataServers, without waiting for
+    /// silent DataServers. This applies only if the block is unreadable or predates the last recovery. Returns whether
+    /// the record needs such a correction.
     fn follow_replicas(&mut self, judged: Judgement<'_>) -> bool {
         let block = judged.view.block;
         if block >= self.settings.epoch_from && judged.health != Health::Missing {
@@ -575,7 +581,8 @@ impl RunCheck<'_> {
         self.add_repair(repair, has_enough);
     }
 
-    /// Keeps a repair if it is possible and among the most urgent.
+    /// Adds a repair to the plan if some DataServer can take a copy and the repair is among the `max_copies` most
+    /// urgent ones.
     fn add_repair(&mut self, mut repair: Repair, has_enough: bool) {
         if repair.elsewhere > 0 {
             let servers = self.replica_map.servers();

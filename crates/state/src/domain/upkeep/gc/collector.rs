@@ -1,5 +1,5 @@
-//! Chooses which records a garbage collection pass reads. Each pass reads all garbage records, but reads the runs of
-//! files only in regions that may contain orphans.
+//! Chooses which records a garbage collection pass reads. Each pass reads all garbage records, but reads the block runs
+//! of files only in regions that may contain orphans.
 //!
 //! Orphans may be in regions whose records or reports have changed, in regions where the last pass found orphans, and
 //! in [`SWEPT`] further regions that are checked in rotation.
@@ -17,7 +17,8 @@ use crate::domain::upkeep::regions::{ChangedRecords, Region, SWEPT};
 use crate::domain::upkeep::replica_map::ReplicaMap;
 use crate::domain::upkeep::slices::NamedSlice;
 
-/// Reads a slice of the records in a range of blocks: with the runs of files, or only garbage.
+/// A callback that reads one batch (slice) of the records within a range of block numbers. It reads the garbage records
+/// and, if the flag is `true`, also the block runs of files.
 pub type Read<'r, E> = &'r mut dyn FnMut((Range<u64>, bool)) -> Result<NamedSlice, E>;
 
 /// The view of the cluster on which one garbage collection pass works.
@@ -50,13 +51,13 @@ impl Collector {
         self.seen.as_ref().map(|(.., number)| *number)
     }
 
-    /// Whether the next pass reads everything, and should begin early.
+    /// Returns whether the next garbage collection pass will read all block records. Such a pass should start early.
     pub fn wants_all(&self) -> bool {
         self.seen.is_none()
     }
 
-    /// Runs one garbage collection pass. `next_block` is the next block number to allocate. `allowed` contains the
-    /// held-back blocks whose deletion an operator has permitted.
+    /// Runs one garbage collection pass. `allowed` contains the held-back blocks whose deletion an operator has
+    /// permitted.
     ///
     /// # Errors
     /// Fails if `read` returns an error.

@@ -38,7 +38,8 @@ mod tests;
 
 pub use self::collector::{Collector, GcInput};
 
-/// A DataServer with at most this many orphans never triggers the protection against mass deletion.
+/// A DataServer with at most this many orphans (blocks that no record refers to) never triggers the protection against
+/// mass deletion.
 pub const MASS_DELETE_MIN: u64 = 64;
 
 /// How long a garbage record waits for a DataServer that does not report. If that DataServer comes back later, the
@@ -48,7 +49,7 @@ const MAX_WAIT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The maximum number of orphans that are tracked at a time. A later pass finds the others again.
 const MAX_TRACKED: usize = 1_000_000;
 
-/// The rules of a pass and the limits of its plan.
+/// The settings of a garbage collection pass, and the size limits of its plan.
 #[derive(Clone, Copy, Debug)]
 pub struct GcSettings {
     /// How long after blocks became garbage a report must arrive to prove that a DataServer has none of them. By then,
@@ -60,8 +61,9 @@ pub struct GcSettings {
     /// If more than this fraction of a DataServer's blocks are orphans, they are deleted only with an operator's
     /// permission.
     pub mass_delete_share: f64,
-    /// The first block of the present [`epoch`](crate::domain::blocks::epoch). Older orphans are held back: they may belong to files that a
-    /// recovered state lacks.
+    /// The first block number of the current [`epoch`](crate::domain::blocks::epoch). Orphans with lower numbers are
+    /// deleted only with an operator's permission, because they may belong to files that were lost from the state in a
+    /// recovery.
     pub epoch_from: BlockId,
     /// The maximum number of replicas to delete in one plan.
     pub max_removals: usize,
@@ -91,7 +93,7 @@ fn removable<'h>(
     })
 }
 
-/// The present time on two clocks.
+/// The current time, by both the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
     /// A monotonic clock.
@@ -100,20 +102,20 @@ pub struct Now {
     pub unix_ms: i64,
 }
 
-/// The totals of a pass.
+/// The totals of a garbage collection pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GcCounts {
-    /// Garbage records.
+    /// The number of garbage records.
     pub garbage_runs: u64,
-    /// Blocks in garbage records.
+    /// The number of blocks in garbage records.
     pub garbage_blocks: u64,
-    /// Replicas of these blocks that are still reported.
+    /// The number of replicas of garbage blocks that DataServers still report.
     pub garbage_replicas: u64,
     /// Orphans that are held back until an operator allows their deletion.
     pub held_back: u64,
 }
 
-/// The blocks of one DataServer that no record names.
+/// The counts of the blocks on one DataServer that no record in the state refers to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UnrecordedBlocks {
     /// Blocks with numbers that this cluster has allocated.
@@ -124,24 +126,25 @@ pub struct UnrecordedBlocks {
     pub foreign: u64,
 }
 
-/// What to do after a pass.
+/// The deletions and record changes that a garbage collection pass has planned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GcPlan {
     /// The replicas to delete: those of garbage blocks that DataServers still report.
     pub removals: Vec<Replica>,
-    /// The garbage records to release, by their first blocks.
+    /// The garbage records to remove because no DataServer holds their blocks any more. Each record is identified by
+    /// its first block.
     pub releases: Vec<BlockId>,
     /// The orphans to turn into garbage.
     pub orphans: Vec<Orphan>,
     /// The orphans that are held back until an operator allows their deletion.
     pub held_back: BTreeSet<BlockId>,
-    /// The totals.
+    /// The counts of garbage and of held-back orphans.
     pub counts: GcCounts,
-    /// The DataServers with blocks that no record names.
+    /// For each DataServer that holds blocks which no record refers to, the counts of those blocks.
     pub unrecorded: BTreeMap<ServerId, UnrecordedBlocks>,
 }
 
-/// The orphans that this leader has found, and when.
+/// The orphans (blocks that no record refers to) that this leader has found, each with the time when it was first seen.
 #[derive(Debug, Default)]
 pub struct KnownOrphans {
     found: BTreeMap<BlockId, OrphanAge>,
@@ -200,14 +203,14 @@ pub struct Gc<'c> {
     /// The orphans that an operator allowed to delete.
     allowed: &'c BTreeSet<BlockId>,
     sweep: Sweep<'c>,
-    /// All blocks below this number have been checked. `sweep` may lag behind, because skipping many consecutive runs
-    /// at once is much cheaper than skipping each run.
+    /// All blocks below this number have been checked. `sweep` may lag behind, because skipping many consecutive block
+    /// runs at once is much cheaper than skipping each run.
     checked: BlockId,
-    /// The end of the block range that is being read, and whether its slices include the runs of files. Without those
-    /// runs, orphans cannot be detected in the range.
+    /// The end of the block range that is being read, and whether its slices include the block runs of files. Without
+    /// those runs, orphans cannot be detected in the range.
     stretch: (u64, bool),
     plan: GcPlan,
-    /// The garbage record whose last part has not come yet.
+    /// The garbage record that is being checked. A long record continues in later slices.
     record: Option<PartialRecord>,
     /// The replicas of blocks that have been orphans for the grace time, in the order of their blocks.
     expired: Vec<Replica>,
@@ -230,7 +233,8 @@ struct ServerCounts {
 }
 
 impl<'c> Gc<'c> {
-    /// Begins a pass.
+    /// Begins a garbage collection pass. `allowed` contains the held-back blocks whose deletion an operator has
+    /// permitted.
     pub fn new(
         replica_map: &'c ReplicaMap,
         settings: GcSettings,
@@ -246,7 +250,8 @@ impl<'c> Gc<'c> {
             now,
             orphans,
             allowed,
-            // Number 0 is never allocated: such a block is foreign.
+            // Start at block 1. This cluster never allocates block 0, so a reported block 0 counts as another cluster's
+            // block.
             sweep: replica_map.sweep(1..u64::MAX),
             checked: BlockId(1),
             stretch: (u64::MAX, true),
@@ -257,7 +262,8 @@ impl<'c> Gc<'c> {
         }
     }
 
-    /// Checks the next slice.
+    /// Checks the next batch (slice) of block records: plans the deletion of garbage, and finds orphans in the gaps
+    /// between the records.
     pub fn check(&mut self, slice: &NamedSlice) {
         for Named { blocks, garbage } in &slice.named {
             if blocks.start > self.checked.0 || garbage.is_some() {
@@ -308,7 +314,7 @@ impl<'c> Gc<'c> {
         let since_ms = part.garbage.since_ms;
         if start == run.first.0 {
             self.plan.counts.garbage_runs += 1;
-            // A short run has replicas only on the first DataServers of its list.
+            // A short block run has replicas only on the first DataServers of its list.
             let used = run.count.saturating_add(run.width() as u64) - 1;
             let used = usize::try_from(used).map_or(run.servers.len(), |n| n.min(run.servers.len()));
             let placed = &run.servers[..used];
@@ -377,7 +383,8 @@ impl<'c> Gc<'c> {
         }
     }
 
-    /// Ends the pass. The caller must have given it every slice.
+    /// Ends the garbage collection pass, and returns its plan. The caller must first have passed every slice to
+    /// `check`.
     pub fn finish(self) -> GcPlan {
         let too_many_orphans = self.too_many_orphans();
         let Gc {
@@ -417,7 +424,8 @@ impl<'c> Gc<'c> {
         plan
     }
 
-    /// For each DataServer, whether its orphans must be held back.
+    /// Returns, for each DataServer, whether it has so many orphans that they may be deleted only with an operator's
+    /// permission.
     fn too_many_orphans(&self) -> Vec<bool> {
         let reported = self.replica_map.servers().iter().zip(&self.servers);
         let too_many = reported.map(|(reported, counts)| {
@@ -432,17 +440,18 @@ impl<'c> Gc<'c> {
     }
 }
 
-/// Finds the replicas to delete between two passes, from the garbage records alone.
+/// Finds the replicas to delete between two garbage collection passes, from the garbage records alone.
 ///
-/// Blocks that were never part of a file are due at once. The others are due from the next pass on, so that a reader of a file
-/// that was just replaced can finish.
+/// Blocks that were never part of a file may be deleted at once. Other garbage may be deleted only from the next pass
+/// on, so that a reader of a file that was just replaced can finish.
 pub struct DueGarbage<'c> {
     replica_map: &'c ReplicaMap,
     sweep: Sweep<'c>,
     planned_ms: i64,
     epoch_from: BlockId,
     most: usize,
-    /// The replicas of blocks that were never part of a file, and those of the other due blocks.
+    /// The replicas of blocks that were never part of a file. `planned` holds the replicas of the other garbage that is
+    /// due for deletion.
     abandoned: Vec<Replica>,
     planned: Vec<Replica>,
 }
@@ -481,8 +490,9 @@ impl<'c> DueGarbage<'c> {
         }
     }
 
-    /// Returns all replicas that are due for deletion, those of abandoned blocks first. Returns an empty list if there
-    /// are no abandoned blocks, because the orders of the last pass already cover the rest.
+    /// Returns all replicas that are due for deletion, starting with the replicas of abandoned blocks. Returns an empty
+    /// list if there are no abandoned blocks, because the delete orders from the last garbage collection pass already
+    /// cover the other replicas.
     pub fn finish(mut self) -> Vec<Replica> {
         if !self.abandoned.is_empty() {
             self.abandoned.append(&mut self.planned);

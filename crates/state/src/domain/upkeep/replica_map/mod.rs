@@ -1,8 +1,8 @@
 //! The replica map: the block reports of all DataServers at one moment, for comparison with the records.
 //!
 //! Begin with [`ReplicaMap`] and [`BlockView`]. [`ReplicaMap::views`] shows the recorded and the reported replicas of
-//! each block in one run; the MetaServer's services use it to describe a file. [`ReplicaMap::sweep`] iterates once over
-//! all reported blocks; [`crate::domain::upkeep::fsck`] and [`super::gc`] use it.
+//! each block in one block run; the MetaServer's services use it to describe a file. [`ReplicaMap::sweep`] iterates
+//! once over all reported blocks; [`crate::domain::upkeep::fsck`] and [`super::gc`] use it.
 //!
 //! Invariant: a report counts only while its DataServer is alive.
 
@@ -69,8 +69,8 @@ impl ReportedServer {
         self.alive && !self.has_left
     }
 
-    /// Returns whether the number `block` belongs to this cluster on this DataServer (see `own_from`). To get a new
-    /// replica, the DataServer also needs `takes_blocks`.
+    /// Returns whether this cluster may use the block number `block` on this DataServer, where lower numbers can belong
+    /// to another cluster (see `own_from`). To get a new replica, the DataServer also needs `takes_blocks`.
     pub fn may_hold(&self, block: BlockId) -> bool {
         self.own_from.is_some_and(|from| from <= block)
     }
@@ -98,7 +98,7 @@ impl ReportedServer {
 /// All registered DataServers and their block reports.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaMap {
-    /// In the order of their numbers.
+    /// The DataServers, sorted by their `ServerId`.
     servers: Vec<ReportedServer>,
     /// The DataServers that are being drained. The list is usually empty, which makes `is_draining` very cheap.
     draining: Vec<ServerId>,
@@ -136,9 +136,10 @@ impl ReplicaMap {
         &self.servers
     }
 
-    /// The position of a DataServer in [`ReplicaMap::servers`].
+    /// Returns the index of a DataServer in [`ReplicaMap::servers`], or `None` if the map does not contain it.
     pub fn position(&self, server: ServerId) -> Option<usize> {
-        // Numbers are consecutive and never reused, so the first guess is nearly always right.
+        // DataServer numbers start at 1, are consecutive and are never reused, so the first guess is nearly always
+        // right.
         let guess = (server.0 as usize).wrapping_sub(1);
         if self
             .servers
@@ -152,7 +153,7 @@ impl ReplicaMap {
             .ok()
     }
 
-    /// What is known of one DataServer.
+    /// Returns the status and the block report of one DataServer, or `None` if the map does not contain it.
     pub fn server(&self, server: ServerId) -> Option<&ReportedServer> {
         self.position(server).map(|at| &self.servers[at])
     }
@@ -162,7 +163,8 @@ impl ReplicaMap {
         self.draining.contains(&server)
     }
 
-    /// The failure domains of some DataServers. Those that registered after this map was made are left out.
+    /// Iterates over the zone and host of each of `servers`. Skips DataServers that registered after this map was
+    /// built.
     pub fn places<'m>(
         &'m self,
         servers: impl Iterator<Item = ServerId> + Clone + 'm,
@@ -170,15 +172,15 @@ impl ReplicaMap {
         servers.filter_map(|server| Some(self.server(server)?.place))
     }
 
-    /// Goes over all reported blocks with numbers in `blocks`.
+    /// Returns a cursor over all reported blocks whose numbers are in `blocks`, in ascending order.
     pub fn sweep(&self, blocks: Range<u64>) -> Sweep<'_> {
         Sweep::new(self, blocks)
     }
 
-    /// The blocks of `run` with their replicas. `moved` are the blocks with moved replicas, as
-    /// [`ReadTables::moved_in`](crate::domain::tables::ReadTables::moved_in) returns them.
+    /// Iterates over the blocks of `run`, each with its recorded and reported replicas. `moved` lists the blocks whose
+    /// replicas were moved, as [`ReadTables::moved_in`](crate::domain::tables::ReadTables::moved_in) returns them.
     ///
-    /// Costs one search in each block report, and O(log holders) per replica.
+    /// The cost is one search in each block report, plus O(log n) per replica if n DataServers hold blocks of the run.
     pub fn views<'c>(
         &'c self,
         run: &'c BlockRun,
@@ -189,7 +191,7 @@ impl ReplicaMap {
     }
 }
 
-/// A block of a run: the DataServers that should have it, and those that report it.
+/// A block of a block run: the DataServers that should have it, and those that report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockView<'v> {
     /// The number of the block.
@@ -198,7 +200,8 @@ pub struct BlockView<'v> {
     pub scheme: Option<Scheme>,
     /// The number of replicas or shards that the block should have.
     pub wanted: usize,
-    /// The DataServers that the record names. Fewer than `wanted` if too few DataServers could take the block.
+    /// The DataServers that the block's record lists. There are fewer than `wanted` if too few DataServers could take
+    /// the block.
     pub expected: &'v [ServerId],
     /// The live DataServers that report a good replica.
     pub good: &'v [ServerId],

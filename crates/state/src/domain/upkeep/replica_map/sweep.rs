@@ -1,7 +1,7 @@
 //! Goes over block reports in the order of blocks.
 //!
 //! The reports are sorted. A heap of cursors merges them, so that a sweep costs O(reported blocks * log DataServers)
-//! for any number of runs.
+//! for any number of block runs.
 //!
 //! Invariants: blocks come in ascending order, each once. Their holders come in the order of the DataServers' numbers.
 
@@ -40,7 +40,7 @@ pub struct Held<'s> {
 }
 
 impl<'s> Held<'s> {
-    /// The view of a block that no DataServer should have.
+    /// Returns a `BlockView` that treats this block as garbage: no DataServer should hold it.
     pub fn unwanted(self) -> BlockView<'s> {
         BlockView {
             block: self.block,
@@ -60,12 +60,13 @@ impl<'s> Held<'s> {
     }
 }
 
-/// Goes over all reported blocks, one after the other.
+/// A cursor that merges the block reports of all live DataServers, and yields each reported block once, in ascending
+/// order.
 #[derive(Default)]
 pub struct Sweep<'c> {
     cursors: Vec<Cursor<'c>>,
-    /// The next block of each cursor that has one, with the cursor's position. Cursors with the same block come in the
-    /// order of `cursors`, which is the order of the DataServers' numbers.
+    /// The next block of each unfinished cursor, with the cursor's index in `cursors`. Cursors with the same block come
+    /// in the order of `cursors`, which is the order of the DataServers' numbers.
     next: BinaryHeap<Reverse<(u64, u32)>>,
     good: Vec<ServerId>,
     corrupt: Vec<ServerId>,
@@ -102,12 +103,13 @@ impl<'c> Sweep<'c> {
         }
     }
 
-    /// The next block.
+    /// Returns the next reported block without advancing.
     pub fn peek(&self) -> Option<BlockId> {
         self.next.peek().map(|Reverse((block, _))| BlockId(*block))
     }
 
-    /// The next block and its holders, if its number is below `end`.
+    /// Advances to the next reported block if its number is below `end`, and returns it with the DataServers that hold
+    /// it.
     pub fn next_below(&mut self, end: BlockId) -> Option<Held<'_>> {
         let block = self.peek().filter(|block| *block < end)?;
         self.collect_holders(block);
@@ -134,7 +136,7 @@ impl<'c> Sweep<'c> {
         self.collect_holders(block);
     }
 
-    /// Collects the holders of `block`. It must be the next block, or not reported.
+    /// Collects the DataServers that report `block`. The cursors must already have passed all lower blocks.
     fn collect_holders(&mut self, block: BlockId) {
         self.good.clear();
         self.corrupt.clear();
@@ -162,7 +164,7 @@ impl<'c> Sweep<'c> {
 /// Moves `cursor`, which is at the top of the heap, to its next block.
 fn advance(cursor: &mut Cursor<'_>, mut top: PeekMut<'_, Reverse<(u64, u32)>>) {
     match cursor.rest.next() {
-        // A change in place restores the order of the heap once instead of twice.
+        // Updating the top element in place reorders the heap once, whereas a pop and a push would do so twice.
         Some(number) => top.0.0 = number - cursor.lane,
         None => drop(PeekMut::pop(top)),
     }
@@ -177,8 +179,8 @@ struct Sample {
     weight: u64,
 }
 
-/// Iterates over the blocks of a run, with their recorded and reported replicas. `S` is either an owned [`Sweep`], or a
-/// borrowed one that the caller reuses for later runs.
+/// Iterates over the blocks of a block run, with their recorded and reported replicas. `S` is either an owned
+/// [`Sweep`], or a borrowed one that the caller reuses for later runs.
 pub struct Views<'r, 'c, S: BorrowMut<Sweep<'c>>> {
     sweep: S,
     run: &'r BlockRun,
@@ -190,7 +192,8 @@ pub struct Views<'r, 'c, S: BorrowMut<Sweep<'c>>> {
 }
 
 impl<'r, 'c, S: BorrowMut<Sweep<'c>>> Views<'r, 'c, S> {
-    /// The blocks of `run` that are in `blocks`. The sweep must not have passed the first of them.
+    /// Creates an iterator over the blocks of `run` that lie in `blocks`. `sweep` must not have advanced past the first
+    /// of these blocks.
     pub fn new(
         sweep: S,
         run: &'r BlockRun,
@@ -238,7 +241,8 @@ impl<'r, 'c, S: BorrowMut<Sweep<'c>>> Views<'r, 'c, S> {
         Some((self.next()?, weight))
     }
 
-    /// The next block. Not an [`Iterator`], because the result borrows buffers that the next call overwrites.
+    /// Returns the next block with its recorded and reported replicas. This type is not an [`Iterator`], because the
+    /// result borrows buffers that the next call overwrites.
     #[expect(clippy::should_implement_trait, reason = "the result borrows from self")]
     pub fn next(&mut self) -> Option<BlockView<'_>> {
         let block = BlockId(self.blocks.next()?);

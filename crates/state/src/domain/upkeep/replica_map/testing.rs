@@ -1,4 +1,4 @@
-//! Builds DataServers and runs for the tests of the upkeep modules.
+//! Builds DataServers and block runs for the tests of the upkeep modules.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

@@ -31,7 +31,8 @@ enum Level {
 const LEVELS: [Level; 3] = [Level::Zone, Level::Host, Level::Disk];
 
 impl Level {
-    /// The number of a DataServer's domain.
+    /// Returns the number that identifies the DataServer's failure domain at this level: its zone, its host or its
+    /// disk.
     fn of(self, replica_map: &ReplicaMap, server: ServerId) -> Option<u32> {
         let place = replica_map.server(server)?.place;
         Some(match self {
@@ -61,10 +62,10 @@ struct Loss {
     cause: ColocationReason,
 }
 
-/// How files depend on failure domains.
+/// The exposure of a set of files to failures: which zones, hosts and disks they need in order to stay readable.
 #[derive(Clone, Debug, Default)]
 pub struct Exposure {
-    /// For each level, the fewest domains whose loss makes a readable block unreadable.
+    /// For zones, hosts and disks: the smallest number of them whose loss would make some readable block unreadable.
     fewest: [Option<usize>; 3],
     losses: BTreeMap<(Level, u32), Loss>,
     unreadable: u64,
@@ -73,7 +74,8 @@ pub struct Exposure {
 }
 
 impl Exposure {
-    /// Adds a block to the exposure of one file.
+    /// Adds the failure domains that one block depends on. All blocks added to one `Exposure` must belong to the same
+    /// file.
     pub fn add_block(&mut self, replica_map: &ReplicaMap, block: Judgement<'_>) {
         self.unreadable |= u64::from(block.health == Health::Missing);
         self.unreported |= u64::from(block.is_pending);
@@ -337,14 +339,14 @@ pub struct Tolerance {
     pub disks: usize,
     /// The number of arbitrary MetaServers that can be lost at the same time.
     pub meta_servers: usize,
-    /// Whether an operator should act. A site is not at risk merely because it has one host, or one zone.
+    /// Whether an operator should act. A cluster is not at risk merely because it has only one host or one zone.
     pub at_risk: bool,
     /// A one-line summary of the tolerance, with advice for the operator.
     pub summary: String,
 }
 
 impl Tolerance {
-    /// The tolerance of a site with these files.
+    /// Computes the fault tolerance of the cluster from its servers (`site`) and the placement of its `files`.
     pub fn of(site: &Site, files: &Exposure) -> Tolerance {
         let [zones, hosts, disks] = LEVELS.map(|level| site.files_bear(files, level));
         let (zones, disks) = if site.has_disks_as_zones() {
