@@ -12,7 +12,7 @@ use minfs_proto::object_keys::{VERSION_MOMENTS, version_id};
 use minfs_proto::path::CleanPath;
 use rustix::fs::FileType;
 
-use crate::domain::access::rights::{Demand, real_path};
+use crate::domain::access::rights::Demand;
 use crate::domain::blocks::extents::next_with_bytes;
 use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::history::kept_files::{self, Position, Walk};
@@ -150,7 +150,7 @@ impl Catalog for Files {
 
 /// Returns the display name of a file in a snapshot or of an S3 version, in the same form as `minfs fsck` prints it.
 fn label(view: &StateView<'_>, file: &kept_files::KeptFile) -> std::result::Result<String, StorageError> {
-    let path = real_path(view, file.directory, &file.name)?.unwrap_or_else(|| format!("…/{}", file.name));
+    let path = file.path(view)?;
     Ok(match &file.snapshot {
         Some(snapshot) => format!("{path} (in snapshot {snapshot})"),
         None => format!(

@@ -457,10 +457,15 @@ pub async fn read(peer: &Peer, block_id: u64) -> Result<Vec<u8>, Status> {
     Ok(data)
 }
 
-/// Returns `length` bytes of deterministic test data that depend on `seed`. The pattern repeats every 64 KiB.
+/// Returns `length` bytes of deterministic test data that depend on `seed`. The chunks of a block all differ.
 pub fn some_bytes(length: usize, seed: u8) -> Vec<u8> {
     (0..length)
-        .map(|at| (at as u8).wrapping_mul(31).wrapping_add((at >> 8) as u8) ^ seed)
+        .map(|at| {
+            (at as u8)
+                .wrapping_mul(31)
+                .wrapping_add((at >> 8) as u8 ^ (at >> 16) as u8)
+                ^ seed
+        })
         .collect()
 }
 

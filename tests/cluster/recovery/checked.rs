@@ -156,6 +156,45 @@ async fn fsck_names_the_files_of_snapshots_and_deep_finds_one_wrong_replica() {
     );
 }
 
+#[tokio::test]
+async fn a_snapshot_is_checked_and_replicated_after_its_deleted_directory_has_expired() {
+    let _turn = shared_turn();
+    let mut cluster = Cluster::new(Setup {
+        nodes: 1,
+        cluster: "{ default_replication: 1 }",
+        history: "{ keep: 0 }",
+        scheduler: "{ fsck_interval: 1s, gc_interval: 1s }",
+        ..Setup::default()
+    });
+    cluster.bootstrap(0);
+    let (servers, data) = (cluster.servers(), DataServers::started(&cluster, 2).await);
+    done(&servers, &["mkdir", "-p", "/dir/sub"]);
+    let block = put_file(&cluster, "/dir/sub/a", 1).await;
+    done(&servers, &["snapshot", "create", "monday"]);
+    done(&servers, &["rm", "-r", "/dir"]);
+    let holder = data.addr(usize::from(replica(&data.addr(0), block).await.is_none()));
+    write_replica(&holder, block, content(9, SIZE)).await;
+    until(
+        "the damaged file is found in the expired directory",
+        EVENTUALLY,
+        async || {
+            let said = fsck(&cluster, &["--deep"]).1;
+            (said.contains("/(deleted directory ") && said.contains("/a (in snapshot monday): damaged"))
+                .then_some(())
+        },
+    )
+    .await;
+
+    write_replica(&holder, block, content(1, SIZE)).await;
+    done(&servers, &["replicas", "--set", "2", "/"]);
+    for n in 0..2 {
+        until("both DataServers have the block", EVENTUALLY, async || {
+            replica(&data.addr(n), block).await
+        })
+        .await;
+    }
+}
+
 /// The content of a replica, if its DataServer has one.
 async fn replica(addr: &str, block_id: u64) -> Option<Vec<u8>> {
     read(&peer(addr), block_id).await.ok()

@@ -133,7 +133,14 @@ pub trait ReadTables {
     }
     /// Returns a deleted directory that has expired but whose children are not yet removed, together with the stamp of
     /// its deletion.
-    fn first_expired_directory(&self) -> Result<Option<(InodeId, Stamp)>, Self::Error>;
+    fn first_expired_directory(&self) -> Result<Option<(InodeId, Stamp)>, Self::Error> {
+        self.expired_directory_from(InodeId(0))
+    }
+    /// Returns the first expired directory whose inode is `from` or later, and whose children are not yet removed.
+    fn expired_directory_from(&self, from: InodeId) -> Result<Option<(InodeId, Stamp)>, Self::Error>;
+    /// Returns the first directory whose inode is `from` or later, and that has history entries. The directory's own
+    /// record may have expired.
+    fn directory_with_past_from(&self, from: InodeId) -> Result<Option<InodeId>, Self::Error>;
     /// Returns the newest *unreleased* list: pieces of a removed entry whose reference counts are still to be
     /// decremented. A list may also contain patched blocks whose block run is gone but whose extents still hold
     /// references.

@@ -179,14 +179,16 @@ impl Page {
             .map(|real| position(&real))
             .and_then(Result::ok);
         let scope = real.as_ref().unwrap_or(path);
+        // A file in an expired directory has no known path, so only a check of the root includes it.
+        let is_root = scope.names().next().is_none();
         let mut walk = Walk::new(view, after)?;
         if self.with_history {
             walk = walk.with_history();
         }
         for _ in 0..PAGE_RECORDS {
             if let Some(file) = walk.step()?
-                && let Some(Ok(path)) =
-                    real_path(view, file.directory, &file.name)?.map(|real| position(&real))
+                && (is_root || real_path(view, file.directory, "")?.is_some())
+                && let Ok(path) = position(&file.path(view)?)
                 && let Ok(path) = below(scope, path)
             {
                 let kept = KeptFile {

@@ -82,6 +82,10 @@ fn page(
             .map_err(|()| Refusal::invalid_argument("no page ends at this position"))?,
     };
     let is_inside = |directory, name: &str| {
+        // The root also contains the expired directories, whose paths are unknown.
+        if scope.is_empty() {
+            return Ok(true);
+        }
         let path = real_path(view, directory, name)?;
         let rest = path.as_ref().and_then(|path| path.strip_prefix(scope));
         Ok::<_, ScanError>(rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))

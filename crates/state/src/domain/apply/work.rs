@@ -221,7 +221,8 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
         garbage(first: BlockId) -> Option<Garbage> = |_| READ;
         garbage_of(block: BlockId) -> Option<Garbage> = |_| READ;
         garbage_within(firsts: Range<u64>, limit: usize) -> Vec<Garbage> = |found| READ + of_each(found, |_| 0);
-        first_expired_directory() -> Option<(InodeId, Stamp)> = |_| READ;
+        expired_directory_from(from: InodeId) -> Option<(InodeId, Stamp)> = |_| READ;
+        directory_with_past_from(from: InodeId) -> Option<InodeId> = |_| READ;
         last_unreleased() -> Option<Vec<Piece>> = |found| READ + found.as_ref().map_or(0, |pieces| pieces.len() as u64);
         next_rewrite(after: &(InodeId, String)) -> Option<(InodeId, String)> = |_| READ;
         user(name: &str) -> Option<User> = |found| READ + found.as_ref().map_or(0, of_user);

@@ -11,6 +11,7 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::path::MAX_NAME_BYTES;
 
+use crate::domain::access::rights::real_path;
 use crate::domain::state::{Entry, Snapshot, Stamp};
 use crate::domain::tables::ReadTables;
 
@@ -91,6 +92,18 @@ pub struct KeptFile {
     pub at: Stamp,
 }
 
+impl KeptFile {
+    /// Returns the file's last path, for display. If a directory above the file has expired, that path is unknown, and a
+    /// label with the directory's inode stands in for it.
+    ///
+    /// # Errors
+    /// Fails if the tables cannot be read.
+    pub fn path<T: ReadTables>(&self, tables: &T) -> Result<String, T::Error> {
+        let path = real_path(tables, self.directory, &self.name)?;
+        Ok(path.unwrap_or_else(|| format!("/(deleted directory {})/{}", self.directory, self.name)))
+    }
+}
+
 /// Returns whether any snapshot or noncurrent version exists. If not, no file outside the current tree is kept for
 /// them, so a `Walk` need not search for such files.
 ///
@@ -168,7 +181,8 @@ impl<'t, T: ReadTables> Walk<'t, T> {
         let gone = deletion.map_or(Stamp::PRESENT, |deletion| deletion.at);
         if let Some(until) = until {
             if let Some((name, past)) = tables.next_past(directory, &name, until)? {
-                let is_version = past.role.kept && past.is_version();
+                let is_version =
+                    past.role.kept && past.is_version() && tables.directory(directory)?.is_some();
                 let end = past.stood().then_some(past.until.min(gone));
                 let present = tables.entry(directory, &name)?.filter(|_| deletion.is_none());
                 let lives_on = present.is_some_and(|present| present.pieces() == past.entry.pieces());
@@ -204,8 +218,14 @@ impl<'t, T: ReadTables> Walk<'t, T> {
     /// # Errors
     /// Fails if the tables cannot be read.
     pub fn leave_directory(&mut self, directory: InodeId) -> Result<(), T::Error> {
-        let next = self.tables.directories_from(InodeId(directory.0 + 1), 1)?;
-        self.position = next.first().copied().map(Position::before);
+        let from = InodeId(directory.0 + 1);
+        // A snapshot keeps the files of a deleted directory even after the directory's own record has expired.
+        let candidates = [
+            self.tables.directories_from(from, 1)?.pop(),
+            self.tables.expired_directory_from(from)?.map(|(next, _)| next),
+            self.tables.directory_with_past_from(from)?,
+        ];
+        self.position = candidates.into_iter().flatten().min().map(Position::before);
         Ok(())
     }
 
@@ -246,11 +266,16 @@ impl<'t, T: ReadTables> Walk<'t, T> {
         }
         let (mut above, mut deletion) = (directory, None);
         while above != InodeId::ROOT && deletion.is_none() {
-            // A directory without a record has expired, and its children are being removed.
             let record = self.tables.directory(above)?;
-            let (at, retained) = record.as_ref().map_or((Some(Stamp::default()), false), |record| {
-                (record.deleted, record.retained)
-            });
+            let (at, retained) = match &record {
+                Some(record) => (record.deleted, record.retained),
+                // The directory has expired. Its deletion stamp is stored until all its children are removed. After
+                // that only history entries are left, and each of them records its own end.
+                None => match self.tables.expired_directory_from(above)? {
+                    Some((expired, at)) if expired == above => (Some(at), false),
+                    Some(_) | None => (Some(Stamp::PRESENT), false),
+                },
+            };
             deletion = at.map(|at| Deletion { at, retained });
             above = record.map_or(InodeId::ROOT, |record| record.parent);
         }

@@ -292,8 +292,13 @@ macro_rules! read_tables {
                 found.map(|item| codec::decode_garbage(item?.1)).collect()
             }
 
-            fn first_expired_directory(&self) -> Result<Option<(InodeId, Stamp)>, StorageError> {
-                let first = self.layout.expired.first(self.txn())?;
+            fn directory_with_past_from(&self, from: InodeId) -> Result<Option<InodeId>, StorageError> {
+                let found = self.layout.past.get_greater_than(self.txn(), &from.0.to_be_bytes())?;
+                found.map(|(key, _)| Ok(parse_past_key(key)?.0)).transpose()
+            }
+
+            fn expired_directory_from(&self, from: InodeId) -> Result<Option<(InodeId, Stamp)>, StorageError> {
+                let first = self.layout.expired.get_greater_than_or_equal_to(self.txn(), &from.0.to_be_bytes())?;
                 let what = "expired directory";
                 first
                     .map(|(inode, deleted)| Ok((InodeId(be_u64(what, inode)?), Stamp(be_u64(what, deleted)?))))

@@ -418,6 +418,19 @@ fn a_copy_has_the_same_blocks_until_the_last_of_both_has_expired() {
     assert_eq!(garbage(&storage), [(1, 2, GarbageReason::Expired, 5 * MINUTE)]);
 }
 
+fn sizes_of_kept_files(storage: &Storage) -> Vec<u64> {
+    use crate::domain::history::kept_files::{Position, Walk};
+    let sizes = storage.reader().read(|view| {
+        let (mut walk, mut sizes) = (Walk::new(view, Position::before(InodeId::ROOT))?, Vec::new());
+        while walk.position().is_some() {
+            sizes.extend(walk.step()?.map(|file| file.entry.size));
+        }
+        sizes.sort_unstable();
+        Ok(sizes)
+    });
+    sizes.unwrap()
+}
+
 #[test]
 fn a_snapshot_keeps_its_moment_until_it_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
@@ -433,7 +446,13 @@ fn a_snapshot_keeps_its_moment_until_it_is_deleted() {
     write(&mut storage, MINUTE, "/d/f", 6);
     write(&mut storage, MINUTE, "/d/g", 7);
     do_at(&mut storage, MINUTE, remove("/d", true));
+    // `minfs fsck` finds the snapshot's files at each step of the directory's expiry.
+    for _ in 0..12 {
+        assert_eq!(sizes_of_kept_files(&storage), [4, 5]);
+        do_at(&mut storage, 2 * MINUTE, reclaim(1, Stamp::PRESENT));
+    }
     do_at(&mut storage, 2 * MINUTE, reclaim(99, Stamp::PRESENT));
+    assert_eq!(sizes_of_kept_files(&storage), [4, 5]);
     assert_eq!(
         sizes(&storage, moment, &["/d/f", "/d/same", "/d/g"]),
         [Some(5), Some(4), None],
