@@ -285,5 +285,14 @@ fn a_shell_reads_commands_from_a_pipe() {
             "{output:?}"
         );
     }
+    for line in [
+        "put /dev/stdin /new",
+        "append /dev/fd/0 '/a/b c'",
+        "sync --exclude-from /dev/stdin minfs:/a minfs:/copy",
+    ] {
+        let output = shell(line);
+        assert_ne!(code(&output), 0, "{line}");
+        assert!(stderr(&output).contains("/dev/"), "{output:?}");
+    }
     assert_eq!(server.paths(), ["/a", "/a/b c"]);
 }

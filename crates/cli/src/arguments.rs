@@ -102,9 +102,11 @@ pub(crate) enum Command {
     Fsck(fsck::Fsck),
     /// Run commands interactively, with history and completion
     ///
-    /// The shell accepts all other minfs commands, as well as cd, pwd, help and exit. Paths in the cluster can be
+    /// The shell accepts the minfs commands that work on a running cluster, as well as cd, pwd, help and exit.
+    /// Paths in the cluster can be
     /// relative. You can also pipe commands into the shell; it then stops at the first command that fails, and exits
-    /// with that command's exit code. The command history is saved in $MINFS_HISTORY, by default in ~/.minfs_history.
+    /// with that command's exit code. Piped commands cannot read the standard input themselves.
+    /// The command history is saved in $MINFS_HISTORY, by default in ~/.minfs_history.
     Shell,
     Cluster(cluster::Cluster),
     /// Show the address of the leader

@@ -36,8 +36,7 @@ pub(crate) struct Console {
     /// The directory that the S3 gateway was given as --root
     #[arg(long, value_name = "PATH", default_value = "/")]
     pub(crate) s3_root: String,
-    /// Write an audit log to this file, with a line for each sign-in, each shared link and each refused connection. The
-    /// file is rotated
+    /// Write an audit log to this file, with a line for each single sign-on and each refusal. The file is rotated
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
     #[command(flatten)]

@@ -56,7 +56,7 @@ Options:
 
 pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
-  0  done                                 6  unavailable: nothing has changed     130  interrupted
+  0  done                                 6  unavailable: try again later         130  interrupted
   1  a check has found a problem          7  outcome unknown: check first         143  terminated
   2  the command line is wrong            8  a local file or the output fails
   3  not found                            9  any other error of the server

@@ -62,7 +62,11 @@ pub(crate) async fn run(
     let directory = Arc::new(Mutex::new("/".to_string()));
     let input = match is_interactive() {
         true => Input::interactive(session, &directory, environment.history.clone())?,
-        false => Input::Pipe(Box::new(io::BufReader::new(crate::shared::stdin::for_script()))),
+        false => {
+            let script =
+                crate::shared::stdin::for_script().map_err(|error| local_failure("the input", error))?;
+            Input::Pipe(Box::new(io::BufReader::new(script)))
+        }
     };
     run_lines(session, input, &directory, out).await
 }

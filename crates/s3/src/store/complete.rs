@@ -24,7 +24,7 @@ use crate::store::settings::Versioning;
 use crate::store::uploads::{self, Part, Upload};
 use crate::store::write::{StoredObject, commit_as_expected, compose_with, condition_for_file};
 
-/// The maximum number of parts that MetaServers of release 0.3.0 can join in one operation.
+/// The maximum number of parts that the MetaServers join in one operation.
 const JOINED_AT_ONCE: usize = 1000;
 
 /// The maximum total size in bytes of the part checksums that are kept with an object: about 700 CRC32 values. The

@@ -36,8 +36,8 @@ const PIECE_BYTES: usize = 256 << 10;
 /// How many messages may be queued for the client.
 const PIECES: usize = 4;
 
-/// A state of up to this many bytes is first loaded into the page cache. Its pages, especially those with inline
-/// content, may have been evicted.
+/// Before a state of up to this many bytes is copied, its database file is loaded into the page cache, because the
+/// kernel may have evicted parts of that file, especially inline content.
 const PRELOADED_BYTES: u64 = 512 << 20;
 
 /// The maximum length of [`ReadStateRequest::copier`], in bytes.

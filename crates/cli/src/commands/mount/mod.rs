@@ -68,8 +68,8 @@ pub(crate) struct Mount {
     /// Do not queue changes in the mount. Each change and each close of a file waits until the servers have stored it
     #[arg(long)]
     no_write_leases: bool,
-    /// Like --no-write-leases, but also do not cache names and attributes. Other clients then never have to wait for
-    /// this mount
+    /// Like --no-write-leases, but also do not cache names and attributes. Other clients then wait for this mount only
+    /// if it holds a file lock
     #[arg(long)]
     no_read_leases: bool,
     /// Read the token from this file, instead of from MINFS_TOKEN or MINFS_TOKEN_FILE

@@ -33,7 +33,8 @@ const FILES_AT_ONCE: usize = 16;
 #[derive(Debug, Args)]
 pub(crate) struct Replicas {
     /// Set the replication factor of the file, or of all files below the directory. This also applies to their S3
-    /// versions, snapshots and history
+    /// versions, snapshots and history. If a snapshot holds a deleted directory that has expired from the history, only
+    /// the path / includes its files
     #[arg(long, value_name = "N", requires = "path", conflicts_with = "blocks")]
     set: Option<u32>,
     /// For every block, show which DataServers store it and which ones should. This is always shown for a single file

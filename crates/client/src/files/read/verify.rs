@@ -60,8 +60,8 @@ pub struct Verifier {
     unavailable: Mutex<HashSet<String>>,
     repairs: bool,
     trusts_majority: bool,
-    /// The blocks with differing replicas that belong to a file whose checksum could not be confirmed. A majority vote
-    /// must not repair them through another file that shares them.
+    /// The blocks whose replicas differ, and for which the file's checksum could not show the right replica. Another
+    /// file may share such a block. The check of that file must not settle the difference by a majority vote.
     undecided: Mutex<HashSet<u64>>,
 }
 

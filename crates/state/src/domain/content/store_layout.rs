@@ -222,8 +222,8 @@ fn simplify<T: ReadTables>(tables: &T, span: &mut Span, bounds: &mut Bounds<'_>)
     if extents.is_empty() {
         span.content = SpanKind::Hole;
     }
-    // The limit uses the full block size rather than this block's length: at the end of a long range, a short last
-    // block may have to refer to a full stored block.
+    // A patched block may keep only a limited number of stored bytes alive. That limit is based on the full block size,
+    // not on the patched block's own length, because even a short patched block may refer to a full stored block.
     Ok(kept
         <= KEPT_FACTOR
             .saturating_mul(span.block_size.min(bounds.size))
