@@ -336,6 +336,8 @@ def a_full_disk_holds_back_only_what_is_new():
     shown = run("minfs cluster", code=None)
     assert all(name in shown for name in ["bucket one", "bucket three", "bucket fresh"]), shown
     run("minfs rm /files/0")
+    log_size = sum(file.stat().st_size for file in Path("d1/meta/raft/log").glob("*.wal"))
+    assert log_size < 512 << 10, "the zeros that the log writes in advance have taken the last free space"
     os.remove("d1/fill")
     until("the rest is done", lambda: "PROBLEM" not in run("minfs cluster", code=None))
     assert run("minfs ls /").split() == ["files", "fresh", "one", "three", "two"]

@@ -41,7 +41,8 @@ def wait_for_put(site, receiver, key):
 def delay():
     receiver = Receiver()
     site = server(receiver.url)
-    delays = sorted(wait_for_put(site, receiver, str(number)) for number in range(101))[:-1]
+    wait_for_put(site, receiver, "warm-up")
+    delays = sorted(wait_for_put(site, receiver, str(number)) for number in range(100))
     print(f"delay of 100 events: median {statistics.median(delays) * 1000:.0f} ms, most {delays[-1] * 1000:.0f} ms")
     site.kill()
 

@@ -278,6 +278,11 @@ impl Newest {
         self.filled < self.length + self.reserve
     }
 
+    fn is_disk_nearly_full(&self) -> bool {
+        rustix::fs::fstatvfs(&self.file)
+            .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < 2 * MAX_RESERVE)
+    }
+
     fn end(&self) -> u64 {
         self.chunk + self.length
     }
@@ -306,9 +311,14 @@ impl Newest {
         self.file.sync_data()
     }
 
-    /// Prefills one more step of zeros. Returns `false` if the disk is full, which becomes an error only when a record
-    /// does not fit.
+    /// Prefills one more step of zeros. Returns `false` if the disk is short of space, which becomes an error only when a
+    /// record does not fit.
     fn fill(&mut self) -> io::Result<bool> {
+        // On a nearly full disk, stay only one step ahead. More zeros would take the last free space, which the server
+        // needs in order to start and to delete files.
+        if self.filled > self.length && self.is_disk_nearly_full() {
+            return Ok(false);
+        }
         self.filled = self.filled.max(self.length).next_multiple_of(PAGE as u64);
         for _ in 0..self.reserve.div_ceil(STEPS * PAGE as u64) {
             match self.file.write_all_at(&[0; PAGE], self.filled) {
