@@ -47,7 +47,11 @@ async fn the_leader_makes_backups_and_deletes_old_ones() {
     let (first, last) = first.await;
     assert!(run(&["backup", "verify", &last]).contains(&last));
     assert!(run(&["backup", "verify"]).contains("sound"));
-    assert!(run(&["snapshot", "list"]).contains("backup-"));
+    // On a busy machine, one snapshot can expire before the next backup has begun.
+    until("a backup has a snapshot", EVENTUALLY, async || {
+        run(&["snapshot", "list"]).contains("backup-").then_some(())
+    })
+    .await;
     until(
         "the first backup and its snapshot are deleted",
         EVENTUALLY,
