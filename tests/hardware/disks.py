@@ -580,6 +580,27 @@ def a_drain_keeps_the_shards_spread():
     assert is_whole()
 
 
+def a_start_without_a_leader_blames_no_working_disk():
+    disks, files = new_disks(3), Files()
+    process = serve(disks, "--bucket files")
+    files.put()
+    stop(process)
+    # Block the Raft ports. The rule must come before the kernel's rule for local addresses.
+    block = "pref 1 ipproto tcp dport 10090-10092 prohibit"
+    families = [family for family in ("-4", "-6") if works(f"ip {family} rule")]
+    for family in families:
+        for change in ("add pref 2 lookup local", "del pref 0", f"add {block}"):
+            run(f"ip {family} rule {change}")
+    began = time.monotonic()
+    refusal = run("minfs server --data d1 --data d2 --data d3", code=None)
+    assert "No disk is missing" in refusal and "too few disks" not in refusal, refusal
+    assert time.monotonic() - began > 45, "a slow election gets 45 s"
+    for family in families:
+        run(f"ip {family} rule del {block}")
+    serve(disks)
+    files.check()
+
+
 TESTS = [
     a_drain_keeps_the_shards_spread,
     one_deep_check_finds_all_lost_blocks_of_a_file,
@@ -603,6 +624,7 @@ TESTS = [
     coding_outlasts_another_default_factor,
     a_full_disk_and_damaged_settings_stop_no_start,
     directories_of_one_device_and_of_two_servers_are_named,
+    a_start_without_a_leader_blames_no_working_disk,
 ]
 
 if __name__ == "__main__":

@@ -42,6 +42,9 @@ const ALONE_AFTER: Duration = Duration::from_secs(3);
 /// How long startup waits without any progress before it gives up or warns.
 const PATIENCE: Duration = Duration::from_secs(12);
 
+/// How long startup waits for a leader while every disk works. An election can take long on a busy machine.
+const SLOW_ELECTION: Duration = Duration::from_secs(45);
+
 /// The keys under which this module reports problems to the operator.
 const NO_MAJORITY: &str = "majority";
 const NOT_ALONE: &str = "witness";
@@ -72,11 +75,14 @@ pub(super) async fn until_ready(shared: &Shared) -> Result<()> {
         if is_starting || lacks != last.0 && shared.borrow().has_leader {
             last = (lacks, Instant::now());
         } else if last.1.elapsed() > PATIENCE {
-            if !shared.borrow().has_leader {
-                return Err(too_few(&shared.borrow()));
+            let state = shared.borrow();
+            if state.has_leader {
+                say(&format!("warning: {lacks}"));
+                break;
             }
-            say(&format!("warning: {lacks}"));
-            break;
+            if !all_disks_run(&state) || last.1.elapsed() > SLOW_ELECTION {
+                return Err(why_no_leader(&state));
+            }
         }
         sleep(INTERVAL.0).await;
     }
@@ -96,7 +102,7 @@ pub(super) async fn keep(shared: &Shared) -> Box<dyn Error + Send + Sync> {
             }
             Ok(()) => INTERVAL.1,
         };
-        let (has_leader, why) = (shared.borrow().has_leader, too_few(&shared.borrow()));
+        let (has_leader, why) = (shared.borrow().has_leader, why_no_leader(&shared.borrow()));
         if has_leader {
             served = Instant::now() + pause;
             shared.borrow().note(NO_MAJORITY, None);
@@ -116,7 +122,18 @@ pub(super) async fn keep(shared: &Shared) -> Box<dyn Error + Send + Sync> {
     }
 }
 
-fn too_few(state: &State) -> Box<dyn Error + Send + Sync> {
+fn all_disks_run(state: &State) -> bool {
+    let runs = |slot: &Slot| matches!(slot.status, Status::Running { .. });
+    state.slots.iter().all(runs) && state.absent().next().is_none()
+}
+
+fn why_no_leader(state: &State) -> Box<dyn Error + Send + Sync> {
+    if all_disks_run(state) {
+        let why = "the MetaServers have no leader, so no file can be read or written\n\
+            No disk is missing. The machine may be overloaded, or disks may have lost their metadata: \
+            see the minfs.log of each disk, and \"Several disks\" in docs/guides/standalone.md";
+        return why.into();
+    }
     let mut why = "too few disks with MetaServers work, so no file can be read or written".to_owned();
     for slot in &state.slots {
         if let Status::Down { why: problem, .. } = &slot.status {
