@@ -113,6 +113,11 @@ def all_parts(full: bool) -> dict[str, Part]:
             larger(f"MINFS_MOUNT_ROUNDS={size(100, 2000)} MINFS_MOUNT_SECONDS={size(20, 300)}", cluster, "mount::coherence"),
             tools="fuse",
         ),
+        "mount-counts": Part(
+            "the Raft log entries that everyday work in a mount costs, with the stricter limits of the release build",
+            ignored(cluster, "mount::work_in_turns"),
+            tools="fuse",
+        ),
         "mount-power": mount("power losses under a mount", "power", 4, "workloads", "mount::power_loss"),
         "pjdfstest": mount("the rules of POSIX", "pjdfstest", 1, "exercisers"),
         "fsx": mount("random reads and writes, also while servers are killed", "fsx kills", 50, "exercisers"),

@@ -8,6 +8,7 @@ import json
 import os
 import socket
 import sqlite3
+import sys
 import urllib.request
 
 import programs
@@ -105,12 +106,17 @@ def commit(paths, each, synchronous="full"):
 
 
 @check
+def sqlite_from_two_mounts_loses_no_row(a, b):
+    database(a / "db")
+    commit([a / "db", b / "db"], 25)
+
+
 def sqlite_from_two_mounts(a, b):
     def prepare(here, there):
         database(here / "db")
         return lambda: commit([here / "db", there / "db"], 75)
 
-    return at_most(5 if IS_OPTIMIZED else 7, 150, prepare, a, b)
+    return at_most(5, 150, prepare, a, b)
 
 
 @check
@@ -152,4 +158,6 @@ def a_cold_listing(a, b):
     return min(found)
 
 
+if "--turns" in sys.argv:
+    check(sqlite_from_two_mounts)
 main()

@@ -56,11 +56,23 @@ async fn leases_keep_caches_true() {
 /// Other tests would make the mounts slower, and their batches smaller.
 #[tokio::test(flavor = "multi_thread")]
 async fn everyday_work_takes_few_log_entries() {
+    count_log_entries(&[]).await;
+}
+
+/// Two mounts save log entries by fitting several SQLite commits into a turn of 100 ms. With a debug build on a slow
+/// machine, one commit takes about that long, so the count would only measure the machine.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "it needs the release build"]
+async fn work_in_turns_takes_few_log_entries() {
+    count_log_entries(&["--turns"]).await;
+}
+
+async fn count_log_entries(arguments: &[&str]) {
     let _turn = turn();
     let Some(mut site) = site(one_node(), 1).await else {
         return;
     };
-    site.run(&mut site.python("counts.py"), LIMIT).await;
+    site.run(site.python("counts.py").args(arguments), LIMIT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -66,7 +66,8 @@ const REPLICAS: Replicas = Replicas {
     wanted: 3,
     at_least: 2,
 };
-const LARGEST: u64 = 1 << 20;
+/// The largest file size in these tests. It has few enough blocks that a slow machine can list them in one read.
+const LARGEST: u64 = 1 << 16;
 
 /// How the scripted actor answers a question.
 #[derive(Clone)]
