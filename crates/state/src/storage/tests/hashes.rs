@@ -288,6 +288,8 @@ fn creates(count: usize, batch: usize, hashing: bool) -> Duration {
 fn benchmark_the_state_hash() {
     const ROUNDS: usize = 5;
     for (count, batch) in [(200_000, 64), (200_000, 1024), (40_000, 1)] {
+        // A debug build gives no useful times, and would take a quarter of an hour at the full size.
+        let count = if cfg!(debug_assertions) { count / 20 } else { count };
         let mut took = [Vec::new(), Vec::new()];
         for _ in 0..ROUNDS {
             for (hashing, took) in [false, true].into_iter().zip(&mut took) {
