@@ -145,7 +145,7 @@ async fn a_staged_allocation_of_no_bytes_is_refused() {
         (-1, "size -1 is negative: /f"),
         (
             LARGEST as i64 + 1,
-            "size 1048577 is beyond the largest file, 1048576 bytes: /f",
+            "size 65537 is beyond the largest file, 65536 bytes: /f",
         ),
     ] {
         let (code, message) = refused(rig.stage("/f", size).await);
