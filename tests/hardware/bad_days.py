@@ -25,6 +25,7 @@ from hosts import (
     random_file,
     run,
     server,
+    slow_dns,
     start,
     stop,
     until,
@@ -344,7 +345,26 @@ def the_restore_of_the_manual_works_on_a_new_site():
     assert time.monotonic() - began < 10
 
 
+def a_cluster_forms_serves_and_fails_over_while_dns_is_slow():
+    # Each lookup takes this long while the first name server of resolv.conf is down.
+    slow_dns(5)
+    peers = ", ".join(f'{{id: m{n}, raft_addr: "m{n}.test:1009{n}", grpc_addr: "m{n}.test:909{n}"}}' for n in range(3))
+    cluster = "{default_replication: 1, min_write_replicas: 1}"
+    Path("config.yaml").write_text(f"etcd: {{endpoints: []}}\ncluster: {cluster}\nraft: {{peers: [{peers}]}}\n")
+    os.environ["MINFS_SERVER"] = servers = ",".join(f"m{n}.test:909{n}" for n in range(3))
+    nodes = [start(f"m{n}", f"metaserver --config config.yaml --node-id m{n} --data-dir m{n} --bootstrap") for n in range(3)]
+    start("d", f"dataserver --id d --data-dir d --advertise d.test:8001 --listen 127.0.0.1 --metaserver {servers}")
+    until("the DataServer is ready", lambda: fetch("127.0.0.1:11001", "/ready")[0] == 200, 120)
+    random_file("file", 1 << 20)
+    run("minfs --timeout 60s put file /file")
+    leaders = until("a node leads", lambda: [n for n in range(3) if metric(f"127.0.0.1:1209{n}", "minfs_raft_is_leader")])
+    nodes[leaders[0]].kill()
+    run("minfs --timeout 60s get /file got")
+    assert Path("got").read_bytes() == Path("file").read_bytes()
+
+
 TESTS = [
+    a_cluster_forms_serves_and_fails_over_while_dns_is_slow,
     the_restore_of_the_manual_works_on_a_new_site,
     readers_take_their_host_then_their_zone_then_the_fastest,
     a_disk_without_inodes_is_full,

@@ -10,10 +10,12 @@ import fcntl
 import os
 import select
 import shlex
+import socket
 import struct
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import urllib.error
 import urllib.request
@@ -114,6 +116,24 @@ def data_server(number, host, more="", before=""):
     process = start(f"d{number}", f"{before} dataserver {options} --metaserver {os.environ['MINFS_SERVER']}")
     until(f"d{number} is ready", lambda: fetch(f"{host}:1100{number}", "/ready")[0] == 200)
     return process
+
+
+def slow_dns(seconds):
+    """Gives this namespace a name server that resolves every name to 127.0.0.1, after a delay."""
+    port = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    port.bind(("127.0.0.1", 53))
+    record = struct.pack("!3HIH4B", 0xC00C, 1, 1, 5, 4, 127, 0, 0, 1)
+
+    def serve():
+        while True:
+            query, sender = port.recvfrom(512)
+            wants_ipv4 = query[-4:-2] == b"\0\1"
+            answer = query[:2] + struct.pack("!5H", 0x8180, 1, wants_ipv4, 0, 0) + query[12:] + record * wants_ipv4
+            threading.Timer(seconds, port.sendto, (answer, sender)).start()
+
+    threading.Thread(target=serve, daemon=True).start()
+    Path("resolv.conf").write_text("nameserver 127.0.0.1\noptions timeout:30\n")
+    run("mount --bind resolv.conf /etc/resolv.conf")
 
 
 def clock(seconds):

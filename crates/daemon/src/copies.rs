@@ -8,7 +8,6 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::durable;
@@ -63,7 +62,7 @@ pub enum Probe<T> {
 /// [`PROBE_TIMEOUT`].
 pub async fn probe<T>(address: &str, question: impl Future<Output = T>) -> Probe<T> {
     if !matches!(
-        timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await,
+        timeout(PROBE_TIMEOUT, minfs_security::dial(address)).await,
         Ok(Ok(_))
     ) {
         return Probe::Off;

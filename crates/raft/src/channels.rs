@@ -18,9 +18,8 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use hyper_util::rt::TokioIo;
 use minfs_proto::address::HostPort;
-use minfs_security::{Expected, Role, Stream, Tls};
+use minfs_security::{Expected, Role, Stream, Tls, dial};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
@@ -255,12 +254,6 @@ async fn connect(
         failure = io::Error::new(kind, format!("cannot connect to {peer} at {address}: {why}"));
     }
     Err(failure)
-}
-
-async fn dial(address: &str) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
 }
 
 /// The socket of a connection. Reading fails as soon as the peer has another address.

@@ -12,9 +12,7 @@ use hyper_util::rt::TokioIo;
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::channel::endpoint;
 use rustix::net::sockopt;
-use tokio::net::{TcpStream, lookup_host};
-use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::net::TcpStream;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -23,13 +21,11 @@ use tower::Service;
 use crate::certificates::PROTOCOL;
 use crate::link::{Link, Watched};
 use crate::tls::refused;
-use crate::{Expected, Mode, Role, Stream, Tls, relay};
+use crate::{Expected, Mode, Role, Stream, Tls, dial, relay};
 
 /// The maximum number of connections in a pool, which is more than a cluster needs. At this limit, the pool drops all
 /// its connections, and opens them again on demand.
 const MAX_CHANNELS: usize = 1024;
-
-const NEXT_ADDRESS: Duration = Duration::from_millis(250);
 
 type Connecting<'a> = Pin<Box<dyn Future<Output = Result<Channel, tonic::transport::Error>> + Send + 'a>>;
 
@@ -140,30 +136,6 @@ async fn dial_relay(relay: &str) -> io::Result<TcpStream> {
     sockopt::set_tcp_keepidle(&socket, PROBE)?;
     sockopt::set_tcp_keepintvl(&socket, PROBE)?;
     sockopt::set_tcp_user_timeout(&socket, GIVE_UP_MS)?;
-    Ok(socket)
-}
-
-/// Opens a TCP connection. If the host has several addresses, the next one is tried as soon as the previous attempt
-/// fails or is slow (RFC 8305).
-async fn dial(address: &str) -> io::Result<TcpStream> {
-    let (mut addresses, mut attempts) = (
-        lookup_host(address).await?.collect::<Vec<_>>().into_iter(),
-        JoinSet::new(),
-    );
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, format!("{address} has no address"));
-    let socket = loop {
-        if let Some(next) = addresses.next() {
-            attempts.spawn(TcpStream::connect(next));
-        }
-        match timeout(NEXT_ADDRESS, attempts.join_next()).await {
-            Ok(Some(Ok(Ok(socket)))) => break socket,
-            Ok(Some(Ok(Err(error)))) => failure = error,
-            Ok(None) => return Err(failure),
-            Ok(Some(Err(_))) | Err(_) => {}
-        }
-    };
-    // Disable Nagle's algorithm. Otherwise a small request waits until the server has acknowledged the previous one.
-    socket.set_nodelay(true)?;
     Ok(socket)
 }
 

@@ -16,6 +16,7 @@ mod authority;
 mod certificates;
 mod channel;
 pub mod cipher;
+mod dial;
 mod foreign;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -43,6 +44,7 @@ mod trust;
 pub use authority::{Authority, IssueError};
 pub use certificates::TlsError;
 pub use channel::{Channels, is_refusal, refuses_http2, with_root_cause};
+pub use dial::dial;
 pub use foreign::client_trusting;
 pub use guesses::Guesses;
 pub use https::Https;
