@@ -49,7 +49,12 @@ def without_servers_calls_wait_and_can_be_interrupted(a, b):
     write_durably(a / "synced", b"before all were killed")
     # A job in the background of a script inherits that SIGINT is ignored.
     call = "import os, signal, sys; signal.signal(2, signal.default_int_handler); print(flush=True); input(); os.mkdir(sys.argv[1])"
-    interrupted, patient = python(call, a / "never"), python(call, a / "later")
+    # Each call has its own directory, or the second could wait for the kernel's directory lock instead of the mount.
+    # The other mount creates them, so that this one has no write lease under which it could queue the calls.
+    for name in ("first", "second"):
+        (b / name).mkdir()
+        assert os.listdir(a / name) == []
+    interrupted, patient = python(call, a / "first/never"), python(call, a / "second/later")
     for process in (interrupted, patient):
         process.stdout.readline()
     buffered = os.open(a / "synced", os.O_WRONLY)
@@ -68,7 +73,7 @@ def without_servers_calls_wait_and_can_be_interrupted(a, b):
         ask("start-metaservers")
     ended(patient)
     os.close(buffered)
-    assert sorted(os.listdir(b)) == ["later", "synced"]
+    assert (os.listdir(b / "first"), os.listdir(b / "second")) == ([], ["later"])
     assert (b / "synced").read_bytes() == b"before all were killed"
 
 

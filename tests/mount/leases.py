@@ -175,7 +175,10 @@ def locks_of_one_mount_meet_as_on_a_local_disk(a, b):
     def answers(path):
         dice, found = random.Random(1), []
         with opened(path) as first, opened(path) as second, opened(path) as third:
-            for _ in range(600):
+            for step in range(600):
+                # A mount that only locks asks for no write lease, so it would not regain one that it has lost.
+                if step % 100 == 10:
+                    os.pwrite(first, b"x", 0)
                 file, mode = dice.choice([first, second, third]), dice.choice([fcntl.F_RDLCK, fcntl.F_WRLCK, fcntl.F_UNLCK])
                 lock = struct.pack("hhqqi4x", mode, 0, dice.randrange(12), dice.randrange(5), 0)
                 try:
