@@ -1,4 +1,4 @@
-//! Opens the TCP connections to MinFS servers, also while DNS is slow.
+//! Opens the TCP connections to MinFS servers. Connecting works even when DNS is slow.
 //!
 //! Callers allow a connection as little as half a second, so that they notice a dead server quickly. A DNS lookup can
 //! take much longer: five seconds, for example, while the first name server is down. So a lookup keeps running when its
@@ -47,7 +47,8 @@ pub async fn dial(address: &str) -> io::Result<TcpStream> {
     Ok(socket)
 }
 
-/// Looks `host:port` up. If DNS is slow, returns the result of the last successful lookup instead.
+/// Resolves `host:port` to IP addresses. If DNS is slow, this function returns the addresses from the last successful
+/// lookup. If no lookup has succeeded yet, it keeps waiting.
 async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(numeric) = address.parse() {
         return Ok(vec![numeric]);
@@ -72,7 +73,7 @@ async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Locks the results of this process's last successful lookups, keyed by `host:port`.
+/// Locks and returns this process's DNS cache, which maps each `host:port` to the result of its last successful lookup.
 fn remembered() -> MutexGuard<'static, BTreeMap<String, Vec<SocketAddr>>> {
     static REMEMBERED: Mutex<BTreeMap<String, Vec<SocketAddr>>> = Mutex::new(BTreeMap::new());
     REMEMBERED.lock().unwrap_or_else(PoisonError::into_inner)

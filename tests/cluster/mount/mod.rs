@@ -59,8 +59,9 @@ async fn everyday_work_takes_few_log_entries() {
     count_log_entries(&[]).await;
 }
 
-/// Two mounts save log entries by fitting several SQLite commits into a turn of 100 ms. With a debug build on a slow
-/// machine, one commit takes about that long, so the count would only measure the machine.
+/// Two mounts that write to one SQLite database pass the write lease to each other about every 100 ms. They need few
+/// Raft log entries only if each mount commits several times while it holds the lease. A debug build on a slow machine
+/// cannot commit that fast, so this test needs the release build.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it needs the release build"]
 async fn work_in_turns_takes_few_log_entries() {

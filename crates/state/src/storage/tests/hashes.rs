@@ -288,7 +288,7 @@ fn creates(count: usize, batch: usize, hashing: bool) -> Duration {
 fn benchmark_the_state_hash() {
     const ROUNDS: usize = 5;
     for (count, batch) in [(200_000, 64), (200_000, 1024), (40_000, 1)] {
-        // A debug build gives no useful times, and would take a quarter of an hour at the full size.
+        // Create fewer files in a debug build. With all files, that build would run for about 15 minutes.
         let count = if cfg!(debug_assertions) { count / 20 } else { count };
         let mut took = [Vec::new(), Vec::new()];
         for _ in 0..ROUNDS {
