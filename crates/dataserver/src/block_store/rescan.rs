@@ -125,7 +125,12 @@ impl Inner {
         if self.is_closed() {
             return;
         }
-        let known = self.index().get(block).is_some();
+        // A writer renames its file before it updates the index, and holds the block's lock for both steps. Without the
+        // lock, its block would count as one that another program has added.
+        let known = {
+            let _lock = self.lock(block);
+            self.index().get(block).is_some()
+        };
         match self.check_footer(block) {
             Ok(()) => result.appeared += usize::from(!known),
             Err(ReadError::Damaged { .. }) => result.damaged += 1,

@@ -367,6 +367,25 @@ fn a_rescan_finds_external_changes() {
 }
 
 #[test]
+fn a_rescan_does_not_count_a_block_that_is_being_published() {
+    let (dir, elsewhere) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let store = open(&dir);
+    put(&store, 1, b"creates the folder");
+    put(&open(&elsewhere), 2, b"new");
+    // Act as a writer on a slow disk, which stalls between the rename and the update of the index.
+    let lock = store.inner.lock(BlockId(2));
+    fs::copy(file(&elsewhere, 2), file(&dir, 2)).unwrap();
+    let (sender, result) = std::sync::mpsc::channel();
+    let scanned = store.clone();
+    std::thread::spawn(move || sender.send(scanned.rescan().unwrap()));
+    let stall = std::time::Duration::from_millis(200);
+    assert!(result.recv_timeout(stall).is_err(), "the rescan did not wait");
+    store.inner.index().set(BlockId(2), Some(State::File(None)));
+    drop(lock);
+    assert_eq!(result.recv().unwrap(), Rescanned::default());
+}
+
+#[test]
 fn the_first_rescan_after_a_start_reads_the_footers() {
     let dir = TempDir::new().unwrap();
     let store = open(&dir);
