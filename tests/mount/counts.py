@@ -72,7 +72,8 @@ def git_clone(a, b):
     source = source_tree() / "tree"
     for arguments in (["init", "-q"], ["add", "."], ["commit", "-qm", "all"], ["gc", "-q"]):
         programs.git(source, *arguments)
-    return at_most(for_batches(0.12), FILES, lambda here, _: lambda: programs.git(here, "clone", "-q", f"file://{source}"), a, b)
+    # A mount sends a batch after 80 ms even if it is not full. The limit leaves room for a CPU of 2 GHz, which needs 0.13.
+    return at_most(for_batches(0.15), FILES, lambda here, _: lambda: programs.git(here, "clone", "-q", f"file://{source}"), a, b)
 
 
 @check
