@@ -315,7 +315,11 @@ def rotate(site, state):
         servers = json.loads(run("minfs encryption --json", code=None))["servers"]
         return sum(server["key_id"] not in [*before, None] for server in servers) >= (6 if state.is_harmless else 4)
 
-    until("all disks that work have the new key", is_rotated)
+    try:
+        until("all disks that work have the new key", is_rotated)
+    except AssertionError:
+        print(run("minfs encryption", code=None), site.report())
+        raise
 
 
 def check_line(site):
