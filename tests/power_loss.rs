@@ -131,8 +131,10 @@ async fn the_test_detects_a_node_that_does_not_flush_its_log() {
         .await
         .expect_err("the test must detect a lost change");
     println!("skip-fsync: {finding}");
+    // If the power loss leaves a hole in the middle of the log, the node notices the loss itself and refuses to start.
+    let refused = finding.contains("ended by itself") && trial.cluster.log(0).contains("is damaged");
     assert!(
-        finding.contains("is lost") || finding.contains("is back"),
+        finding.contains("is lost") || finding.contains("is back") || refused,
         "{finding}"
     );
 }
