@@ -277,7 +277,7 @@ def cluster(user):
 def with_tokens(user, settings=""):
     """A running mount goes on when the node's token is replaced, as the guide says it."""
     user.type(block_of(GUIDE, "user add csi-node"))
-    user.type(block_of(GUIDE, "credentials=token").strip() + f" {settings} --wait")
+    user.type(block_of(GUIDE, "credentials=token\n").strip() + f" {settings} --wait")
     claim("secured")
     pod("secured", "secured")
     assert inside("secured", "head -c 300000 /dev/urandom >/data/file && sync /data/file") == ""
