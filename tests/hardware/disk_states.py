@@ -312,7 +312,7 @@ def rotate(site, state):
     os.rename("key.new", "key")
 
     def is_rotated():
-        servers = json.loads(run("minfs encryption --json", code=None))["servers"]
+        servers = json.loads(run("minfs encryption --json", code=None)).get("servers", [])
         return sum(server["key_id"] not in [*before, None] for server in servers) >= (6 if state.is_harmless else 4)
 
     try:
