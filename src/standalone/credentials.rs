@@ -119,8 +119,10 @@ impl Credentials {
                 format!("AWS_ACCESS_KEY_ID=\"${id_in}\" AWS_SECRET_ACCESS_KEY=\"${secret_in}\""),
             ),
         };
+        // The host in the printed URL selects the certificate. Invitations may contain a different URL.
+        let host = (endpoint.trim_start_matches("https://").rsplit_once(':')).map_or("", |(host, _)| host);
         let ca_file = network
-            .filter(|it| it.entrance.endpoint_has_ca)
+            .filter(|it| !it.https.is_public(host))
             .and_then(|it| it.ca_file.as_ref());
         let [aws_ca, rclone_ca] = ["AWS_CA_BUNDLE=", "--ca-cert "].map(|option| {
             ca_file
