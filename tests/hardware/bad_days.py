@@ -7,6 +7,7 @@ import re
 import shutil
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -357,14 +358,46 @@ def a_cluster_forms_serves_and_fails_over_while_dns_is_slow():
     until("the DataServer is ready", lambda: fetch("127.0.0.1:11001", "/ready")[0] == 200, 120)
     random_file("file", 1 << 20)
     run("minfs --timeout 60s put file /file")
+    # These commands make one short attempt per server. They learn all names but one from the cluster.
+    commands = ["cluster", "node list", "fsck --deep", "node safe-to-stop --host 127.0.0.1"]
+    with ThreadPoolExecutor(len(commands)) as pool:
+        cluster, _, fsck, host = pool.map(run, [f"minfs --server m0.test --json {it}" for it in commands], [0, 0, 0, 1])
+    assert [node["reachable"] for node in json.loads(cluster)["nodes"]] == [True] * 3
+    assert json.loads(fsck)["deep"]["unread_replicas"] == 0
+    assert all(f"m{n}" in host for n in range(3)), host
     leaders = until("a node leads", lambda: [n for n in range(3) if metric(f"127.0.0.1:1209{n}", "minfs_raft_is_leader")])
     nodes[leaders[0]].kill()
     run("minfs --timeout 60s get /file got")
     assert Path("got").read_bytes() == Path("file").read_bytes()
 
 
+def a_deep_check_is_not_healthy_if_it_cannot_read_a_replica():
+    meta_server("127.0.0.1", 2, scheduler="fsck_interval: 5m")
+    servers = [data_server(number, "127.0.0.1") for number in (1, 2)]
+    random_file("file", 2 << 20)
+    run("minfs put file /lost")
+    (replica,) = until("d1 has a replica", lambda: list(Path("d1").rglob("*.dat")))
+    run("minfs put file /unreachable")
+    until("all replicas are reported", lambda: "every file has all its replicas" in run("minfs fsck", code=None))
+    replica.unlink()
+    # The exit code depends on the file's age: for the first seconds, the leader assumes that the replica is on its way.
+    assert "every file has all its replicas" not in run("minfs fsck --deep /lost", code=None) or replica.exists()
+    # The leader still counts the replicas of a DataServer that has just been killed.
+    servers[1].kill()
+    servers[1].wait()
+    said = json.loads(run("minfs --json fsck --deep /unreachable", code=1))
+    assert (said["healthy"], said["deep"]["unreachable"]) == (False, ["127.0.0.1:8002"])
+
+
+def the_printed_commands_name_the_ca_if_s3_listens_on_loopback():
+    server("site", "--network localhost")
+    until("the commands name the CA", lambda: re.search("AWS_CA_BUNDLE=.*--ca-cert", Path("site.log").read_text(), re.S))
+
+
 TESTS = [
     a_cluster_forms_serves_and_fails_over_while_dns_is_slow,
+    a_deep_check_is_not_healthy_if_it_cannot_read_a_replica,
+    the_printed_commands_name_the_ca_if_s3_listens_on_loopback,
     the_restore_of_the_manual_works_on_a_new_site,
     readers_take_their_host_then_their_zone_then_the_fastest,
     a_disk_without_inodes_is_full,

@@ -74,10 +74,9 @@ impl BackupLocation {
         if self.has_key()
             && let Some(leader) = client.leader().await?.leader
         {
-            let cluster = client
-                .node_status(&host_port(&leader), NODE_TIMEOUT)
-                .await?
-                .cluster_id;
+            let leader = host_port(&leader);
+            client.await_dns(&leader).await;
+            let cluster = client.node_status(&leader, NODE_TIMEOUT).await?.cluster_id;
             key_id = self.cipher_for(&cluster).id().unwrap_or_default();
         }
         Ok(client

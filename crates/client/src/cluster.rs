@@ -125,6 +125,12 @@ impl Client {
         })
     }
 
+    /// Waits until the host name in `addr` is resolved, but no longer than the client's timeout. Call this before
+    /// [`Client::node_status`] with a short limit, so that slow DNS does not look like a dead server.
+    pub fn await_dns<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(self.options().tls.await_dns(addr, self.timeout()))
+    }
+
     /// Asks the MetaServer at `addr` for its own status. Makes a single attempt, and waits at most `limit`.
     ///
     /// # Errors

@@ -2,7 +2,8 @@
 //!
 //! Callers allow a connection as little as half a second, so that they notice a dead server quickly. A DNS lookup can
 //! take much longer: five seconds, for example, while the first name server is down. So a lookup keeps running when its
-//! caller gives up, and the caller's next attempt can use the result.
+//! caller gives up, and the caller's next attempt can use the result. A caller that makes only one attempt waits for the
+//! lookup first, with [`Tls::await_dns`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,6 +14,8 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
+
+use crate::Tls;
 
 /// How long one of a host's addresses is tried alone, before the next address is tried as well.
 const NEXT_ADDRESS: Duration = Duration::from_millis(250);
@@ -45,6 +48,19 @@ pub async fn dial(address: &str) -> io::Result<TcpStream> {
     // Disable Nagle's algorithm. Otherwise a small request waits until the server has acknowledged the previous one.
     socket.set_nodelay(true)?;
     Ok(socket)
+}
+
+impl Tls {
+    /// Waits up to `limit` until this process has resolved the host name in `address` (`host:port`). Call this before
+    /// a single attempt with a short timeout, which would otherwise mistake slow DNS for a dead server.
+    pub async fn await_dns(&self, address: &str, limit: Duration) {
+        let relay = self.relay.before(address);
+        let address = relay.as_deref().unwrap_or(address);
+        if !remembered().contains_key(address) {
+            // If the lookup fails, the caller's attempt fails too, and reports the error.
+            let _ = timeout(limit, resolve(address)).await;
+        }
+    }
 }
 
 /// Resolves `host:port` to IP addresses. If DNS is slow, this function returns the addresses from the last successful

@@ -101,6 +101,7 @@ impl Statuses {
         addresses.retain(|addr| !addr.is_empty() && !self.0.contains_key(addr));
         let limit = NODE_TIMEOUT.min(client.timeout());
         Box::pin(async move {
+            join_all(addresses.iter().map(|addr| client.await_dns(addr))).await;
             let answers = join_all(addresses.iter().map(|addr| client.node_status(addr, limit))).await;
             self.0.extend(addresses.into_iter().zip(answers));
         })
@@ -124,6 +125,8 @@ impl Statuses {
         Box::pin(async move {
             let mut statuses = Statuses::default();
             statuses.ask(client, client.addresses()).await;
+            // The next request is redirected to the leader, whose host name may not be resolved yet.
+            join_all(statuses.named().iter().map(|addr| client.await_dns(addr))).await;
             let brief = client.with_timeout(client.timeout().min(INFO_TIMEOUT));
             let (info, mut named) = (brief.cluster_info().await, statuses.named());
             if let Ok(info) = &info {

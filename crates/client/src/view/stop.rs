@@ -10,9 +10,8 @@ use minfs_proto::address::HostPort;
 use minfs_proto::admin::{CheckStopRequest, DataServerUpkeep};
 use serde::Serialize;
 use tokio::net::lookup_host;
-use tokio::time::timeout;
 
-use super::{NODE_TIMEOUT, Statuses};
+use super::Statuses;
 use crate::{Client, Error, Result};
 
 /// A reason not to stop servers. `Display` describes it in a sentence.
@@ -146,8 +145,8 @@ impl Host {
 
     async fn named(name: &str) -> Host {
         let name = name.trim_matches(['[', ']']);
-        let found = timeout(NODE_TIMEOUT, lookup_host((name, 0))).await;
-        let addresses = found.into_iter().flatten().flatten();
+        // Wait as long as the resolver does. Without the addresses, a check could overlook a server of this host.
+        let addresses = lookup_host((name, 0)).await.into_iter().flatten();
         let addresses = addresses.map(|address| address.ip().to_canonical().to_string());
         Host(addresses.chain([name.to_ascii_lowercase()]).collect())
     }
@@ -172,12 +171,14 @@ impl ServerGroup {
             let servers = client.upkeep().await?.data_servers;
             let hosts = join_all(servers.iter().map(|server| Host::of(&server.addr))).await;
             let servers: Vec<_> = servers.into_iter().zip(hosts).collect();
-            let mut members = Vec::new();
+            let mut lookups = Vec::new();
             for member in Statuses::of_members(client, None).await.members()? {
-                for address in [&member.grpc, &member.raft] {
-                    members.push((member.name.clone(), Host::of(address).await));
+                for address in [member.grpc, member.raft] {
+                    let name = member.name.clone();
+                    lookups.push(async move { (name, Host::of(&address).await) });
                 }
             }
+            let members = join_all(lookups).await;
             match domain {
                 FailureDomain::Zone => ServerGroup::select(&members, &servers, &[], names),
                 FailureDomain::Host => {

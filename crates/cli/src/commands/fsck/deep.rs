@@ -39,9 +39,9 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use minfs_client::files::{Files, TransferError, TransferOptions, Verified, Verifier};
-use minfs_client::view::{CheckPages, FaultTolerance, FileCheck, FileReport, Verdict};
+use minfs_client::view::{CheckPages, DataServer, FaultTolerance, FileCheck, FileReport, Verdict};
 use minfs_client::{Client, Error, Moment};
-use minfs_proto::admin::{CheckFilesRequest, FileProblem};
+use minfs_proto::admin::{CheckFilesRequest, DataServerUpkeep, FileProblem};
 use minfs_proto::v1::Target;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -72,9 +72,11 @@ pub(super) struct ReadSummary {
     without_checksum: u64,
     /// The number of files that were deleted or replaced during the check.
     changed: u64,
-    unread_replicas: u64,
+    pub(super) unread_replicas: u64,
+    /// The addresses of the DataServers that did not answer, so that some of their replicas were not verified.
+    unreachable: BTreeSet<String>,
     problems: Vec<Problem>,
-    /// The addresses of the DataServers with a damaged replica.
+    /// The addresses of the DataServers with a damaged or missing replica.
     #[serde(skip)]
     damaged_on: BTreeSet<String>,
 }
@@ -119,7 +121,7 @@ pub(super) async fn read_all(
     rate: u64,
     max_problems: u32,
 ) -> Result<ReadSummary, Failure> {
-    let verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default())).repairing();
+    let mut verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default())).repairing();
     let throttle = Throttle {
         rate,
         paid_at: Cell::new(Instant::now()),
@@ -161,7 +163,7 @@ pub(super) async fn read_all(
     }
     if !disputed.is_empty() {
         let objection = consult_checksums(client, &verifier, path, &read).await?;
-        let verifier = verifier.trusting_majority();
+        verifier = verifier.trusting_majority();
         for (file, why) in disputed {
             let ((target, at), file) = (place_of(&file), FileReport::from(&file));
             let verified = match objection {
@@ -182,7 +184,8 @@ pub(super) async fn read_all(
     }
     progress.finish(content.bytes);
     content.problems.sort_by(|a, b| a.message.cmp(&b.message));
-    await_reports(client, &content.damaged_on).await?;
+    content.unreachable = verifier.unreachable();
+    await_reports(client, &(&content.damaged_on - &content.unreachable)).await?;
     Ok(content)
 }
 
@@ -269,8 +272,8 @@ impl ReadSummary {
             Ok(verified) => {
                 self.without_checksum += u64::from(!verified.has_checksum);
                 self.unread_replicas += verified.unread_replicas;
-                self.damaged_on
-                    .extend(verified.damaged_replicas.iter().map(|(_, addr)| addr.clone()));
+                let bad = verified.damaged_replicas.iter().chain(&verified.unread);
+                self.damaged_on.extend(bad.map(|(_, addr)| addr.clone()));
                 let message = match (verified.damaged_replicas.first(), verified.dispute) {
                     (Some((block, addr)), _) => format!(
                         "{}: can be read, but block {block} is damaged on {addr}",
@@ -311,6 +314,19 @@ impl ReadSummary {
 
     pub(super) fn verdict(&self) -> Verdict {
         Verdict::of_content(self.damaged, self.unreadable, self.with_damaged_replica)
+    }
+
+    /// Returns a warning if the check could not reach DataServers whose replicas the leader counts as good. That
+    /// happens, for example, when a firewall blocks only this client.
+    pub(super) fn unverified(&self, servers: &[DataServerUpkeep]) -> Option<String> {
+        let working = servers
+            .iter()
+            .filter(|it| it.alive && DataServer::from(*it).disk_failure.is_none());
+        let unread = working
+            .map(|it| it.addr.as_str())
+            .filter(|addr| self.unreachable.contains(*addr));
+        let servers = Vec::from_iter(unread).join(", ");
+        (!servers.is_empty()).then(|| format!("NOT VERIFIED: the replicas on {servers} could not be read"))
     }
 
     /// Sets the reported fault tolerance to zero if this check found damaged or unreadable files. The leader's figure

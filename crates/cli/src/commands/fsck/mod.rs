@@ -30,7 +30,8 @@ async fn allow_mass_delete(client: &Client, out: &mut Output) -> Result<Exit, Fa
 /// Check files, DataServers and garbage collection, and suggest how to fix problems
 ///
 /// The check includes files in snapshots and older versions of S3 objects. The exit code is 1 if a file is
-/// under-replicated, missing or corrupt, and 10 if --deep finds content that does not match its checksum.
+/// under-replicated, missing or corrupt, or if --deep cannot reach a DataServer. It is 10 if --deep finds content that
+/// does not match its checksum.
 #[derive(Debug, Args)]
 pub(crate) struct Fsck {
     /// List details for at most this many unhealthy files. The totals still include all files
@@ -58,12 +59,16 @@ impl Fsck {
         let (path, max_problems) = (self.path.as_deref(), self.max_problems);
         let below = path.unwrap_or_default();
         let begun = Instant::now();
-        let result = view::check_files(client, below, max_problems).await?;
+        let mut result = view::check_files(client, below, max_problems).await?;
         let patience = begun.elapsed() * 3;
         let content = match self.deep.then_some(self.rate) {
             Some(rate) => Some(deep::read_all(client, out, below, &result, rate, max_problems).await?),
             None => None,
         };
+        // A DataServer may notice that a replica is gone only when the deep check tries to read it.
+        if result.verdict().is_healthy() && content.as_ref().is_some_and(|it| it.unread_replicas > 0) {
+            result = view::check_files(client, below, max_problems).await?;
+        }
         // Ask for the fault tolerance last, so that it reflects any damage that the deep read has found.
         let mut tolerance = fault_tolerance(client, patience).await?;
         if let (Some(content), Some(tolerance)) = (&content, &mut tolerance) {
@@ -74,6 +79,13 @@ impl Fsck {
             .map(deep::ReadSummary::verdict)
             .fold(result.verdict(), Verdict::max);
         let upkeep = upkeep(client, begun, result.all().missing == 0).await?;
+        let unverified = content
+            .as_ref()
+            .and_then(|it| it.unverified(&upkeep.data_servers));
+        let (verdict, headline) = match unverified {
+            Some(warning) if verdict.is_healthy() => (Verdict::Degraded, warning),
+            _ => (verdict, verdict.to_string()),
+        };
         if out.json() {
             let mut document = document(path, &result, verdict, &upkeep);
             content
@@ -84,7 +96,7 @@ impl Fsck {
                 .for_each(|found| document["fault_tolerance"] = json!(found));
             out.document(&document);
         } else {
-            out.line(verdict.to_string());
+            out.line(printable(&headline));
             tolerance
                 .iter()
                 .for_each(|found| out.line(printable(&found.to_string())));

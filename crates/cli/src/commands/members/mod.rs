@@ -161,6 +161,7 @@ async fn add(
     address: &str,
 ) -> Result<Exit, Failure> {
     let address = &parse_server(address, META_SERVER).map_err(Failure::Usage)?;
+    client.await_dns(address).await;
     let new = client.node_status(address, NODE_TIMEOUT).await.map_err(|error| {
         Error::Unavailable(format!(
             "no MetaServer answers at {address}, start it first: {error}"

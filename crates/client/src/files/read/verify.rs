@@ -7,7 +7,7 @@
 //! If replicas differ, `disputes` decides which of them are wrong. With [`Verifier::repairing`], the verifier then asks
 //! the cluster to replace the wrong replicas.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -123,6 +123,11 @@ impl Verifier {
             Err(_) if locate().await?.node != Some(file.node) => Err(changed(name)),
             compared => compared,
         }
+    }
+
+    /// Returns the addresses of the DataServers that did not answer. Some of their replicas were not verified.
+    pub fn unreachable(&self) -> BTreeSet<String> {
+        self.unavailable().iter().cloned().collect()
     }
 
     /// Compares the replicas of `file`. If repairs are enabled, has the wrong replicas deleted and reads the file
@@ -329,8 +334,7 @@ impl Verifier {
         disputes: &mut Disputes,
     ) -> Result<BlockData, TransferError> {
         let reads = stripe.locations.iter().enumerate().map(async |(index, addr)| {
-            let is_unavailable = self.unavailable().contains(addr);
-            match is_unavailable {
+            match self.is_skipped(addr).await {
                 true => Err(ReadFailure::NotFound),
                 false => stripe.shard(index, true).await,
             }
@@ -388,17 +392,27 @@ impl Verifier {
         if !block.content.is_empty() {
             return Vec::new();
         }
-        let reads = block.locations.iter().map(async |addr| {
-            let is_unavailable = self.unavailable().contains(addr);
-            match is_unavailable {
+        let reads = block
+            .locations
+            .iter()
+            .map(async |addr| match self.is_skipped(addr).await {
                 true => Err(ReadFailure::NotFound),
                 false => self.read(block).rest_from(addr).await,
-            }
-        });
+            });
         let reads = block.locations.iter().zip(join_all(reads).await);
         reads
             .filter_map(|(addr, read)| Some((addr, self.noted(block, addr, read, found)?)))
             .collect()
+    }
+
+    /// Returns whether the DataServer at `addr` has already failed to answer. If not, this waits for its DNS lookup,
+    /// because a single late answer would exclude that DataServer from the rest of the check.
+    async fn is_skipped(&self, addr: &str) -> bool {
+        let has_failed = self.unavailable().contains(addr);
+        if !has_failed {
+            self.files.client.await_dns(addr).await;
+        }
+        has_failed
     }
 
     fn read(&self, block: &Block) -> StoredRead {
