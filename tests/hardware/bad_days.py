@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
@@ -371,6 +372,25 @@ def a_cluster_forms_serves_and_fails_over_while_dns_is_slow():
     assert Path("got").read_bytes() == Path("file").read_bytes()
 
 
+def a_node_is_added_while_dns_is_slow():
+    slow_dns(3)
+    meta_server("127.0.0.1", 1)
+    peer = '{id: new, raft_addr: "new.test:10091", grpc_addr: "new.test:9091"}'
+    Path("new.yaml").write_text(Path("config.yaml").read_text().replace("peers: [", f"peers: [{peer}, "))
+    start("new", "metaserver --config new.yaml --node-id new --data-dir new")
+    until("the new node listens", lambda: ":9091 " in run("ss -ltn"))
+    run("minfs --timeout 60s node add new.test:9091")
+    assert "new.test:9091" in run("minfs node list")
+
+
+def the_cluster_is_shown_while_the_first_address_hangs():
+    meta_server("127.0.0.1", 1)
+    data_server(1, "127.0.0.1")
+    with socket.create_server(("127.0.0.1", 9099)):
+        said = json.loads(run("minfs --server 127.0.0.1:9099,127.0.0.1:9090 --json cluster", code=1))
+    assert len(said["data_servers"]) == 1
+
+
 def a_deep_check_is_not_healthy_if_it_cannot_read_a_replica():
     meta_server("127.0.0.1", 2, scheduler="fsck_interval: 5m")
     servers = [data_server(number, "127.0.0.1") for number in (1, 2)]
@@ -396,6 +416,8 @@ def the_printed_commands_name_the_ca_if_s3_listens_on_loopback():
 
 TESTS = [
     a_cluster_forms_serves_and_fails_over_while_dns_is_slow,
+    a_node_is_added_while_dns_is_slow,
+    the_cluster_is_shown_while_the_first_address_hangs,
     a_deep_check_is_not_healthy_if_it_cannot_read_a_replica,
     the_printed_commands_name_the_ca_if_s3_listens_on_loopback,
     the_restore_of_the_manual_works_on_a_new_site,

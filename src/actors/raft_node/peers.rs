@@ -135,6 +135,11 @@ impl GrpcPeers {
         .await
     }
 
+    /// Waits up to `limit` until the host name in `address` is resolved.
+    pub async fn await_dns(&self, address: &str, limit: Duration) {
+        self.channels.tls().await_dns(address, limit).await;
+    }
+
     /// Asks the node at `address` for its identity.
     ///
     /// # Errors

@@ -125,6 +125,7 @@ impl Statuses {
         Box::pin(async move {
             let mut statuses = Statuses::default();
             statuses.ask(client, client.addresses()).await;
+            statuses.avoid_silent(client).await;
             // The next request is redirected to the leader, whose host name may not be resolved yet.
             join_all(statuses.named().iter().map(|addr| client.await_dns(addr))).await;
             let brief = client.with_timeout(client.timeout().min(INFO_TIMEOUT));
@@ -141,6 +142,20 @@ impl Statuses {
             statuses.ask(client, named).await;
             (statuses, info.map(drop))
         })
+    }
+
+    /// Makes `client` send its next request to a MetaServer that has answered. A server that hangs still accepts
+    /// connections, and would use up that request's whole timeout.
+    async fn avoid_silent(&self, client: &Client) {
+        let servers = client.servers();
+        let (first, count) = (servers.preferred(), servers.count());
+        for index in (first..count).chain(0..first) {
+            let server = servers.get(index);
+            let is_silent = matches!(self.0.get(&server.addr), Some(Err(Error::Unavailable(_))));
+            if !is_silent && server.connect().await {
+                return servers.prefer_instead(first, index);
+            }
+        }
     }
 
     /// Returns the client addresses of all cluster members that the collected statuses list.

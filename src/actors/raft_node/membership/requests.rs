@@ -21,6 +21,9 @@ use crate::raft_node::consensus::WriteError;
 use crate::raft_node::messages::ProposeError;
 use crate::raft_node::settings::Peer;
 
+/// How long the lookup of a new node's host name may take. A lookup takes 5 s while the first name server is down.
+const DNS_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How long a new node may take to answer.
 const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -126,6 +129,7 @@ impl Membership {
     /// Asks the MetaServer at `address` for its identity. Fails if no MetaServer answers there.
     async fn introduced(&self, address: &str) -> Result<FoundPeer, ProposeError> {
         let refuse = |why| ProposeError::Refused(Refusal::about_servers(why));
+        self.peers.await_dns(address, DNS_TIMEOUT).await;
         let answer = self.peers.identify_at(address, NEW_NODE_TIMEOUT).await;
         let answer = answer.map_err(|error| {
             refuse(format!(
