@@ -374,7 +374,7 @@ def a_cluster_forms_serves_and_fails_over_while_dns_is_slow():
 
 def a_node_is_added_while_dns_is_slow():
     slow_dns(3)
-    meta_server("127.0.0.1", 1)
+    meta_server("m.test", 1)
     peer = '{id: new, raft_addr: "new.test:10091", grpc_addr: "new.test:9091"}'
     Path("new.yaml").write_text(Path("config.yaml").read_text().replace("peers: [", f"peers: [{peer}, "))
     start("new", "metaserver --config new.yaml --node-id new --data-dir new")
