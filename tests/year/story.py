@@ -219,7 +219,9 @@ def renews_certificates(site):
             run("cp", *(site.plan / "ca" / name).glob("node.*"), own.parent)
             assert own.read_text() != old
     run(site.program, "security", "issue", "--dir", site.plan / "ca", "user", "admin")
-    run("cp", *(site.plan / "ca/admin").glob("node.*"), site.plan / "admin")
+    # The copy is not atomic, so a command that started during it could read an empty certificate file.
+    with site.still():
+        run("cp", *(site.plan / "ca/admin").glob("node.*"), site.plan / "admin")
     site.wait_for_writes(10)
 
 
