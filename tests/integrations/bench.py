@@ -71,16 +71,16 @@ def rate():
 
 def restart():
     receiver = Receiver()
-    site = server(receiver.url)
+    site = sites.Server("--webhooks", saved({"targets": {"hook": {"url": receiver.url, "buckets": ["b"]}}}))
     site.minfs("mkdir", "/many")
     site.fill("/many/0", {f"{number // 1000}/{number}": "x" for number in range(10_000)})
     for number in range(1, 100):
         site.minfs("cp", "-r", "minfs:/many/0", f"minfs:/many/{number}")
-    # The keys are older than the rule.
-    site.minfs("rm", "-r", "/b")
+    # The bucket gets its first rule after its keys. Otherwise a million events would be sent before the measured one.
     site.minfs("mv", "/many", "/b")
     site.minfs("apply", saved({"buckets": {"b": {"notifications": [{"target": "hook"}]}}}))
     wait_for_put(site, receiver, "first")
+    assert {it["key"] for it in receiver.records} == {"first"}
     for name, stop in [("SIGTERM", site.process.terminate), ("SIGKILL", lambda: site.process.kill())]:
         stop()
         site.process.wait()
