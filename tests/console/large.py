@@ -45,7 +45,9 @@ class Large(Case):
             expect(self.page.get_by_role("slider")).to_be_visible()
         print(f"first page, {what}: median {statistics.median(times):.0f} ms, at most {max(times):.0f} ms")
         self.assertEqual(self.page.locator("tbody tr").count(), rows)
-        self.assertLess(statistics.median(times), 200)
+        # A slow page fails the test, but the later steps still run, so that it cannot hide a faulty restore.
+        with self.subTest(what):
+            self.assertLess(statistics.median(times), 200)
 
     def test_a_million_names(self):
         self.servers.minfs("mkdir", self.dir)
