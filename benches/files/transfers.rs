@@ -227,7 +227,8 @@ async fn compare(systems: &[System; 2], case: &Case) {
     table::row(&format!("get {}", case.name), &gets);
 }
 
-/// Reports the number of under-replicated `blocks` in each round, if there are any.
+/// Prints a warning if any block lacked a replica when its put finished, and panics if that happened in most rounds.
+/// `blocks` holds the number of these blocks for each round.
 ///
 /// A write skips a DataServer whose disk stalls for about a second, and leaves the third replica to repair. The shared
 /// disk can stall that long during a large put. MinFS writes less in such a round, so most rounds must be complete.
