@@ -21,9 +21,10 @@
 #   scripts/setup.sh browser        Chromium, Playwright and axe-core, for the tests of the console
 #   scripts/setup.sh lint           shellcheck, ruff, mypy and ESLint, for scripts/checks/lint.sh
 #   scripts/setup.sh docs           Python, curl, unshare and fusermount3, for scripts/docs.py
-#   scripts/setup.sh buildah        buildah, for scripts/image.sh
+#   scripts/setup.sh buildah        buildah, for scripts/image.sh and scripts/release.sh
 #   scripts/setup.sh image          that, Podman, runc and mmdebstrap, for the test of the container image
 #   scripts/setup.sh package        mmdebstrap and systemd-nspawn, for the test of the Debian package
+#   scripts/setup.sh release        the tools of `image`, Helm and actionlint, for the test of a release; it needs micromamba
 #   scripts/setup.sh compose        docker-compose, for the test of the container image; it needs micromamba
 #   scripts/setup.sh helm           Helm, Kubernetes and the AWS CLI, for the test of the chart; it needs micromamba
 #   scripts/setup.sh csi            csi-sanity and the CSI sidecars of Kubernetes, which Go builds
@@ -144,6 +145,12 @@ for what in "$@"; do
         need ip iproute2
         need strip binutils
         [[ "$what" == image ]] || need systemd-nspawn systemd-container
+        ;;
+    release)
+        "$root/scripts/setup.sh" image
+        need git git
+        need shellcheck shellcheck
+        conda+=("release:kubernetes-helm actionlint")
         ;;
     compose) conda+=(compose:docker-compose) ;;
     helm)

@@ -180,6 +180,7 @@ def all_parts(full: bool) -> dict[str, Part]:
             Step("scripts/checks/golden-anew.sh", "write_golden_data"),
             root=True,
         ),
+        "install-release": install("the files of a release, the quick start from its archive, and actionlint", "release", "release"),
         "install-package": install("the Debian package", "package", "package"),
         "install-image": install("the container image and the compose files", "image", "image compose"),
         "install-helm": install("the Helm chart under a real kubelet", "helm", "helm csi kubelet s3"),
