@@ -36,7 +36,8 @@ class Step:
         return f"{PAGE}:{self.line}: `{self.command}` {what}"
 
 
-def _steps() -> list[Step]:
+def read_steps() -> list[Step]:
+    """The commands of the page after the build."""
     steps: list[Step] = []
     fence = None
     for number, line in enumerate(read(PAGE).splitlines(), 1):
@@ -80,19 +81,24 @@ def _run(step: Step, shell: subprocess.Popen[bytes], output: Path) -> None:
         raise Problem(mismatch)
 
 
+def follow(steps: list[Step], bash: list[str], cwd: Path, variables: dict[str, str], outputs: Path) -> None:
+    """Types the steps into the shell that the command `bash` starts. That shell must be able to write to `outputs`."""
+    # The shell's stderr has only its notes about killed jobs.
+    pipe, nothing = subprocess.PIPE, subprocess.DEVNULL
+    command = [*bash, "-o", "pipefail"]
+    with subprocess.Popen(command, cwd=cwd, env=variables, stdin=pipe, stdout=pipe, stderr=nothing, bufsize=0) as shell:
+        try:
+            for step in steps:
+                _run(step, shell, outputs / f"line-{step.line}")
+        finally:
+            shell.kill()
+
+
 def check(programs: Path) -> None:
-    steps = _steps()
+    steps = read_steps()
     # After a failure, servers still write there until the script ends them.
     with tempfile.TemporaryDirectory(prefix="minfs-quick-start-", ignore_cleanup_errors=True) as directory:
         clone = Path(directory) / "minfs"
         _make_clone(clone, programs)
         variables = environment(clone) | {"MINFS_BIN_DIR": str(programs), "MINFS_SKIP_ETCD": "1"}
-        # The shell's stderr has only its notes about killed jobs.
-        pipe, nothing = subprocess.PIPE, subprocess.DEVNULL
-        command = ["bash", "-o", "pipefail"]
-        with subprocess.Popen(command, cwd=clone, env=variables, stdin=pipe, stdout=pipe, stderr=nothing, bufsize=0) as shell:
-            try:
-                for step in steps:
-                    _run(step, shell, Path(directory) / f"line-{step.line}")
-            finally:
-                shell.kill()
+        follow(steps, ["bash"], clone, variables, Path(directory))
