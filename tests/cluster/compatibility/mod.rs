@@ -10,6 +10,8 @@ mod client_api;
 mod client_api_0_4;
 #[allow(dead_code, clippy::let_underscore_future, clippy::type_complexity)]
 mod client_api_0_5;
+#[allow(dead_code, clippy::let_underscore_future, clippy::type_complexity)]
+mod client_api_0_6;
 mod command_lines;
 #[allow(deprecated)]
 mod first_client;
@@ -20,6 +22,8 @@ mod proto_api;
 mod proto_api_0_4;
 #[allow(dead_code)]
 mod proto_api_0_5;
+#[allow(dead_code)]
+mod proto_api_0_6;
 mod protos;
 mod settings;
 
