@@ -9,33 +9,13 @@ import tarfile
 import time
 from pathlib import Path
 
+import podman
 import sandbox
 from common import NOBODY, PROGRAMS, ROOT, need, run, succeeds, until
 
 KEY, SECRET = "tester", secrets.token_hex(16)
 CONTENT = secrets.token_hex(3_000_000)
 ADDRESS = "127.0.0.1:9000"
-# No limits: the test's cgroup has no controllers.
-PODMAN = """
-[containers]
-pids_limit = 0
-default_ulimits = []
-[network]
-network_backend = "netavark"
-network_config_dir = "{work}/networks"
-[engine]
-runtime = "runc"
-cgroup_manager = "cgroupfs"
-events_logger = "file"
-lock_type = "file"
-"""
-STORAGE = '[storage]\ndriver = "overlay"\ngraphroot = "{work}/store"\nrunroot = "{work}/run"\n'
-
-
-def use_own_store(work):
-    for variable, text in {"CONTAINERS_CONF": PODMAN, "CONTAINERS_STORAGE_CONF": STORAGE}.items():
-        (work / variable).write_text(text.format(work=work))
-        os.environ[variable] = str(work / variable)
 
 
 def prepare(work):
@@ -61,7 +41,7 @@ def prepare(work):
             --volume "$2:/rust:ro" --volume "$3:/programs:ro" --volume "$4/sources:/sources:ro" \
             --file "$4/Containerfile" --tag whole .
     """
-    use_own_store(work)
+    podman.use_own_store(work)
     run("unshare", "--mount", "sh", "-ec", script, "sh", sandbox.debian(), toolchain, PROGRAMS, work, cwd=ROOT, limit=900)
 
 

@@ -15,16 +15,16 @@ from common import ROOT, run, until
 PACKAGES = "systemd,dbus,iproute2,curl,ca-certificates,man-db,bash-completion,zsh,fish,fuse3,binutils"
 
 
-def debian():
+def debian(packages=PACKAGES):
     """A root of this machine's release, so that it has the C library for the programs. It is kept for the next run."""
     release = platform.freedesktop_os_release()["VERSION_CODENAME"]
-    root = Path.home() / ".cache/minfs" / f"{release}-{hashlib.sha256(PACKAGES.encode()).hexdigest()[:8]}"
+    root = Path.home() / ".cache/minfs" / f"{release}-{hashlib.sha256(packages.encode()).hexdigest()[:8]}"
     if not root.exists():
         print(f"making {root}")
         begun = root.with_suffix(".part")
         shutil.rmtree(begun, ignore_errors=True)
         root.parent.mkdir(parents=True, exist_ok=True)
-        run("mmdebstrap", "--variant=apt", f"--include={PACKAGES}", release, begun, limit=1200)
+        run("mmdebstrap", "--variant=apt", f"--include={packages}", release, begun, limit=1200)
         begun.rename(root)
     return root
 
