@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Makes the stored cluster of a released format, which tests/cluster/released_formats.rs opens.
 #
-#   scripts/record-format.sh PROGRAMS FORMAT [killed | disks | encrypted]
+#   scripts/record-format.sh PROGRAMS FORMAT [killed | disks | encrypted | network]
 #
 # PROGRAMS is the directory with metaserver, dataserver and minfs of the release; docs/formats.md lists the commits. The result
 # is tests/golden/formats/FORMAT.tar.gz: one MetaServer that was stopped. With `killed` it is FORMAT-killed.tar.gz: three, which
@@ -9,7 +9,7 @@
 # snapshot/ as it was at the snapshot), and what the release said about it (listing.json, answers.tsv).
 # From format 14 on, it needs root, FUSE and the AWS CLI.
 #
-# With `disks` or `encrypted` the result is FORMAT-disks.tar.gz or FORMAT-encrypted.tar.gz: a stopped `minfs server`, which
+# With `disks`, `encrypted` or `network` the result is FORMAT-disks.tar.gz, and so on: a stopped `minfs server`, which
 # tests/cluster/released_servers.rs opens. tests/formats/record.py says what they have. They need root and `scripts/setup.sh s3`.
 set -euo pipefail
 if (($# < 2)); then
@@ -22,24 +22,32 @@ root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
 archive="$root/tests/golden/formats/$format${3:+-$3}.tar.gz"
 case ${3:-killed} in
 killed) ;;
-disks | encrypted)
+disks | encrypted | network)
     MINFS_ARCHIVE=$archive PYTHONPATH=~/.cache/minfs/s3 python3 -B "$root/tests/formats/record.py" "$1" "$3"
     echo "$archive"
     exit
     ;;
 *)
-    echo "record-format.sh: '$3' is not killed, disks or encrypted" >&2
+    echo "record-format.sh: '$3' is not killed, disks, encrypted or network" >&2
     exit 2
     ;;
 esac
+# A mount's session stores its mount point. So the work is done in /mnt of a mount namespace, which says nothing about the machine.
+if ((format >= 14)) && [[ -z ${MINFS_IN_NAMESPACE:-} ]]; then
+    MINFS_IN_NAMESPACE=1 exec unshare --mount "${BASH_SOURCE[0]}" "$@"
+fi
 nodes=(0)
 [[ -z $killed ]] || nodes=(0 1 2)
 # No test listens here, so nothing answers at the addresses in the archive.
 host=127.0.0.77
 work=$(mktemp -d)
 declare -A pids
-trap 'kill -KILL "${pids[@]}" 2>/dev/null || true; fusermount3 -quz "$work/mnt" || true; rm -rf "$work"' EXIT
+trap 'kill -KILL "${pids[@]}" 2>/dev/null || true; fusermount3 -quz "$PWD/mnt" || true; rm -rf "$work"' EXIT
 cd "$work"
+if ((format >= 14)); then
+    mount --bind . /mnt
+    cd /mnt
+fi
 
 stop() {
     kill "-$1" "${pids[$2]}"
@@ -72,10 +80,13 @@ remove() {
 }
 
 start() {
+    local more=
+    # No block is converted in the background, so all shards are from the client.
+    ((format < 16)) || more=", erasure_delay: 1h"
     cat >config.yaml <<END
 etcd: { endpoints: [] }
 cluster: { default_replication: 2, heartbeat_timeout: 2s, permanent_down_threshold: 3s }
-scheduler: { block_size: 300000, fsck_interval: 1s }
+scheduler: { block_size: 300000, fsck_interval: 1s$more }
 logging: { file: "" }
 raft:
   snapshot_threshold: 20
@@ -178,6 +189,33 @@ END
     minfs replicas --set 1 /late/replaced
 }
 
+has_coded() {
+    minfs --json erasure | grep -E "\"coded_bytes\":$1[,}]"
+}
+
+# Blocks that the client erasure-codes: whole ones, one that needs padding, and a last block of one byte. One of the three
+# DataServers is lost afterwards, so a block whose data shard was there can only be decoded from its parity.
+fill_coded() {
+    minfs erasure --yes 2+1
+    directory /coded
+    local size
+    for size in 262145 300000 1800001; do
+        write "/coded/$size" "$size"
+    done
+    eventually has_coded $((262145 + 300000 + 1800001))
+}
+
+# What else format 16 adds to the state: an append that keeps its file's replication factor, and the time of a deletion forever.
+fill_format_16() {
+    write /late/single 20000
+    minfs replicas --set 1 /late/single
+    minfs append "files/late/deep/ä ö" /late/single
+    cat "files/late/deep/ä ö" >>files/late/single
+    write /late/erased 100
+    rm files/late/erased
+    minfs rm --forever /late/erased
+}
+
 s3() {
     AWS_ACCESS_KEY_ID=anna AWS_SECRET_ACCESS_KEY=a-secret-of-anna AWS_DEFAULT_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true \
         aws --endpoint-url "http://$host:17190" --output text s3api "$@"
@@ -215,6 +253,13 @@ fill_buckets() {
     object site page-denied 10
     object site private 10
     object site by-acl 10 --acl public-read
+    if ((format >= 16)); then
+        # The time of the directory's last rename cancels this ACL, although the object is back at its path.
+        directory /site/renamed
+        object site renamed/by-acl 10 --acl public-read
+        minfs mv /site/renamed /site/away
+        minfs mv /site/away /site/renamed
+    fi
     rm -r versions/site
     stop TERM s3
 }
@@ -242,6 +287,7 @@ if ((format > 3)); then
     minfs chmod 600 /early/renamed
     minfs quota --bytes 1G /early
 fi
+((format < 16)) || fill_coded
 # Its replicas move to the two others.
 stop KILL ds-2
 eventually repaired /early/deep/er/blocks
@@ -254,6 +300,10 @@ if ((format >= 14)); then
     if ((format >= 15)); then
         fill_format_15
         stats+=(/mounted/{sparse,booked,named,whiteout.special})
+    fi
+    if ((format >= 16)); then
+        fill_format_16
+        stats+=(/coded/1800001 /late/single /site/renamed{,/by-acl})
     fi
     # Only the MetaServer has this content.
     kill -STOP "${pids[ds-0]}" "${pids[ds-1]}"

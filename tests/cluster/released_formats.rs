@@ -168,7 +168,7 @@ async fn compare(old: &Path, cluster: &mut Cluster) {
     if old.join("versions").exists() {
         let gateway = Gateway::start(&servers, &[]);
         locks_bind(old, &client, &gateway).await;
-        policies_bind(&gateway).await;
+        policies_bind(old, &gateway).await;
     }
 }
 
@@ -237,7 +237,7 @@ async fn locks_bind(old: &Path, client: &Client, gateway: &Gateway) {
     }
 }
 
-async fn policies_bind(gateway: &Gateway) {
+async fn policies_bind(old: &Path, gateway: &Gateway) {
     let address = gateway.endpoint.strip_prefix("http://").unwrap();
     for (key, status) in [
         ("page", 200),
@@ -247,6 +247,11 @@ async fn policies_bind(gateway: &Gateway) {
     ] {
         let answer = http::get(address, &format!("/site/{key}")).await.unwrap();
         assert_eq!(answer.0, status, "{key}: {answer:?}");
+    }
+    // Its folder was renamed and renamed back, which has cancelled its ACL.
+    if old.join("files/site/renamed").exists() {
+        let answer = http::get(address, "/site/renamed/by-acl").await.unwrap();
+        assert_eq!(answer.0, 403, "{answer:?}");
     }
 }
 
@@ -286,6 +291,8 @@ formats! {
     the_log_of_format_14_is_applied: 14, true;
     format_15_opens: 15, false;
     the_log_of_format_15_is_applied: 15, true;
+    format_16_opens: 16, false;
+    the_log_of_format_16_is_applied: 16, true;
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! A stopped `minfs server` of a release opens whole: its disk labels, shards, wrapped keys, SSE-C objects, people of single
-//! sign-on, and events that wait.
+//! A stopped `minfs server` of a release opens whole: its disk labels, witness, shards, wrapped keys, SSE-C objects, CA,
+//! people of single sign-on with their memberships, and events that wait. Its invitations still connect.
 //!
 //! The programs of the release made the archives in `tests/golden/formats`, with `scripts/record-format.sh`. The checks are in
 //! `tests/formats/check.py`. Each runs in namespaces of its own, because the archives name ports and need devices.
@@ -48,4 +48,7 @@ checks! {
     a_person_signs_in_as_the_same_user,
     events_go_on_from_the_cursor,
     an_encrypted_directory_opens_only_with_its_key,
+    the_witness_decides_which_disk_is_current,
+    an_old_invitation_connects_to_the_same_authority,
+    people_keep_their_memberships_and_keys,
 }

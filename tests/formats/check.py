@@ -4,12 +4,17 @@ import hashlib
 import json
 import os
 import shutil
+import socket
+import ssl
 from pathlib import Path
 
 from botocore.exceptions import ClientError
-from common import ANNA, CUSTOMER_KEY, DISK_KEY, DISKS, TESTS, answer, client, cursor, key_file, serve_s3, sign_in, sign_on, webhooks
+from common import (
+    ANNA, AUDITOR, BERT, CARL, CUSTOMER_KEY, DISK_KEY, DISKS, FIRST_TOKEN, STATE_HOME, TESTS, TWO_DISKS, answer, client, cursor,
+    empty_state_home, key_file, laptop, network, refusal, serve_s3, sign_in, sign_on, sign_on_with_console, webhooks,
+)
 from disks import plug
-from hosts import disk, main, run, stop, until, works
+from hosts import NEAR, disk, main, run, stop, until, works
 from receiver import Receiver
 
 
@@ -56,15 +61,6 @@ def write(path):
     Path(f"files{path}").write_bytes(os.urandom(400_000))
     until("a file can be written", lambda: works(f"minfs put files{path} {path}"))
     compare({"commands": {}})
-
-
-def refusal(call, *arguments, **options):
-    """The error code and the message of a request that is refused."""
-    try:
-        call(*arguments, **options)
-    except ClientError as error:
-        return "{Code}: {Message}".format(**error.response["Error"])
-    raise AssertionError(f"not refused: {arguments} {options}")
 
 
 def serve_disks(disks, more=""):
@@ -163,6 +159,75 @@ def an_encrypted_directory_opens_only_with_its_key():
     write("/secret/new")
 
 
+def unpack_network():
+    """Also puts the witness at the path that the labels have."""
+    recorded = unpack("16-network", TWO_DISKS)
+    empty_state_home()
+    shutil.copytree("witness", f"{STATE_HOME}/minfs")
+    return recorded
+
+
+def the_witness_decides_which_disk_is_current():
+    recorded = unpack_network()
+    # A server that cannot read the witness says "may be outdated", and refuses the first disk, too.
+    assert "/d2 is outdated" in run("minfs server d2", 1)
+    process = serve_disks(["d1"])
+    compare(recorded)
+    stop(process)
+    # With both disks, the file that only the second disk still has stays deleted.
+    serve_disks(TWO_DISKS[::-1])
+    compare(recorded)
+
+
+def an_old_invitation_connects_to_the_same_authority():
+    unpack_network()
+    # The server must derive the certificate again.
+    os.remove("d1/security/ca.pem")
+    serve_disks(["d1"], network())
+    assert Path("d1/security/ca.pem").read_text() == Path("ca.pem").read_text()
+    assert f"Connected to {NEAR}:9443" in laptop("connect invitation.txt")
+    until("the files can be read", lambda: works("minfs get /shared/file got"))
+    laptop("get /shared/file by-dora")
+    assert Path("by-dora").read_bytes() == Path("files/shared/file").read_bytes()
+    laptop("mkdir /shared/of-dora")
+    laptop("cat /payroll/file", 11)
+    # Other programs, which were given the old certificate, trust the S3 port.
+    with socket.create_connection(("127.0.0.1", 9000), 10) as connection:
+        ssl.create_default_context(cafile="ca.pem").wrap_socket(connection, server_hostname=NEAR).close()
+
+
+def readable(key):
+    """The buckets that this key may read."""
+    s3, found = client(key=key), set()
+    for bucket in ("shared", "payroll", "audit"):
+        try:
+            s3.list_objects_v2(Bucket=bucket)
+            found.add(bucket)
+        except ClientError as error:
+            assert error.response["Error"]["Code"] in ("AccessDenied", "InvalidAccessKeyId"), error
+    return found
+
+
+def people_keep_their_memberships_and_keys():
+    recorded, (provider, option) = unpack_network(), sign_on_with_console()
+    keys, old = recorded["keys"], {"iat": FIRST_TOKEN}
+    serve_disks(["d1"], option)
+    assert_has(answer("user list"), recorded["commands"]["user list"], "users")
+    # Only the stored memberships say that these tokens are older than the loss of their groups.
+    assert readable(sign_in(provider, AUDITOR | old)) == {"shared"}
+    assert refusal(sign_in, provider, CARL | old, "ops").startswith("AccessDenied")
+    assert readable(sign_in(provider, BERT | old, "ops")) == {"audit"}
+    # Keys stop working 30 days after their person's last sign-in, so both people sign in. Anna has no second factor this time, so only her
+    # stored membership gives a key the right to /payroll.
+    sign_in(provider, ANNA)
+    sign_in(provider, BERT, "ops")
+    expected = {"password": {"shared"}, "mfa": {"shared", "payroll"}, "bert": {"audit"}, "carl": set()}
+    until(f"the keys read {expected}", lambda: {name: readable(key) for name, key in keys.items()} == expected)
+    # The old keys still follow her groups.
+    assert refusal(sign_in, provider, ANNA | {"groups": []}).startswith("AccessDenied")
+    until("her keys have lost their rights", lambda: not readable(keys["password"]) and not readable(keys["mfa"]))
+
+
 CHECKS = [
     disks_are_known_by_their_labels,
     coded_files_are_read_without_any_one_disk,
@@ -170,6 +235,9 @@ CHECKS = [
     a_person_signs_in_as_the_same_user,
     events_go_on_from_the_cursor,
     an_encrypted_directory_opens_only_with_its_key,
+    the_witness_decides_which_disk_is_current,
+    an_old_invitation_connects_to_the_same_authority,
+    people_keep_their_memberships_and_keys,
 ]
 
 if __name__ == "__main__":

@@ -15,8 +15,9 @@ sys.path += [str(TESTS / "hardware"), str(TESTS / "integrations")]
 
 import boto3  # noqa: E402
 import botocore.config  # noqa: E402
+from botocore.exceptions import ClientError  # noqa: E402
 from disks import serve  # noqa: E402
-from hosts import KEYS  # noqa: E402
+from hosts import KEYS, NEAR, disk, run  # noqa: E402
 from provider import CLIENT, Provider  # noqa: E402
 
 DISKS = ["d1", "d2", "d3"]
@@ -24,6 +25,23 @@ DISK_KEY = "0123456789abcdef" * 4
 CUSTOMER_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "a made-up key of thirty-two byte"}
 ANNA = {"sub": "1", "preferred_username": "anna", "groups": ["editors"]}
 PROVIDER_PORT = 7777
+
+# The values below belong to the archive `network`.
+TWO_DISKS = DISKS[:2]
+CONSOLE = "http://127.0.0.1:13000/"
+# The labels store the witness's absolute path. This directory exists on every machine, and holds no checkout.
+STATE_HOME = "/var/local"
+# When the provider issued its first token. Each later token is a second younger.
+FIRST_TOKEN = 1_700_000_000
+MEMBERSHIP_RULES = [
+    {"claims": {"groups": "editors"}, "grants": {"/shared": "write"}},
+    {"claims": {"groups": "editors", "amr": "mfa"}, "grants": {"/payroll": "read"}},
+    {"claims": {"groups": "auditors"}, "grants": {"/audit": "read"}},
+    {"claims": {"groups": "operators"}, "user": "ops"},
+]
+AUDITOR = ANNA | {"groups": ["editors", "auditors"]}
+BERT = {"sub": "2", "preferred_username": "bert", "groups": ["operators"]}
+CARL = {"sub": "3", "preferred_username": "carl", "groups": ["operators"]}
 
 
 def answer(command):
@@ -42,6 +60,15 @@ def client(service="s3", key=None):
                         aws_secret_access_key=secret, config=config)
     made.meta.events.register("before-send", lambda request, **_: request.headers.update({"X-Forwarded-Proto": "https"}))
     return made
+
+
+def refusal(call, *arguments, **options):
+    """The error code and the message of a request that is refused."""
+    try:
+        call(*arguments, **options)
+    except ClientError as error:
+        return "{Code}: {Message}".format(**error.response["Error"])
+    raise AssertionError(f"not refused: {arguments} {options}")
 
 
 def serve_s3(disks, more=""):
@@ -70,10 +97,37 @@ def sign_on():
     return provider, "--sign-on sign-on.yaml"
 
 
-def sign_in(provider, claims):
+def sign_on_with_console():
+    """A new provider at which people can also sign in to the console, and the option for it."""
+    provider = Provider(PROVIDER_PORT)
+    Path("client.secret").write_text(CLIENT[1])
+    corp = {"issuer": provider.issuer, "client_id": CLIENT[0], "client_secret_file": "client.secret"}
+    corp |= {"name_claim": "preferred_username", "rules": MEMBERSHIP_RULES}
+    Path("sign-on.yaml").write_text(json.dumps({"console_url": CONSOLE, "providers": {"corp": corp}}))
+    return provider, "--sign-on sign-on.yaml"
+
+
+def network():
+    """Gives this namespace the address that is in the invitation, and returns the option for it."""
+    run(f"ip address add {NEAR} dev lo")
+    return f"--network {NEAR}"
+
+
+def empty_state_home():
+    """Only this namespace sees the empty directory."""
+    disk(STATE_HOME, "mode=755")
+
+
+def laptop(command, code=0):
+    """Runs `minfs` with nothing but the profiles in laptop/."""
+    unset = " ".join(f"-u {name}" for name in [*KEYS, "MINFS_SERVER"])
+    return run(f"env {unset} XDG_CONFIG_HOME={os.getcwd()}/laptop minfs {command}", code)
+
+
+def sign_in(provider, claims, role="corp"):
     """A temporary key."""
     keys = client("sts").assume_role_with_web_identity(
-        RoleArn="arn:aws:iam::000000000000:role/corp", RoleSessionName="test", WebIdentityToken=provider.token(**claims)
+        RoleArn=f"arn:aws:iam::000000000000:role/{role}", RoleSessionName="test", WebIdentityToken=provider.token(**claims)
     )["Credentials"]
     return keys["AccessKeyId"], keys["SecretAccessKey"]
 

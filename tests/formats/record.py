@@ -5,12 +5,19 @@ files/ has the SHA-256 of its ciphertext in place of the content, and plaintext/
 """
 
 import hashlib
+import itertools
 import json
 import os
 import random
+import re
+import shutil
 from pathlib import Path
 
-from common import ANNA, CUSTOMER_KEY, DISK_KEY, DISKS, answer, client, cursor, key_file, serve_s3, sign_in, sign_on, webhooks
+import requests
+from common import (
+    ANNA, AUDITOR, BERT, CARL, CONSOLE, CUSTOMER_KEY, DISK_KEY, DISKS, FIRST_TOKEN, STATE_HOME, TWO_DISKS, answer, client, cursor,
+    empty_state_home, key_file, laptop, network, refusal, serve_s3, sign_in, sign_on, sign_on_with_console, webhooks,
+)
 from disks import is_coded, plug, stored
 from hosts import disk, main, run, stop, until, works
 from receiver import Receiver
@@ -148,5 +155,61 @@ def encrypted():
     pack(answers, {}, "d.img")
 
 
+def lasting_key(provider, claims, user):
+    """Signs in to the console, and creates an access key there."""
+    provider.person, browser = claims, requests.Session()
+    token = re.search(r'name="token" content="(.*?)"', browser.get(f"{CONSOLE}sign-on?provider=corp").text)[1]
+    page = browser.post(f"{CONSOLE}keys?user={user}&change=add-key", {"token": token}).text
+    return [re.search(f'id="{name}">(.*?)<', page)[1] for name in ("access-key", "secret")]
+
+
+def fill_memberships(provider):
+    """Anna has left the auditors, and Carl has left the operators, who share the user `ops`. Returns the keys that people made."""
+    provider.seconds = itertools.count(FIRST_TOKEN)
+    run("minfs user add ops")
+    run("minfs user grant ops read /audit")
+    keys = {
+        "password": lasting_key(provider, AUDITOR, "corp.anna"),
+        "mfa": lasting_key(provider, AUDITOR | {"amr": ["mfa"]}, "corp.anna"),
+        "bert": lasting_key(provider, BERT, "ops"),
+        "carl": lasting_key(provider, CARL, "ops"),
+    }
+    for key in keys.values():
+        client(key=key).get_object(Bucket="audit", Key="file")
+    session = client(key=sign_in(provider, ANNA))
+    session.put_object(Bucket="shared", Key="by-anna", Body=keep("files", "/shared/by-anna", b"by anna"))
+    assert refusal(sign_in, provider, CARL | {"groups": []}, "ops").startswith("AccessDenied")
+    return keys
+
+
+def on_network():
+    """Two disks, of which the witness names only the first, with sign-on memberships, an invitation, and the certificate of the CA."""
+    enter()
+    empty_state_home()
+    os.environ["XDG_STATE_HOME"] = STATE_HOME
+    for name in TWO_DISKS:
+        disk(name, "size=400m,mode=700")
+    provider, option = sign_on_with_console()
+    process = serve_s3(TWO_DISKS, f"--bucket shared,payroll,audit {option}")
+    until("it survives a disk", lambda: works("minfs cluster") and (answer("cluster")["fault_tolerance"] or {}).get("disks"))
+    for path, size in {"/shared/file": 50_000, "/shared/deleted": 100, "/payroll/file": 200, "/audit/file": 300}.items():
+        put(path, size)
+    keys = fill_memberships(provider)
+    until("all replicas are stored", lambda: works("minfs fsck --deep"))
+    stop(process)
+
+    # The second disk misses everything from here on.
+    process = serve_s3(TWO_DISKS[:1], network())
+    for command in ["rm /shared/deleted", "user add dora", "user grant dora write /shared", "user invite dora --to invitation.txt"]:
+        run(f"minfs {command}")
+    os.remove("files/shared/deleted")
+    laptop("connect invitation.txt")
+    shutil.copy("laptop/minfs/profiles/default.d/ca.pem", "ca.pem")
+    answers = {command: answer(command) for command in ["ls -lR /", "user list"]}
+    stop(process)
+    shutil.copytree(f"{STATE_HOME}/minfs", "witness")
+    pack(answers, {"keys": keys}, "invitation.txt", "ca.pem", "witness", *TWO_DISKS)
+
+
 if __name__ == "__main__":
-    main({"disks": disks, "encrypted": encrypted}, at_once=1)
+    main({"disks": disks, "encrypted": encrypted, "network": on_network}, at_once=1)
