@@ -32,7 +32,7 @@ use crate::raft::network::Network;
 use crate::raft::patience::Patience;
 use crate::raft::read_index::Confirmations;
 use crate::raft::recovery::snapshot_if_ahead_of_log;
-use crate::raft::server::Raft;
+use crate::raft::server::{Raft, start_openraft};
 use crate::raft::state_machine::{StateMachine, StateMachinePort};
 use crate::raft::{log_dir, snapshot_dir};
 use crate::space::{self, SpaceMonitor, SpaceStatus};
@@ -298,7 +298,7 @@ async fn start_raft(
     snapshot_if_ahead_of_log(&mut log, &state).await.map_err(data)?;
     let network = network.with_patience(log.patience());
     let state_machine = StateMachine::new(state, log.clone());
-    Raft::new(
+    start_openraft(
         identity.incarnation(),
         raft_config,
         network,
@@ -307,5 +307,5 @@ async fn start_raft(
     )
     .await
     .map(|raft| (raft, lease, log))
-    .map_err(|error| NodeError::Raft(error.to_string()))
+    .map_err(NodeError::Raft)
 }

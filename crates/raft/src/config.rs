@@ -52,11 +52,9 @@ pub fn openraft_config(settings: &RaftSettings) -> Result<Arc<Config>, ConfigErr
         // The actor `raft_node` triggers snapshots, by time and by number of entries.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: settings.entries_kept,
-        // A follower that is behind gets a snapshot only when the log no longer has the entries that it needs.
-        replication_lag_threshold: u64::MAX,
         // An entry has up to 1,024 commands. The log store limits the bytes of a request.
         max_payload_entries: 256,
-        // With leader restore, a restarted leader would resume leading before it has rebuilt its state.
+        // With leader restore, a restarted leader would stand for election at once, even while `elects` is false.
         enable_leader_restore: Some(false),
         // A leader that has lost its majority, but still reaches some followers, keeps them from electing a new leader.
         // So such a leader alternates between staying silent for this long and retrying for this long. This is the
@@ -68,7 +66,7 @@ pub fn openraft_config(settings: &RaftSettings) -> Result<Arc<Config>, ConfigErr
         // A follower's log must never shrink. That could only happen after a lost disk, and such a node comes back with
         // a new node id.
         allow_log_reversion: None,
-        backoff: "100ms".to_owned(),
+        backoff: Some("100ms".to_owned()),
         ..Config::default()
     };
     config.validate().map(Arc::new)

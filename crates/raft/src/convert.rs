@@ -218,6 +218,10 @@ impl FromProto<pb::Membership> for Membership {
             .into_iter()
             .map(|config| config.voters.into_iter().collect())
             .collect();
+        // No majority exists among no voters, and openraft checks that only for the memberships that it makes itself.
+        if configs.iter().any(BTreeSet::is_empty) {
+            return Err(DecodeError::Membership("a set of voters is empty".to_owned()));
+        }
         let nodes: BTreeMap<u64, Node> = membership
             .nodes
             .into_iter()

@@ -46,7 +46,6 @@ pub mod ports;
 pub mod read_index;
 pub mod recovery;
 pub mod request_stream;
-mod runtime;
 pub mod server;
 mod snapshot_transfer;
 pub mod state_machine;

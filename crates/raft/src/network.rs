@@ -3,7 +3,7 @@
 //! openraft owns the [`Network`]. It makes one [`PeerClient`] for log entries and one for heartbeats to each peer.
 //!
 //! Invariants: every call names its cluster and the incarnation of its receiver. A failed call never counts as a response,
-//! so it never counts as a vote.
+//! so it never counts as a vote. Every call has a timeout here, because openraft waits for a call until it ends.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -21,8 +21,8 @@ use minfs_state::storage::StateReader;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2, StorageError};
@@ -40,7 +40,6 @@ use super::pipeline::{self, Pipeline, PipelineError};
 use super::ports::{Snapshot, SnapshotData};
 use super::read_index::{Confirmations, Sent};
 use super::request_stream::{RequestStream, send_or_reopen};
-use super::runtime::CALL_LIMIT;
 use super::state_machine::OpenraftSnapshot;
 use super::types::{Node, NodeId, TypeConfig, Vote};
 use super::{call_metadata, clock, snapshot_transfer};
@@ -56,9 +55,8 @@ const HEARTBEAT_INTERVALS: u32 = 4;
 /// The pause between two attempts to send entries or a snapshot to a peer whose disk is full.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 
-/// The pause after a stream for log entries could not be opened. openraft applies its own backoff only when the next
-/// request is read from its input stream, so without this pause it would call a dead peer in a tight loop.
-const REOPEN_PAUSE: Duration = Duration::from_millis(50);
+/// The timeout of a vote request, which waits for the voter's disk, and of opening a stream for log entries.
+const CALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// The time between two warnings about one peer that refuses calls.
 const WARN_EVERY: Duration = Duration::from_secs(10);
@@ -265,7 +263,7 @@ impl PeerClient {
     async fn pipelined<S>(
         &self,
         input: S,
-    ) -> RpcResult<impl Stream<Item = RpcResult<StreamAppendResult<TypeConfig>>> + Send + use<'_, S>>
+    ) -> RpcResult<impl Stream<Item = RpcResult<AppendResult<TypeConfig>>> + Send + use<'_, S>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
@@ -387,7 +385,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         let (span, heartbeat) = (Span::of(&request), Sent::now(&request));
         let limit = option.hard_ttl() * HEARTBEAT_INTERVALS;
         let (open, mut request) = (self.heartbeats.take(), request.to_proto());
@@ -404,12 +402,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         clock::record(self.target, response.clock_ms);
         let result = append_result(response, span).map_err(|e| self.malformed(&e))?;
         self.network.confirmations.record(self.target, heartbeat, &result);
-        Ok(match result {
-            Ok(matching) if matching == span.last => AppendEntriesResponse::Success,
-            Ok(matching) => AppendEntriesResponse::PartialSuccess(matching),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+        Ok(result)
     }
 
     fn stream_append<'s, S>(
@@ -418,7 +411,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> futures::future::BoxFuture<
         's,
-        RpcResult<futures::stream::BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>,
+        RpcResult<futures::stream::BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -426,14 +419,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         if self.heartbeats_only {
             return stream_append_sequential(self, input, option);
         }
-        Box::pin(async move {
-            let error = match self.pipelined(input).await {
-                Ok(results) => return Ok(results.boxed()),
-                Err(error) => error,
-            };
-            tokio::time::sleep(REOPEN_PAUSE).await;
-            Err(error)
-        })
+        Box::pin(async move { Ok(self.pipelined(input).await?.boxed()) })
     }
 
     async fn vote(
@@ -461,7 +447,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let mut service = self.service(ConnectionClass::Control);
         // Allow twice the time, because the connection may have to be established first.
         let response = self
-            .response(RPCTypes::Vote, option.hard_ttl() * 2, service.pre_vote(request))
+            .response(
+                RPCTypes::PreVote,
+                option.hard_ttl() * 2,
+                service.pre_vote(request),
+            )
             .await?;
         FromProto::from_proto(response).map_err(|e| self.malformed(&e))
     }

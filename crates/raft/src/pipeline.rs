@@ -13,7 +13,7 @@
 //! - The stream of results owns openraft's stream of requests, and the transport never does. So dropping the results
 //!   releases openraft's log reader at once, whatever the connection is doing.
 //! - The number and size of the requests in flight are limited.
-//! - Each request has exactly one result, in order.
+//! - Each request that is sent has exactly one result, in order.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use minfs_proto::raft as pb;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 use tonic::{Status, Streaming};
@@ -69,14 +69,13 @@ pub(super) struct Pipeline<S> {
     /// The channel that feeds the gRPC stream. `None` after the last request.
     requests: Option<mpsc::Sender<pb::AppendRequest>>,
     responses: Streaming<pb::AppendResponse>,
-    delayed: Option<DelayedCommit>,
+    /// The newest request without entries that is not sent yet. It has the highest commit index, so it replaces earlier ones.
+    delayed: Option<AppendEntriesRequest<TypeConfig>>,
     /// The timer after which `delayed` is sent. It is reused, because resetting a timer is cheaper than creating one
     /// for each entry.
     delay: Pin<Box<Sleep>>,
     /// The requests that are sent and not answered, oldest first.
     under_way: VecDeque<UnderWay>,
-    /// The results of the requests that were merged into the last answered one.
-    results: VecDeque<StreamAppendResult<TypeConfig>>,
     bytes_under_way: usize,
     commits: Commits,
     /// How long the follower may take for the next response.
@@ -91,14 +90,6 @@ struct UnderWay {
     span: Span,
     sent: Sent,
     bytes: usize,
-    /// How many requests without entries are merged into this one.
-    merged: usize,
-}
-
-/// Requests without entries that are not sent yet. The newest has the highest commit index and replaces the others.
-struct DelayedCommit {
-    newest: AppendEntriesRequest<TypeConfig>,
-    older: usize,
 }
 
 /// Decides which requests tell the follower a commit index.
@@ -151,7 +142,6 @@ where
             delayed: None,
             delay: Box::pin(tokio::time::sleep(COMMIT_DELAY)),
             under_way: VecDeque::new(),
-            results: VecDeque::new(),
             bytes_under_way: 0,
             commits: Commits::default(),
             timeout,
@@ -162,7 +152,7 @@ where
     }
 
     /// The results in the order of the requests. Ends with the input, or after the first error.
-    pub(super) fn results(self) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, PipelineError>> {
+    pub(super) fn results(self) -> impl Stream<Item = Result<AppendResult<TypeConfig>, PipelineError>> {
         futures::stream::unfold(Some(self), |pipeline| async move {
             let mut pipeline = pipeline?;
             match pipeline.next().await? {
@@ -172,7 +162,7 @@ where
         })
     }
 
-    async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, PipelineError>> {
+    async fn next(&mut self) -> Option<Result<AppendResult<TypeConfig>, PipelineError>> {
         enum Event {
             Response(Result<Option<pb::AppendResponse>, Status>),
             Request(Option<AppendEntriesRequest<TypeConfig>>),
@@ -180,9 +170,6 @@ where
             Timeout,
         }
         loop {
-            if let Some(result) = self.results.pop_front() {
-                return Some(Ok(result));
-            }
             let room = self.under_way.len() < MAX_REQUESTS && self.bytes_under_way < MAX_BYTES;
 
             let event = tokio::select! {
@@ -194,11 +181,7 @@ where
                     if self.input.is_none() || !self.under_way.is_empty() => Event::Timeout,
             };
             match event {
-                Event::Response(Ok(Some(response))) => {
-                    if let Err(e) = self.receive(response) {
-                        return Some(Err(e));
-                    }
-                }
+                Event::Response(Ok(Some(response))) => return Some(self.receive(response)),
                 Event::Response(Ok(None)) if self.input.is_none() && self.under_way.is_empty() => {
                     return None;
                 }
@@ -234,39 +217,30 @@ where
     /// Sends a request at once if it contains entries. A request without entries is delayed, so that it can be merged
     /// into the next request.
     fn send_or_delay(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Result<(), PipelineError> {
-        let can_merge = |delayed: &DelayedCommit| delayed.newest.prev_log_id == request.prev_log_id;
+        let can_merge =
+            |delayed: &AppendEntriesRequest<TypeConfig>| delayed.prev_log_id == request.prev_log_id;
         if self.delayed.as_ref().is_some_and(|delayed| !can_merge(delayed)) {
             self.send_delayed()?;
         }
-        let delayed = self.delayed.take();
-        let merged = delayed.as_ref().map_or(0, |delayed| delayed.older + 1);
+        let replaced = self.delayed.take();
         if !request.entries.is_empty() {
-            return self.send(request, merged);
+            return self.send(request);
         }
-        if delayed.is_none() {
+        if replaced.is_none() {
             self.delay.as_mut().reset(Instant::now() + COMMIT_DELAY);
         }
-        self.delayed = Some(DelayedCommit {
-            newest: request,
-            older: merged,
-        });
+        self.delayed = Some(request);
         Ok(())
     }
 
     fn send_delayed(&mut self) -> Result<(), PipelineError> {
         match self.delayed.take() {
-            Some(DelayedCommit { newest, older, .. }) => self.send(newest, older),
+            Some(request) => self.send(request),
             None => Ok(()),
         }
     }
 
-    /// Sends a request. It also stands for `merged` earlier requests without entries, which have the same `prev_log_id`
-    /// and get their results from the same response.
-    fn send(
-        &mut self,
-        mut request: AppendEntriesRequest<TypeConfig>,
-        merged: usize,
-    ) -> Result<(), PipelineError> {
+    fn send(&mut self, mut request: AppendEntriesRequest<TypeConfig>) -> Result<(), PipelineError> {
         let now = Instant::now();
         let entries = request.entries.iter();
         let bytes = entries.map(|entry| payload_bytes(&entry.payload)).sum();
@@ -278,7 +252,6 @@ where
             span: Span::of(&request),
             sent: Sent::now(&request),
             bytes,
-            merged,
         });
         self.bytes_under_way += bytes;
         // The channel has room for all requests under way. So this fails only when the call has ended.
@@ -288,25 +261,14 @@ where
             .map_err(|_| PipelineError::Closed)
     }
 
-    /// Turns a response into results. If the follower accepted the request, its log also matches `prev_log_id`, which
-    /// is the result for each merged empty request.
-    fn receive(&mut self, response: pb::AppendResponse) -> Result<(), PipelineError> {
-        let UnderWay {
-            span,
-            sent,
-            bytes,
-            merged,
-        } = self.under_way.pop_front().ok_or(PipelineError::Unexpected)?;
+    /// Turns a response into the result of the oldest request under way.
+    fn receive(&mut self, response: pb::AppendResponse) -> Result<AppendResult<TypeConfig>, PipelineError> {
+        let UnderWay { span, sent, bytes } = self.under_way.pop_front().ok_or(PipelineError::Unexpected)?;
         self.bytes_under_way -= bytes;
         self.waiting_since = Instant::now();
         let result = append_result(response, span)?;
         self.confirmations.record(self.follower, sent, &result);
-        if result.is_ok() {
-            let matching = Ok(span.prev);
-            self.results.extend(std::iter::repeat_n(matching, merged));
-        }
-        self.results.push_back(result);
-        Ok(())
+        Ok(result)
     }
 }
 

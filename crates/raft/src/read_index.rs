@@ -1,22 +1,21 @@
 //! Computes the read index, which the leader may hand out only after a majority has confirmed that it still leads.
 //!
-//! openraft's own confirmation is not sufficient. It attributes a response to the latest request that ends at the same
-//! log entry, which may be a later request that only carries a commit index. So a leader that was suspended can mistake
-//! old responses for new ones, although another node leads by then. [`Confirmations`] therefore records the send times
-//! of the requests that were really answered.
+//! openraft confirms the leadership with a round of heartbeats. A lease saves that round, but openraft assumes that all
+//! nodes grant leases of the same length. [`Confirmations`] therefore records the length that each peer grants, and the
+//! send time of the newest request that the peer accepted.
 //!
 //! Invariant: unless a lease is used, a read index is returned only after a majority has accepted a request of this
 //! term that was sent after the read index was requested.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::{LinearizerOption, ReadLogId};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+use tokio::time::Instant;
 
 use super::server::Raft;
 use super::types::{NodeId, TypeConfig};
@@ -58,28 +57,30 @@ struct Accepted {
 /// Records, for each peer, the newest request in whose response the peer accepted this node as its leader. Clones share
 /// these records.
 #[derive(Clone, Default)]
-pub struct Confirmations(watch::Sender<Accepted>);
+pub struct Confirmations(Arc<Mutex<Accepted>>);
 
 impl Confirmations {
+    fn accepted(&self) -> MutexGuard<'_, Accepted> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Records the result with which `peer` answered `request`. A log conflict also counts as a confirmation, because
     /// the peer has accepted this node as its leader.
-    pub(super) fn record(&self, peer: NodeId, request: Sent, result: &StreamAppendResult<TypeConfig>) {
-        if matches!(result, Err(StreamAppendError::HigherVote(_))) {
+    pub(super) fn record(&self, peer: NodeId, request: Sent, result: &AppendResult<TypeConfig>) {
+        if matches!(result, Err(AppendError::HigherVote(_))) {
             return;
         }
-        self.0.send_modify(|accepted| {
-            let newest = accepted.newest.entry(peer).or_insert(request);
-            *newest = request.max(*newest);
-        });
+        let mut accepted = self.accepted();
+        let newest = accepted.newest.entry(peer).or_insert(request);
+        *newest = request.max(*newest);
     }
 
     /// Records that `peer` grants leases of this length. A peer that reports no length is assumed to use this node's
     /// election timeout.
     pub(super) fn limit_lease(&self, peer: NodeId, length: Duration) {
-        self.0.send_modify(|accepted| {
-            let shortest = accepted.leases.entry(peer).or_insert(length);
-            *shortest = length.min(*shortest);
-        });
+        let mut accepted = self.accepted();
+        let shortest = accepted.leases.entry(peer).or_insert(length);
+        *shortest = length.min(*shortest);
     }
 
     /// Confirms that `raft` leads, and returns the read index. With `lease`, a recent confirmation is enough.
@@ -92,39 +93,29 @@ impl Confirmations {
         lease: bool,
         timeout: Duration,
     ) -> Result<u64, ReadIndexError> {
-        let began = Instant::now();
-        if lease && let Some(index) = self.within_lease(raft, began).await {
+        if lease && let Some(index) = self.within_lease(raft, Instant::now()).await {
             return Ok(index);
         }
         let confirm = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(timeout);
-        let read = match raft.get_read_linearizer(confirm).await {
-            Ok(linearizer) => *linearizer.read_log_id(),
+        match raft.get_read_linearizer(confirm).await {
+            Ok(linearizer) => Ok(linearizer.read_log_id().index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
-                return Err(ReadIndexError::NotLeader);
+                Err(ReadIndexError::NotLeader)
             }
-            Err(error) => return Err(ReadIndexError::NoQuorum(error.to_string())),
-        };
-        let mut accepted = self.0.subscribe();
-        let confirmed =
-            accepted.wait_for(|accepted| is_confirmed(raft, accepted, read, began, Duration::ZERO));
-        match timeout_at(began + timeout, confirmed).await {
-            Ok(Ok(_)) => Ok(read.index()),
-            Ok(Err(_)) | Err(_) => Err(ReadIndexError::NoQuorum(format!(
-                "no majority answered within {timeout:?}"
-            ))),
+            Err(error) => Err(ReadIndexError::NoQuorum(error.to_string())),
         }
     }
 
     async fn within_lease(&self, raft: &Raft, now: Instant) -> Option<u64> {
         let recent = LinearizerOption::new(None, false).with_wait_timeout(Duration::ZERO);
-        let read = *raft.get_read_linearizer(recent).await.ok()?.read_log_id();
+        let read = raft.get_read_linearizer(recent).await.ok()?.read_log_id();
         let lease = Duration::from_millis(raft.config().election_timeout_max);
-        is_confirmed(raft, &self.0.borrow(), read, now, lease).then(|| read.index())
+        is_confirmed(raft, &self.accepted(), read, now, lease).then(|| read.index())
     }
 }
 
-/// Whether a majority of each set of voters has accepted a request in the term of `read` that was sent after `now`, or
-/// within `lease` before it.
+/// Whether a majority of each set of voters has accepted a request in the term of `read` that was sent at most `lease`
+/// before `now`.
 fn is_confirmed(
     raft: &Raft,
     accepted: &Accepted,

@@ -11,6 +11,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use minfs_daemon::durable;
@@ -21,10 +22,7 @@ use minfs_state::space::{LAST_BYTES, Level, SpaceWatch, mebibytes};
 use openraft::alias::InstantOf;
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, VoteRequest,
-};
+use openraft::raft::{AppendEntriesRequest, AppendResult, TransferLeaderRequest, VoteRequest};
 use pb::raft_service_server::{RaftService, RaftServiceServer};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -33,11 +31,13 @@ use tonic::{Request, Response, Status, Streaming};
 use super::channels::MAX_MESSAGE_BYTES;
 use super::convert::{AppendOutcome, DecodeError, FromProto, ToProto, TransferOutcome, snapshot_from_meta};
 use super::identity::Identity;
+use super::log_store::LogStore;
+use super::network::Network;
 use super::patience::Patience;
 use super::ports::{Snapshot, SnapshotData};
 use super::snapshot_transfer::{self, CHUNK_TIMEOUT, Incoming, ReceiveError};
 use super::state_machine::{OpenraftSnapshot, StateMachine};
-use super::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
+use super::types::{Entry, EntryPayload, LogId, NodeId, TypeConfig, Vote};
 use super::{call_metadata, clock};
 
 /// How many terms a vote may be ahead of this node. No cluster holds so many elections.
@@ -52,6 +52,21 @@ const NEEDED_AFTER: Duration = Duration::from_millis(900);
 
 /// openraft with MinFS's types.
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// Starts openraft for the node `id`. The future is boxed, so that openraft's tasks are compiled in this crate. Cargo
+/// can compile it beside other crates, which is not true of the caller.
+pub fn start_openraft(
+    id: NodeId,
+    config: Arc<openraft::Config>,
+    network: Network,
+    log: LogStore,
+    state: StateMachine,
+) -> BoxFuture<'static, Result<Raft, String>> {
+    Box::pin(async move {
+        let started = Raft::new(id, config, network, log, state).await;
+        started.map_err(|error| error.to_string())
+    })
+}
 
 /// The Raft service of this node.
 #[derive(Clone)]
@@ -319,10 +334,18 @@ impl RaftService for RaftServer {
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        let request: VoteRequest<TypeConfig> =
-            FromProto::from_proto(self.checked(request)?).map_err(malformed)?;
+        let message = self.checked(request)?;
+        let is_transfer = message.leadership_transfer;
+        let mut request: VoteRequest<TypeConfig> = FromProto::from_proto(message).map_err(malformed)?;
         self.check_term(request.vote)?;
-        if !request.leadership_transfer {
+        let ours = self.raft.metrics().borrow_watched().vote;
+        // A candidate of release 0.6.0 does not say which leader has asked for the transfer. It was the leader of the
+        // term before the candidate's.
+        if is_transfer && ours.leader_id.term + 1 == request.vote.leader_id.term {
+            request.leadership_transfer_from.get_or_insert(ours);
+        }
+        // Only the leader to which this node has granted its lease can release it from that lease.
+        if request.leadership_transfer_from != Some(ours) {
             sleep_until(self.votes_from).await;
         }
         let response = self.raft.vote(request).await.map_err(stopped)?;
@@ -423,7 +446,7 @@ impl RaftService for RaftServer {
 async fn heartbeat(
     raft: Raft,
     request: AppendEntriesRequest<TypeConfig>,
-) -> Result<StreamAppendResult<TypeConfig>, Status> {
+) -> Result<AppendResult<TypeConfig>, Status> {
     if !request.entries.is_empty() {
         return Err(Status::invalid_argument("a heartbeat has entries"));
     }
@@ -442,16 +465,11 @@ async fn heartbeat(
             }
         }
     };
-    let answer = tokio::select! {
+    tokio::select! {
         biased;
-        answer = &mut answer => answer.map_err(stopped)?,
-        () = renewed => AppendEntriesResponse::Success,
-    };
-    Ok(match (answer, before) {
-        (AppendEntriesResponse::HigherVote(vote), _) => Err(StreamAppendError::HigherVote(vote)),
-        (AppendEntriesResponse::Conflict, Some(before)) => Err(StreamAppendError::Conflict(before)),
-        (_, before) => Ok(before),
-    })
+        answer = &mut answer => answer.map_err(stopped),
+        () = renewed => Ok(Ok(before)),
+    }
 }
 
 fn decode_header(header: pb::SnapshotHeader, path: &Path) -> Result<(Vote, Snapshot), DecodeError> {

@@ -186,7 +186,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut pending = Pending::default();
         while let Some(item) = entries.next().await {
-            pending.add(item?);
+            let (entry, responder) = item?;
+            pending.add((self.log.filled(entry)?, responder));
             if pending.is_full() {
                 self.apply_pending(&mut pending).await?;
             }

@@ -75,7 +75,6 @@ openraft::declare_raft_types!(
         R = BatchOutcome,
         NodeId = NodeId,
         Node = Node,
-        AsyncRuntime = super::runtime::Runtime,
 );
 
 /// A log index, and the leader that wrote the entry.
@@ -87,7 +86,7 @@ pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
 /// A log entry.
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 /// The content of a log entry.
-pub type EntryPayload = openraft::EntryPayload<Batch, NodeId, Node>;
+pub type EntryPayload = openraft::EntryPayload<Batch, Membership>;
 /// The voters and learners of the cluster.
 pub type Membership = openraft::Membership<NodeId, Node>;
 /// The membership, and the id of the log entry that set it.

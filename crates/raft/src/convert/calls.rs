@@ -3,8 +3,8 @@
 use minfs_proto::raft as pb;
 use openraft::LogIdOptionExt;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 
 use super::{DecodeError, FromProto, ToProto, entry, optional_log_id, require};
@@ -80,15 +80,16 @@ impl FromProto<pb::AppendRequest> for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-impl From<StreamAppendResult<TypeConfig>> for AppendOutcome {
-    fn from(result: StreamAppendResult<TypeConfig>) -> Self {
+impl From<AppendResult<TypeConfig>> for AppendOutcome {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
         let outcome = match result {
             Ok(Some(matching)) => pb::append_response::Outcome::PartialSuccess(matching.to_proto()),
             Ok(None) => pb::append_response::Outcome::Success(true),
-            Err(StreamAppendError::Conflict(prev)) => pb::append_response::Outcome::Conflict(prev.to_proto()),
-            Err(StreamAppendError::HigherVote(vote)) => {
-                pb::append_response::Outcome::HigherVote(vote.to_proto())
+            // The message has no field for the hint. Without one, the leader finds the common entry by a binary search.
+            Err(AppendError::Conflict { log_id, hint: _ }) => {
+                pb::append_response::Outcome::Conflict(log_id.to_proto())
             }
+            Err(AppendError::HigherVote(vote)) => pb::append_response::Outcome::HigherVote(vote.to_proto()),
         };
         AppendOutcome(pb::AppendResponse {
             clock_ms: 0,
@@ -108,7 +109,7 @@ pub(crate) struct AppendOutcome(pub pb::AppendResponse);
 pub(crate) fn append_result(
     response: pb::AppendResponse,
     span: Span,
-) -> Result<StreamAppendResult<TypeConfig>, DecodeError> {
+) -> Result<AppendResult<TypeConfig>, DecodeError> {
     use pb::append_response::Outcome;
     match require(response.outcome, "AppendResponse", "outcome")? {
         Outcome::Success(true) => Ok(Ok(span.last)),
@@ -122,10 +123,10 @@ pub(crate) fn append_result(
         }
         // A request without `prev_log_id` matches every log, so it cannot conflict. openraft relies on that.
         Outcome::Conflict(_) => match span.prev {
-            Some(prev) => Ok(Err(StreamAppendError::Conflict(prev))),
+            Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
             None => Err(DecodeError::Mismatch("conflict without a predecessor")),
         },
-        Outcome::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(Vote::from_proto(vote)?))),
+        Outcome::HigherVote(vote) => Ok(Err(AppendError::HigherVote(Vote::from_proto(vote)?))),
     }
 }
 
@@ -138,7 +139,8 @@ impl ToProto for VoteRequest<TypeConfig> {
         pb::VoteRequest {
             vote: Some(self.vote.to_proto()),
             last_log_id: self.last_log_id.map(ToProto::to_proto),
-            leadership_transfer: self.leadership_transfer,
+            leadership_transfer: self.leadership_transfer_from.is_some(),
+            transferred_by: self.leadership_transfer_from.map(ToProto::to_proto),
         }
     }
 }
@@ -147,7 +149,7 @@ impl FromProto<pb::VoteRequest> for VoteRequest<TypeConfig> {
     fn from_proto(request: pb::VoteRequest) -> Result<Self, DecodeError> {
         let vote = FromProto::from_proto(require(request.vote, "VoteRequest", "vote")?)?;
         let mut decoded = VoteRequest::new(vote, optional_log_id(request.last_log_id)?);
-        decoded.leadership_transfer = request.leadership_transfer;
+        decoded.leadership_transfer_from = request.transferred_by.map(Vote::from_proto).transpose()?;
         Ok(decoded)
     }
 }

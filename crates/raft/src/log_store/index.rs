@@ -13,7 +13,7 @@ use std::ops::Range;
 use openraft::LogIdOptionExt;
 
 use super::record::{Checkpoint, Record};
-use crate::types::{Entry, LogId};
+use crate::types::{Entry, EntryPayload, LeaderId, LogId};
 
 /// The state of the log, the byte range of every entry in the log, and a cache of the newest entries.
 #[derive(Default)]
@@ -25,10 +25,18 @@ pub struct Index {
     chunks: Vec<u64>,
     /// The number of records in the newest file.
     records: usize,
-    /// The byte range of each entry in the whole log, oldest first.
-    places: VecDeque<Range<u64>>,
+    /// The place of each entry, oldest first.
+    places: VecDeque<Place>,
     /// The newest entries.
     cache: VecDeque<Entry>,
+}
+
+/// The byte range of an entry in the whole log.
+struct Place {
+    start: u64,
+    end: u64,
+    /// The leader that wrote the entry, if the entry is a batch of commands.
+    batch_of: Option<LeaderId>,
 }
 
 /// Where an entry is.
@@ -60,8 +68,8 @@ impl Index {
     /// The record breaks a rule of Raft. Nothing has changed.
     pub fn apply(&mut self, record: Record, length: usize) -> io::Result<()> {
         self.check(&record)?;
-        let place = self.end..self.end + length as u64;
-        self.end = place.end;
+        let start = self.end;
+        self.end += length as u64;
         self.records += 1;
         match record {
             Record::Vote(vote) => self.state.vote = Some(vote),
@@ -69,7 +77,12 @@ impl Index {
             Record::Checkpoint(state) => self.state = state,
             Record::Entry(entry) => {
                 self.state.last = Some(entry.log_id);
-                self.places.push_back(place);
+                let is_batch = matches!(entry.payload, EntryPayload::Normal(_));
+                self.places.push_back(Place {
+                    start,
+                    end: self.end,
+                    batch_of: is_batch.then_some(entry.log_id.leader_id),
+                });
                 self.cache.push_back(entry);
             }
             Record::Truncate(last) => {
@@ -144,12 +157,19 @@ impl Index {
         next.map_or(0, |place| self.end - place.start)
     }
 
+    /// Returns the id of the entry with this index, if the log has that entry and it is a batch of commands.
+    pub fn batch_id(&self, index: u64) -> Option<LogId> {
+        let nth = index.checked_sub(self.entries().start)?;
+        let leader = self.places.get(nth as usize)?.batch_of?;
+        Some(LogId::new(leader, index))
+    }
+
     /// Returns the location and record size of each entry in `wanted`. Indexes that are not in the log are skipped.
     pub fn find(&self, wanted: Range<u64>) -> impl Iterator<Item = (EntryLocation<'_>, usize)> {
         let all = self.entries();
         (wanted.start.max(all.start)..wanted.end.min(all.end)).map(move |index| {
             let nth = (index - all.start) as usize;
-            let Range { start, end } = self.places[nth];
+            let Place { start, end, .. } = self.places[nth];
             let place = match nth.checked_sub(self.first_cached()) {
                 Some(cached) => EntryLocation::Memory(&self.cache[cached]),
                 None => {

@@ -49,7 +49,8 @@ use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use futures::{Stream, StreamExt, TryStreamExt};
+use bytes::Bytes;
+use futures::Stream;
 use minfs_daemon::durable;
 use minfs_daemon::metrics::Durations;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -57,7 +58,7 @@ use openraft::{LogIdOptionExt, OptionalSend};
 use tokio::sync::oneshot;
 
 use super::patience::Patience;
-use super::types::{Entry, LogId, TypeConfig, Vote};
+use super::types::{Batch, Entry, EntryPayload, LogId, TypeConfig, Vote};
 
 pub(super) mod chunks;
 #[cfg(any(test, feature = "testing"))]
@@ -356,6 +357,39 @@ impl LogStore {
         }
         Ok(entries)
     }
+
+    /// Returns the entries `start..end`, each batch without its commands.
+    fn without_commands(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let stored = self.lock()?.index.entries();
+        let mut entries = Vec::new();
+        for index in start.max(stored.start)..end.min(stored.end) {
+            let batch_id = self.lock()?.index.batch_id(index);
+            match batch_id {
+                Some(log_id) => entries.push(Entry {
+                    log_id,
+                    payload: EntryPayload::Normal(Batch(Bytes::new())),
+                }),
+                None => entries.extend(self.read(index, index + 1, 0)?),
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Returns an entry of `entries_stream` with its commands.
+    ///
+    /// # Errors
+    /// The log cannot be read, or does not have the entry.
+    pub(super) fn filled(&self, entry: Entry) -> io::Result<Entry> {
+        let is_empty = matches!(&entry.payload, EntryPayload::Normal(batch) if batch.0.is_empty());
+        if !is_empty {
+            return Ok(entry);
+        }
+        let id = entry.log_id;
+        match self.read(id.index, id.index + 1, 0)?.pop() {
+            Some(stored) if stored.log_id == id => Ok(stored),
+            _ => Err(self.error(io::Error::other(format!("the committed entry {id} is missing")))),
+        }
+    }
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
@@ -371,27 +405,18 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start, end, MAX_READ_BYTES)
     }
 
-    // The state machine reads committed entries through this stream. Read them in batches, so that a long range is
-    // never in memory at once.
+    // openraft reads the entries for the state machine through this stream, and holds 2,048 or more of them in memory. With
+    // their commands, that could be gigabytes. So each batch is empty here, and the state machine calls `filled` for it.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = half_open(&range);
-        let pieces = futures::stream::unfold(Some((self.clone(), start)), move |state| async move {
-            let (log, start) = state?;
-            match log.read(start, end, MAX_READ_BYTES) {
-                Ok(entries) => {
-                    let next = entries.last()?.log_id.index + 1;
-                    Some((Ok(entries), Some((log, next))))
-                }
-                Err(e) => Some((Err(e), None)),
-            }
-        });
-        pieces
-            .map_ok(|entries| futures::stream::iter(entries.into_iter().map(Ok)))
-            .try_flatten()
-            .boxed()
+        let entries = match self.without_commands(start, end) {
+            Ok(entries) => entries.into_iter().map(Ok).collect(),
+            Err(e) => vec![Err(e)],
+        };
+        futures::stream::iter(entries)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -485,7 +510,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::types::{Batch, EntryPayload, LeaderId};
+    use crate::types::LeaderId;
 
     #[tokio::test]
     async fn appends_wait_while_too_much_is_not_flushed() {

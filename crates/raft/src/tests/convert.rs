@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use minfs_proto::raft as pb;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 
 use super::{batch, log_id};
@@ -75,7 +74,7 @@ fn votes_and_leadership_transfers_survive_encoding() {
         committed: false,
     };
     let mut request = VoteRequest::<TypeConfig>::new(vote, Some(log_id(3, 2, 1)));
-    request.leadership_transfer = true;
+    request.leadership_transfer_from = Some(Vote::new_committed(1, 2));
     assert_eq!(VoteRequest::from_proto(request.clone().to_proto()), Ok(request));
 
     let response = VoteResponse::<TypeConfig>::new(vote, None, true);
@@ -100,22 +99,26 @@ fn append_responses_survive_encoding_unless_they_are_impossible() {
         last: last.map(|index| log_id(1, 1, index)),
     };
     let encoded_and_decoded =
-        |result: StreamAppendResult<TypeConfig>, span| append_result(AppendOutcome::from(result).0, span);
+        |result: AppendResult<TypeConfig>, span| append_result(AppendOutcome::from(result).0, span);
     let at = |index| log_id(1, 1, index);
+    let conflict = |index| AppendError::Conflict {
+        log_id: at(index),
+        hint: None,
+    };
 
     for (result, span) in [
         (Ok(Some(at(5))), span(Some(3), Some(5))),
         (Ok(Some(at(4))), span(Some(3), Some(5))),
         (Ok(None), span(None, None)),
-        (Err(StreamAppendError::Conflict(at(3))), span(Some(3), Some(5))),
-        (Err(StreamAppendError::HigherVote(higher)), span(None, Some(5))),
+        (Err(conflict(3)), span(Some(3), Some(5))),
+        (Err(AppendError::HigherVote(higher)), span(None, Some(5))),
     ] {
         assert_eq!(encoded_and_decoded(result.clone(), span), Ok(result));
     }
     for (result, span) in [
         (Ok(Some(at(6))), span(Some(3), Some(5))),
         (Ok(Some(at(2))), span(Some(3), Some(5))),
-        (Err(StreamAppendError::Conflict(at(3))), span(None, Some(5))),
+        (Err(conflict(3)), span(None, Some(5))),
     ] {
         assert!(matches!(
             encoded_and_decoded(result, span),

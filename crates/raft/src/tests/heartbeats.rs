@@ -11,7 +11,7 @@ use minfs_proto::raft as pb;
 use minfs_proto::raft::raft_service_server::{RaftService, RaftServiceServer};
 use openraft::RaftNetworkFactory;
 use openraft::network::{RPCOption, RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status, Streaming};
@@ -92,7 +92,7 @@ async fn heartbeat(peer: &mut PeerClient, action: u64, timeout: Duration) -> boo
         leader_commit: Some(log_id(1, 1, action)),
     };
     let answer = RaftNetworkV2::append_entries(peer, request, RPCOption::new(timeout)).await;
-    matches!(answer, Ok(AppendEntriesResponse::Success))
+    matches!(answer, Ok(Ok(matching)) if matching == Some(log_id(1, 1, 5)))
 }
 
 #[actix_rt::test]

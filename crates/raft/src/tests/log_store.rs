@@ -165,6 +165,31 @@ async fn the_error_for_a_damaged_record_names_the_log() {
     assert!(error.contains(dir.path().to_str().unwrap()), "{error}");
 }
 
+/// Reads entries as openraft and the state machine do together. What openraft holds in memory must have no commands.
+async fn for_the_state_machine(log: &mut LogStore, range: std::ops::Range<u64>) -> Vec<Entry> {
+    let held: Vec<_> = log
+        .entries_stream(range.clone())
+        .await
+        .try_collect()
+        .await
+        .unwrap();
+    assert_eq!(held, Vec::from_iter(range.map(|index| batch(index, ""))));
+    held.into_iter().map(|entry| log.filled(entry).unwrap()).collect()
+}
+
+#[actix_rt::test]
+async fn an_entry_that_left_the_log_is_not_applied_as_an_empty_batch() {
+    let dir = TempDir::new().unwrap();
+    let mut log = open(dir.path());
+    log.blocking_append([batch(0, "first"), batch(1, "second")])
+        .await
+        .unwrap();
+    let held: Vec<_> = log.entries_stream(0..1).await.try_collect().await.unwrap();
+    log.purge(log_id(1, 1, 0)).await.unwrap();
+    let error = log.filled(held[0].clone()).unwrap_err().to_string();
+    assert!(error.contains("is missing"), "{error}");
+}
+
 #[actix_rt::test]
 async fn purging_deletes_whole_chunk_files_and_older_entries_are_read_from_disk() {
     let dir = TempDir::new().unwrap();
@@ -182,8 +207,7 @@ async fn purging_deletes_whole_chunk_files_and_older_entries_are_read_from_disk(
         }
         let expected: Vec<_> = (0..100).map(|i| batch(i, format!("entry {i}"))).collect();
         assert_eq!(log.try_get_log_entries(..).await.unwrap(), expected);
-        let streamed: Vec<_> = log.entries_stream(5..=98).await.try_collect().await.unwrap();
-        assert_eq!(streamed, expected[5..=98]);
+        assert_eq!(for_the_state_machine(&mut log, 5..99).await, expected[5..99]);
         assert!(chunks(dir.path()).len() > 10);
         log.purge(log_id(1, 1, 95)).await.unwrap();
     } // closing waits for the deletion
@@ -204,8 +228,7 @@ async fn a_limited_read_returns_at_least_one_entry() {
     assert_eq!(log.limited_get_log_entries(0, 6).await.unwrap(), entries[0..3]);
     assert_eq!(log.limited_get_log_entries(4, 6).await.unwrap(), entries[4..5]);
     assert_eq!(log.limited_get_log_entries(5, 6).await.unwrap(), entries[5..6]);
-    let all: Vec<_> = log.entries_stream(0..6).await.try_collect().await.unwrap();
-    assert_eq!(all, entries);
+    assert_eq!(for_the_state_machine(&mut log, 0..6).await, entries);
     let none = log.entries_stream(6..9).await.collect::<Vec<_>>().await;
     assert!(none.is_empty());
 }

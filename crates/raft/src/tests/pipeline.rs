@@ -245,7 +245,7 @@ async fn a_commit_index_is_merged_into_the_next_request_with_entries() {
     for index in [0, 1, 1] {
         scene.answers.send(matching(index)).await.unwrap();
     }
-    for index in [0, 0, 0, 1, 1] {
+    for index in [0, 1, 1] {
         let result = results.next().await.unwrap().unwrap();
         assert_eq!(result.unwrap(), Some(log_id(1, 1, index)));
     }
