@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use minfs_client::keys::{Keys, ScopedKey, TemporaryKey};
 use minfs_client::proto::metadata::ANONYMOUS;
-use s3s::auth::{Credentials, S3Auth, SecretKey};
+use s3s::auth::{Credentials, SecretKey};
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::handlers::facts::Peer;
@@ -94,11 +94,9 @@ impl Caller {
             .unwrap_or_else(PoisonError::into_inner)
             .take()
     }
-}
 
-#[async_trait::async_trait]
-impl S3Auth for Caller {
-    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
+    /// Returns the secret of the access key that the request names.
+    pub(crate) async fn secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
         if self.0.key.get().is_none()
             && let Some(key) = self
                 .0
@@ -154,9 +152,9 @@ mod tests {
         );
         let credentials = Credentials {
             access_key: "id".to_owned(),
-            secret_key: first.get_secret_key("id").await.unwrap(),
+            secret_key: first.secret_key("id").await.unwrap(),
         };
-        second.get_secret_key("id").await.unwrap();
+        second.secret_key("id").await.unwrap();
         assert_eq!(first.verified(Some(&credentials)).unwrap(), "anna");
         assert!(second.verified(None).is_err() && !second.is_proven());
     }

@@ -234,7 +234,7 @@ mod tests {
             .collect();
         let body = StreamingBlob::wrap(stream::iter(pieces).map(std::io::Result::Ok));
         let caller = Caller::new(Arc::new(OneKey::new("key", "secret", "anna")), Default::default());
-        s3s::auth::S3Auth::get_secret_key(&caller, "key").await.unwrap();
+        caller.secret_key("key").await.unwrap();
         let (mut body, mut text) = (bounded(body.into(), &caller, &Arc::default()), String::new());
         while let Some(Ok(bytes)) = body.next().await {
             text.push_str(str::from_utf8(&bytes).unwrap());

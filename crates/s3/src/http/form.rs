@@ -30,6 +30,7 @@ use crate::http::dispatch::{Admitted, NoHandlers, answer_of};
 use crate::http::gateway::{Gateway, MAX_FORM};
 use crate::http::host::bucket_of;
 use crate::http::operations::{FORM, Operation, TAG_ELEMENTS};
+use crate::http::signature_v2::{Claim, Verifier};
 use crate::http::xml::{make_well_formed, plain_xml};
 use crate::memory::{Budget, Reserved};
 
@@ -181,7 +182,10 @@ pub(crate) async fn answer(
     });
     // Disable the age limit for signatures, because only the upload policy determines how long a form is valid.
     let mut policies = gateway.set_up(S3ServiceBuilder::new(NoHandlers), Some(u32::MAX));
-    policies.set_auth(caller.clone());
+    policies.set_auth(Verifier {
+        caller: caller.clone(),
+        claim: form.claim(),
+    });
     let user = Arc::new(OnceLock::new());
     policies.set_access(AfterPolicy(caller.clone(), user.clone()));
     let first = Request::from_parts(parts.clone(), form.body(|_| true, stand_in.try_flatten()));
@@ -320,6 +324,24 @@ impl Form {
             fields.push((name, std::str::from_utf8(&behind[..end]).ok()?));
             rest = &behind[end + between.len()..];
         }
+    }
+
+    /// Returns the form's version 2 signature, which covers the upload policy.
+    fn claim(&self) -> Option<Claim> {
+        // If a field is repeated, s3s takes the last one.
+        let field = |name: &str| {
+            self.fields
+                .iter()
+                .rfind(|(found, _)| found == name)
+                .map(|(_, value)| value)
+        };
+        if field("x-amz-signature").is_some() {
+            return None;
+        }
+        Some(Claim {
+            signature: field("signature")?.clone(),
+            text: field("policy").cloned().unwrap_or_default(),
+        })
     }
 
     /// Builds the form, replacing `${filename}` in each field by the name of the file.

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::http::caller::Caller;
 
-/// The fixed delay between the arrival of a request with a wrong signature and the response. s3s compares Version 2
-/// signatures byte by byte, and the response time must not reveal how many bytes were right.
+/// The fixed delay between the arrival of a request with a wrong signature and the response. It slows down guessing,
+/// and hides how long the refusal took.
 const ANSWER_AFTER: Duration = Duration::from_millis(50);
 
 /// Counts the failed authentications of each address, across all connections.

@@ -8,23 +8,24 @@
 //! 1. `caller`: identifies the user who sends a request
 //! 2. `peer`: finds the client's address, also behind proxies
 //! 3. `signature`: checks what a signature covers, and whether it has expired
-//! 4. `chunks`: handles content in the `aws-chunked` encoding
-//! 5. `aside`: handles content that s3s cannot verify or decode
-//! 6. `guard`: slows down clients that guess secret keys
-//! 7. `operations`: the table of the supported operations, with their parameters and headers
-//! 8. `admission`: refuses unsupported query parameters and headers
-//! 9. `xml`: refuses unsupported XML elements, and keeps responses well-formed
-//! 10. `host`: finds the bucket in a host name
-//! 11. `gateway`: the state that all connections share
-//! 12. `cors`: cross-origin requests
-//! 13. `dispatch`: routes each request to its handler
-//! 14. `form`: uploads through browser forms
-//! 15. `service`: takes a request from the signature check to the handler
-//! 16. `answers`: adds messages and request ids to error responses
-//! 17. `unread`: deals with the unread body of a refused request
-//! 18. `monitoring`: metrics and the readiness check
-//! 19. `sts`: exchanges a single sign-on token for temporary keys
-//! 20. `server`: the listening ports, and the limits of their connections
+//! 4. `signature_v2`: verifies signatures of version 2 in constant time
+//! 5. `chunks`: handles content in the `aws-chunked` encoding
+//! 6. `aside`: handles content that s3s cannot verify or decode
+//! 7. `guard`: slows down clients that guess secret keys
+//! 8. `operations`: the table of the supported operations, with their parameters and headers
+//! 9. `admission`: refuses unsupported query parameters and headers
+//! 10. `xml`: refuses unsupported XML elements, and keeps responses well-formed
+//! 11. `host`: finds the bucket in a host name
+//! 12. `gateway`: the state that all connections share
+//! 13. `cors`: cross-origin requests
+//! 14. `dispatch`: routes each request to its handler
+//! 15. `form`: uploads through browser forms
+//! 16. `service`: takes a request from the signature check to the handler
+//! 17. `answers`: adds messages and request ids to error responses
+//! 18. `unread`: deals with the unread body of a refused request
+//! 19. `monitoring`: metrics and the readiness check
+//! 20. `sts`: exchanges a single sign-on token for temporary keys
+//! 21. `server`: the listening ports, and the limits of their connections
 
 mod admission;
 mod answers;
@@ -43,6 +44,7 @@ mod peer;
 pub(crate) mod server;
 mod service;
 mod signature;
+mod signature_v2;
 mod sts;
 mod unread;
 pub(crate) mod xml;

@@ -25,9 +25,10 @@ use crate::http::caller::Caller;
 use crate::http::dispatch::{Admitted, NoHandlers, answer_of, dispatcher};
 use crate::http::form::{self, is_form};
 use crate::http::gateway::Gateway;
-use crate::http::host::{bucket_of, level_of};
+use crate::http::host::{bucket_of, is_virtual_host, level_of};
 use crate::http::operations::{Level, Operation};
 use crate::http::signature::{Signature, check_date};
+use crate::http::signature_v2::{Claim, Verifier};
 use crate::http::{aside, chunks, xml};
 use crate::memory::Reserved;
 use crate::store::clock::now_ms;
@@ -97,25 +98,35 @@ impl Service {
         let may_lack_slash = matches!(signature, Signature::V2Header | Signature::V2Url)
             && !request.uri().path().ends_with('/')
             && level_of(request.uri(), request.headers(), settings) == Level::Bucket;
-        let mut s3s = self.gateway.set_up(S3ServiceBuilder::new(NoHandlers), None);
-        s3s.set_auth(caller.clone());
-        s3s.set_route(Verified {
+        let host_bucket =
+            bucket_of(&request, settings).filter(|_| is_virtual_host(request.headers(), settings));
+        let aside = Mutex::new(is_aside.then(|| std::mem::take(request.body_mut())));
+        let verified = Verified {
             service: self.clone(),
             caller: caller.clone(),
             signature,
             bucket,
-            aside: Mutex::new(is_aside.then(|| std::mem::take(request.body_mut()))),
-        });
-        let (s3s, (mut parts, body)) = (s3s.build(), request.into_parts());
+            aside: Arc::new(aside),
+        };
+        let check = async |request: Request<Body>| {
+            let mut s3s = self.gateway.set_up(S3ServiceBuilder::new(NoHandlers), None);
+            s3s.set_auth(Verifier {
+                caller: caller.clone(),
+                claim: Claim::of(&request, host_bucket.as_deref()),
+            });
+            s3s.set_route(verified.clone());
+            answer_of(&s3s.build(), request).await
+        };
         if !may_lack_slash {
-            return answer_of(&s3s, Request::from_parts(parts, body)).await;
+            return check(request).await;
         }
-        let answer = answer_of(&s3s, Request::from_parts(parts.clone(), body)).await?;
+        let (mut parts, body) = request.into_parts();
+        let answer = check(Request::from_parts(parts.clone(), body)).await?;
         match format!("{}/?{}", parts.uri.path(), parts.uri.query().unwrap_or_default()).parse() {
             Ok(uri) if !caller.is_proven() && caller.claimed().is_some() => parts.uri = uri,
             _ => return Ok(answer),
         }
-        answer_of(&s3s, Request::from_parts(parts, Body::empty())).await
+        check(Request::from_parts(parts, Body::empty())).await
     }
 
     /// Reads and checks a body that is XML or a bucket policy. The returned reservation covers the body and the structs
@@ -179,6 +190,7 @@ fn memory_for(operation: &Operation, uri: &Uri, headers: &HeaderMap) -> usize {
 }
 
 /// The s3s route that receives a request after its signature has been verified. It also receives unsigned requests.
+#[derive(Clone)]
 struct Verified {
     service: Service,
     caller: Caller,
@@ -186,7 +198,7 @@ struct Verified {
     /// The bucket that the request addresses. It is set only for an unsigned request.
     bucket: Option<String>,
     /// The request body, if it was kept away from s3s during the signature check.
-    aside: Mutex<Option<Body>>,
+    aside: Arc<Mutex<Option<Body>>>,
 }
 
 #[async_trait::async_trait]
