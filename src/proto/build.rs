@@ -116,7 +116,12 @@ fn list_calls(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
     for (path, call) in &calls {
         writeln!(code, "            \"{path}\" => Rpc::{call},")?;
     }
-    code.push_str("            _ => return None,\n        })\n    }\n}\n");
+    code.push_str("            _ => return None,\n        })\n    }\n\n");
+    code.push_str("    /// The HTTP path of this call.\n    pub fn path(self) -> &'static str {\n        match self {\n");
+    for (path, call) in &calls {
+        writeln!(code, "            Rpc::{call} => \"{path}\",")?;
+    }
+    code.push_str("        }\n    }\n}\n");
     std::fs::write(out.join("calls.rs"), code)?;
     Ok(())
 }

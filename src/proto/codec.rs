@@ -47,22 +47,27 @@ where
 #[derive(Clone, Copy, Debug)]
 pub struct ContractEncoder<T>(PhantomData<T>);
 
+/// Appends the bytes of `message` to `buf`.
+pub fn encode(message: &impl Message, buf: &mut EncodeBuf<'_>) {
+    // Reserve the full length first, because a growing buffer would copy the message's block data several times.
+    let length = message.encoded_len();
+    buf.reserve(length);
+    // Encode into a plain slice: writing single bytes to it is much faster than writing them to `buf`, which calls
+    // `memcpy` for each.
+    // SAFETY: only initialized bytes are written to the slice.
+    let mut rest = unsafe { buf.chunk_mut()[..length].as_uninit_slice_mut() };
+    message.encode_raw(&mut rest);
+    let written = length - rest.len();
+    // SAFETY: `encode_raw` has initialized the first `written` bytes of the slice.
+    unsafe { buf.advance_mut(written) };
+}
+
 impl<T: Message> Encoder for ContractEncoder<T> {
     type Item = T;
     type Error = Status;
 
     fn encode(&mut self, message: T, buf: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        // Reserve the full length first, because a growing buffer would copy the message's block data several times.
-        let length = message.encoded_len();
-        buf.reserve(length);
-        // Encode into a plain slice: writing single bytes to it is much faster than writing them to `buf`, which calls
-        // `memcpy` for each.
-        // SAFETY: only initialized bytes are written to the slice.
-        let mut rest = unsafe { buf.chunk_mut()[..length].as_uninit_slice_mut() };
-        message.encode_raw(&mut rest);
-        let written = length - rest.len();
-        // SAFETY: `encode_raw` has initialized the first `written` bytes of the slice.
-        unsafe { buf.advance_mut(written) };
+        encode(&message, buf);
         Ok(())
     }
 }

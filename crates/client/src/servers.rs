@@ -11,7 +11,6 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::admin::admin_service_client::AdminServiceClient;
-use minfs_proto::admin::reports_client::ReportsClient;
 use minfs_proto::channel;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::v1::file_system_client::FileSystemClient;
@@ -19,6 +18,7 @@ use minfs_security::link::Link;
 use minfs_security::{Role, Tls};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
+use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 
 use super::Options;
@@ -103,8 +103,9 @@ impl Server {
         MetaServerServiceClient::new(self.channel()).max_decoding_message_size(MAX_ANSWER)
     }
 
-    pub(super) fn reports(&self) -> ReportsClient<Channel> {
-        ReportsClient::new(self.channel())
+    /// Returns a client for a call of any service.
+    pub(super) fn grpc(&self) -> Grpc<Channel> {
+        Grpc::new(self.channel()).max_decoding_message_size(MAX_ANSWER)
     }
 
     pub(super) fn admin(&self) -> AdminServiceClient<Channel> {

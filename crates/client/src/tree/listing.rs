@@ -21,7 +21,7 @@ pub enum Since {
 }
 
 /// The entries that one name refers to at an earlier moment ("then") and at a later moment ("now").
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "most names are on both sides")]
 pub enum Pair {
     /// The name exists only at the earlier moment.

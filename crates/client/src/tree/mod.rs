@@ -170,7 +170,7 @@ impl Action {
 }
 
 /// One entry that a [`Plan`] visits, and the action that was chosen for it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Step {
     /// The location of the source entry.
     pub from: TreePath,

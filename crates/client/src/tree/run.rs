@@ -9,7 +9,8 @@ mod preview;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use futures::future::{BoxFuture, FutureExt, join_all, try_join};
+use futures::channel::mpsc::{UnboundedSender, unbounded};
+use futures::future::{BoxFuture, FutureExt, join, join_all, try_join};
 use futures::stream::FuturesUnordered;
 use minfs_proto::limits::MAX_CLOCK_SKEW_MS;
 use minfs_proto::object_keys::{IMPLICIT, RESTORING, UPLOADS, VERSIONING};
@@ -46,11 +47,12 @@ enum Event {
     Changed(Vec<Step>, Result<Vec<Result<Outcome>>>),
 }
 
-struct Run<'p, O> {
+struct Run<'p> {
     plan: &'p Plan<'p>,
     source: Client,
     present: Client,
-    observe: O,
+    /// Takes each completed or previewed step to the observer.
+    noted: UnboundedSender<Step>,
     /// Set only in a preview: the first changes, which are tried in a request that is rolled back. Each has a rank that
     /// sorts it into the order in which `Plan::apply` would send it.
     trial: Option<Vec<(u8, Operation)>>,
@@ -75,7 +77,31 @@ struct Run<'p, O> {
     is_stopped: bool,
 }
 
-pub(super) async fn run(plan: &Plan<'_>, is_preview: bool, observe: impl FnMut(&Step)) -> Result<Summary> {
+pub(super) async fn run(
+    plan: &Plan<'_>,
+    is_preview: bool,
+    mut observe: impl FnMut(&Step),
+) -> Result<Summary> {
+    // The steps reach the observer through a channel, so that the run is not compiled again for each type of observer.
+    // The channel is emptied whenever the run waits.
+    let (noted, mut steps) = unbounded();
+    let observed = async {
+        while let Some(step) = steps.next().await {
+            observe(&step);
+        }
+    };
+    join(boxed_run(plan, is_preview, noted), observed).await.0
+}
+
+fn boxed_run<'p>(
+    plan: &'p Plan<'p>,
+    is_preview: bool,
+    noted: UnboundedSender<Step>,
+) -> BoxFuture<'p, Result<Summary>> {
+    Box::pin(run_noting(plan, is_preview, noted))
+}
+
+async fn run_noting(plan: &Plan<'_>, is_preview: bool, noted: UnboundedSender<Step>) -> Result<Summary> {
     let present = plan.client.at(Moment::PRESENT);
     let source = present.at(match plan.at {
         Moment::PRESENT => present.present_moment(&plan.from.path).await?,
@@ -86,7 +112,7 @@ pub(super) async fn run(plan: &Plan<'_>, is_preview: bool, observe: impl FnMut(&
         plan,
         source,
         present,
-        observe,
+        noted,
         trial: is_preview.then(Vec::new),
         folders: Vec::new(),
         waiting: Vec::new(),
@@ -144,7 +170,7 @@ async fn check_times(present: &Client, path: &str, at: Moment) -> Result<()> {
     Ok(())
 }
 
-impl<O: FnMut(&Step)> Run<'_, O> {
+impl Run<'_> {
     fn step(
         &self,
         from: TreePath,
@@ -462,7 +488,8 @@ impl<O: FnMut(&Step)> Run<'_, O> {
         {
             self.summary.without_versions.push(step.to.path.clone());
         }
-        (self.observe)(step);
+        // The receiver lives as long as the run.
+        let _ = self.noted.unbounded_send(step.clone());
     }
 }
 

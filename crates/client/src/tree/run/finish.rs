@@ -3,7 +3,7 @@
 
 use super::*;
 
-impl<O: FnMut(&Step)> Run<'_, O> {
+impl Run<'_> {
     /// Reopens the buckets that were closed during the restore, with the access settings of the restored moment. If any
     /// entry failed or was skipped, the buckets stay closed, because they may contain newer files.
     pub(super) async fn open_buckets(&mut self) {

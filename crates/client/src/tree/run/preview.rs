@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl<O: FnMut(&Step)> Run<'_, O> {
+impl Run<'_> {
     /// Predicts whether the servers would undelete a missing directory instead of copying it, and returns the result
     /// that they would give. This mirrors the servers' rules for `Copy::undeletes`.
     pub(super) async fn would_come_back(&mut self, step: &Step) -> Option<Restored> {
