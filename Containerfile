@@ -5,7 +5,7 @@ FROM rust:1-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN scripts/setup.sh build && cargo build --release --locked
-RUN scripts/image.sh --files /image
+RUN MINFS_BIN_DIR=target/release scripts/image.sh --files /image
 
 FROM scratch
 COPY --from=build /image/system/ /

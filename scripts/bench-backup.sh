@@ -16,6 +16,6 @@ if [[ " $* " != *" --without-restic "* ]] && ! command -v "${MINFS_BENCH_RESTIC:
     echo "bench-backup.sh: restic is missing: install it, or give --without-restic" >&2
     exit 1
 fi
-MINFS_BIN_DIR="$(realpath "${MINFS_BIN_DIR:-$(scripts/bench-programs.sh)}")"
+MINFS_BIN_DIR="$(scripts/bench-programs.sh)"
 export MINFS_BIN_DIR
 exec python3 -B benches/backup/backups.py "$@"

@@ -16,7 +16,7 @@ case "${1:-}" in
 *) sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" | sed '$d'; exit 2 ;;
 esac
 
-MINFS_BIN_DIR="${MINFS_BIN_DIR:-$(scripts/bench-programs.sh)}"
+MINFS_BIN_DIR="$(scripts/bench-programs.sh)"
 export MINFS_BIN_DIR
 scripts/setup.sh seaweedfs
 if minio="${MINFS_BENCH_MINIO:-$(command -v minio)}"; then

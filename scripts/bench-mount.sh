@@ -13,6 +13,6 @@ case "${1:-}" in
 -h | --help) sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2 ;;
 esac
 scripts/setup.sh fuse network juicefs seaweedfs moosefs cephfs >&2
-MINFS_BIN_DIR="$(realpath "${MINFS_BIN_DIR:-$(scripts/bench-programs.sh)}")"
+MINFS_BIN_DIR="$(scripts/bench-programs.sh)"
 export MINFS_BIN_DIR
 exec unshare --net sh -c 'ip link set lo up && exec python3 -B benches/mount/bench.py "$@"' sh "$@"

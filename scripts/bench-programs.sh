@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Makes the README's build, and prints a directory with copies of its programs, for the benches' MINFS_BIN_DIR.
-# `cargo bench` replaces the programs in target/release with ones that have the features of the tests.
+# Prints the directory with the programs that the benchmarks measure: MINFS_BIN_DIR, or else copies of the release build.
+# They are copies because `cargo bench` replaces the programs in target/release with ones that have the features of the tests.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-
-scripts/setup.sh build >&2
-cargo build --locked --release >&2
-target="$(realpath "${CARGO_TARGET_DIR:-target}")"
-install -D -t "$target/measured" "$target"/release/{metaserver,dataserver,minfs}
-echo "$target/measured"
+programs="${MINFS_BIN_DIR:-}"
+if [[ -z "$programs" ]]; then
+    built="$(scripts/build.sh --release)"
+    programs="$(dirname "$built")/measured"
+    install -D -t "$programs" "$built"/{metaserver,dataserver,minfs}
+fi
+scripts/checks/optimized.sh "$programs"
+realpath "$programs"

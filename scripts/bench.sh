@@ -47,7 +47,7 @@ if ! command -v strace >/dev/null; then
     [[ -z "$verify" ]] || die "strace is missing: install Debian's strace"
     echo "bench.sh: strace is missing (Debian's strace): flushes will not be counted" >&2
 fi
-MINFS_BIN_DIR="${MINFS_BIN_DIR:-$(scripts/bench-programs.sh)}"
+MINFS_BIN_DIR="$(scripts/bench-programs.sh)"
 export MINFS_BIN_DIR
 
 cargo bench --locked --bench metadata --no-run

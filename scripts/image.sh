@@ -4,7 +4,7 @@
 #   scripts/image.sh [DIRECTORY]         writes minfs-VERSION.tar there [target/image], for `docker load` or `podman load`
 #   scripts/image.sh --files DIRECTORY   only collects the files of the image there; the Containerfile does this
 #
-# It takes the programs in MINFS_BIN_DIR, or else those of `cargo build --release`, and the C library of this machine.
+# It takes the programs in MINFS_BIN_DIR, or else brings the release build up to date. It adds the C library of this machine.
 set -euo pipefail
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 target="${CARGO_TARGET_DIR:-$root/target}"
@@ -50,6 +50,13 @@ case "$#:${1:-}" in
 0: | 1:[!-]* | 2:--files) ;;
 *) sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2 ;;
 esac
+if [[ -z "${MINFS_BIN_DIR:-}" ]]; then
+    if command -v cargo >/dev/null; then
+        programs="$("$root/scripts/build.sh" --release)"
+    else
+        echo "image.sh: without cargo, it cannot check that the programs in $programs are up to date" >&2
+    fi
+fi
 [[ -x "$programs/minfs" ]] || fail "$programs/minfs is missing: run 'cargo build --release --locked', or set MINFS_BIN_DIR"
 if [[ "${1:-}" == --files ]]; then
     collect "$2"

@@ -6,7 +6,7 @@
 #   MINFS_CLUSTER_DIR     directory of the cluster's data, logs and pid files   [cluster]
 #   MINFS_BASE_PORT       gRPC on this port and the next two, Raft 1,000 above  [9090]
 #   MINFS_DATA_BASE_PORT  DataServers on this port and the next three           [8001]
-#   MINFS_BIN_DIR         use the binaries in this directory, build nothing     [build, target/release]
+#   MINFS_BIN_DIR         use the programs in this directory, build nothing     [see start-cluster.sh]
 #   MINFS_SKIP_ETCD       when set: start no etcd
 #   MINFS_START_TIMEOUT   seconds until the cluster must answer                 [60]
 #   MINFS_STOP_TIMEOUT    seconds until a process that does not stop is killed  [20]

@@ -4,8 +4,8 @@
 #
 #   scripts/package.sh [--quick] [DIRECTORY]     writes minfs_VERSION_ARCHITECTURE.deb there [target/package]
 #
-# It runs scripts/build-optimized.sh, which takes about forty minutes on two cores. With --quick it packs what
-# `cargo build --release` has built, and compresses less. With MINFS_BIN_DIR it packs the programs in that directory.
+# It runs scripts/build-optimized.sh, which takes about forty minutes on two cores. With --quick it packs the
+# release build, after bringing it up to date, and compresses less. With MINFS_BIN_DIR it packs the programs in that directory.
 set -euo pipefail
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 
@@ -28,7 +28,13 @@ out="$(cd "$out" && pwd)"
 
 cd "$root"
 command -v dpkg-deb >/dev/null || { echo "package.sh: dpkg-deb is missing: it makes packages on Debian only" >&2; exit 1; }
-programs="${programs:-$(scripts/build-optimized.sh)}"
+if [[ -z "$programs" ]]; then
+    programs="$(scripts/build-optimized.sh)"
+elif [[ -z "${MINFS_BIN_DIR:-}" ]] && command -v cargo >/dev/null; then
+    programs="$(scripts/build.sh --release)"
+elif [[ -z "${MINFS_BIN_DIR:-}" ]]; then
+    echo "package.sh: without cargo, it cannot check that the programs in $programs are up to date" >&2
+fi
 [[ -x "$programs/minfs" ]] || { echo "package.sh: $programs/minfs is missing: run 'cargo build --release --locked'" >&2; exit 1; }
 
 umask 022

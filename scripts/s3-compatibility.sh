@@ -6,12 +6,12 @@
 #
 # The programs are installed in ~/.cache/minfs/s3-programs. Some come from Debian, and some from conda-forge, with
 # micromamba. Those in Rust are built when they are tried, which takes minutes the first time. MINFS_BIN_DIR has the servers
-# (default: target/release). The exit code is the number of programs that fail.
+# (default: the release build, brought up to date). The exit code is the number of programs that fail.
 set -euo pipefail
 
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 programs="$HOME/.cache/minfs/s3-programs"
-bin_dir="${MINFS_BIN_DIR:-$root/target/release}"
+bin_dir="${MINFS_BIN_DIR:-$("$root/scripts/build.sh" --release)}"
 work="$(mktemp -d)"
 gateway=
 failed=0

@@ -4,6 +4,9 @@
 # changed, so run it again to restart a server that was killed. All files are in cluster/. scripts/stop-cluster.sh stops
 # the cluster.
 #
+# It takes the release build if there is one, and otherwise the unoptimized build of scripts/build.sh. It brings that build up
+# to date first. In the archive of a release, it takes the programs in bin/.
+#
 # lib.sh lists the environment variables that change ports, directory and time.
 set -euo pipefail
 
@@ -12,7 +15,6 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 (($# == 0)) || die "takes no arguments; the environment variables are in scripts/lib.sh"
 timeout="${MINFS_START_TIMEOUT:-60}"
 is_number "$timeout" || die "MINFS_START_TIMEOUT must be a number of seconds, is '$timeout'"
-bin_dir="${MINFS_BIN_DIR:-$root/target/release}"
 
 servers="localhost:${ports[0]},localhost:${ports[1]},localhost:${ports[2]}"
 started=() # the servers that this run has started; it stops them when it fails
@@ -95,7 +97,7 @@ main() {
         ! in_use "$port" || port_taken "$port" "$name"
     done
 
-    if ((${#missing[@]} + ${#data_missing[@]} > 0)) || [[ ! -x "$bin_dir/minfs" ]]; then build; fi
+    find_programs
     etcd_endpoint=""
     start_etcd "${#missing[@]}"
     if ((${#missing[@]} > 0)); then
@@ -113,16 +115,25 @@ port_taken() {
     die "port $1, for $2, is in use by another program: stop it, or choose MINFS_BASE_PORT (now $base_port) or MINFS_DATA_BASE_PORT (now $data_base_port)"
 }
 
-build() {
-    if [[ -z "${MINFS_BIN_DIR:-}" ]]; then
-        "$root/scripts/setup.sh" build
-        say "building the release (minutes, the first time) ..."
-        (cd "$root" && CARGO_TARGET_DIR="$root/target" cargo build --release --locked)
-    fi
+# Sets bin_dir.
+find_programs() {
     local name
+    if [[ -n "${MINFS_BIN_DIR:-}" ]]; then
+        bin_dir="$MINFS_BIN_DIR"
+    elif [[ ! -e "$root/Cargo.toml" ]]; then
+        bin_dir="$root/bin"
+    elif [[ -e "${CARGO_TARGET_DIR:-$root/target}/release/minfs" ]]; then
+        say "bringing the release build up to date (minutes, if the code has changed); MINFS_BIN_DIR can name other programs ..."
+        bin_dir="$("$root/scripts/build.sh" --release 9>&-)"
+    else
+        say "building the programs (minutes, the first time) ..."
+        bin_dir="$("$root/scripts/build.sh" 9>&-)"
+    fi
     for name in metaserver dataserver minfs; do
         [[ -x "$bin_dir/$name" ]] || die "there is no $bin_dir/$name"
     done
+    # An unoptimized build says so on its standard error.
+    "$bin_dir/minfs" --version --verbose >/dev/null
 }
 
 # start_etcd ABSENT: starts a private etcd on free ports, if possible on the same ports as before. ABSENT is how many of

@@ -16,15 +16,16 @@
 //!
 //! The list is in reading order. A module imports only the modules above it; a unit test checks that.
 //!
-//! 1. [`config`]: reads and validates `config.yaml`.
-//! 2. [`catalog`]: lists the files and blocks in a backup.
-//! 3. [`backups`]: makes backups on a schedule.
-//! 4. [`monitoring`]: the metrics of a MetaServer, and whether it can serve.
-//! 5. [`node`]: creates, connects, starts and stops the actors.
-//! 6. [`standalone`]: runs all servers on one machine, for `minfs server`.
-//! 7. [`convert`]: converts a stopped cluster of format 3.
-//! 8. [`program`]: reads the command line of `metaserver`, and runs a [`node`].
-//! 9. `fuzzing`: the fuzz targets of `fuzz/`. Only with the feature `fuzzing`, and in unit tests.
+//! 1. [`profile`]: says whether this build is optimized.
+//! 2. [`config`]: reads and validates `config.yaml`.
+//! 3. [`catalog`]: lists the files and blocks in a backup.
+//! 4. [`backups`]: makes backups on a schedule.
+//! 5. [`monitoring`]: the metrics of a MetaServer, and whether it can serve.
+//! 6. [`node`]: creates, connects, starts and stops the actors.
+//! 7. [`standalone`]: runs all servers on one machine, for `minfs server`.
+//! 8. [`convert`]: converts a stopped cluster of format 3.
+//! 9. [`program`]: reads the command line of `metaserver`, and runs a [`node`].
+//! 10. `fuzzing`: the fuzz targets of `fuzz/`. Only with the feature `fuzzing`, and in unit tests.
 
 pub mod backups;
 pub mod catalog;
@@ -37,6 +38,7 @@ pub mod fuzzing;
 mod module_order;
 pub mod monitoring;
 pub mod node;
+pub mod profile;
 pub mod program;
 pub mod standalone;
 

@@ -20,6 +20,7 @@ use crate::convert::Conversion;
 use crate::node::recover::Remains;
 use crate::node::restore::{Restoration, RestoreOptions};
 use crate::node::{Node, NodeError};
+use crate::profile::NOT_OPTIMIZED;
 
 /// The exit code when the disk is full: `EX_TEMPFAIL` of sysexits.h. After a restart the server waits until there is
 /// space.
@@ -164,6 +165,9 @@ fn start_logging(
         file,
         stderr: true,
     })?;
+    if let Some(note) = NOT_OPTIMIZED {
+        log::info!("{note}");
+    }
     for warning in warnings {
         log::warn!("{warning}");
     }

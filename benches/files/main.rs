@@ -69,6 +69,7 @@ fn main() {
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }
+    support::process::require_optimized();
     // Clients of HTTP need one also without TLS.
     #[expect(deprecated)]
     rustls::crypto::ring::default_provider()

@@ -49,6 +49,7 @@ fn main() -> ExitCode {
 
 async fn measure() -> Result<(), String> {
     let settings = &Settings::from_arguments()?;
+    support::process::require_optimized();
     machine::check_disk()?;
     let facts = machine::facts();
     // This comes first, so that a system that does not flush is not measured at all.

@@ -45,6 +45,7 @@ const PATIENCE: Duration = Duration::from_secs(600);
 fn main() {
     // `cargo test --all-targets` also runs this program, but must not start a measurement.
     if std::env::args().any(|argument| argument == "--bench") {
+        support::process::require_optimized();
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         runtime
             .worker_threads(2)

@@ -17,7 +17,7 @@ from .sandbox import PATIENCE, environment, wait_until
 
 PAGE = "docs/quick-start.md"
 # The only command that is not run: the given programs take the place of its result.
-BUILD = "scripts/setup.sh build && cargo build --release --locked"
+BUILD = "scripts/build.sh"
 
 
 @dataclass
@@ -59,7 +59,7 @@ def _make_clone(clone: Path, programs: Path) -> None:
     shutil.copytree(ROOT / "scripts", clone / "scripts", ignore=shutil.ignore_patterns("__pycache__", "checks"))
     shutil.copy(ROOT / "config.yaml", clone)
     (clone / "target").mkdir()
-    (clone / "target/release").symlink_to(programs)
+    (clone / "target/debug").symlink_to(programs)
 
 
 def _run(step: Step, shell: subprocess.Popen[bytes], output: Path) -> None:

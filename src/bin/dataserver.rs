@@ -45,6 +45,9 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    if let Some(note) = minfs::profile::NOT_OPTIMIZED {
+        log::info!("{note}");
+    }
     for warning in Arguments::warnings(&matches) {
         log::warn!("{warning}");
     }

@@ -9,6 +9,11 @@ use clap::CommandFactory;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if let Some(note) = minfs::profile::NOT_OPTIMIZED
+        && std::env::args_os().skip(1).eq(["--version", "--verbose"])
+    {
+        eprintln!("minfs: {note}");
+    }
     let programs = || {
         vec![
             minfs::config::arguments::Arguments::command(),

@@ -176,6 +176,9 @@ impl<'a> Frontends<'a> {
         let mut mount = Mount::start(client, arguments.mount.as_deref(), backend.directories).await?;
         // Ignore write errors, so that a closed terminal does not stop the servers.
         let _ = io::stdout().write_all(instructions.as_bytes());
+        if let Some(note) = crate::profile::NOT_OPTIMIZED {
+            let _ = writeln!(io::stdout(), "\nNote: {note}.");
+        }
         let ended = tokio::select! {
             biased;
             ended = until => ended,

@@ -70,6 +70,7 @@ def measure() -> None:
 
 
 def main() -> None:
+    run(f"'{Path(__file__).resolve().parents[2]}/scripts/checks/optimized.sh' '{sys.argv[1]}'")
     os.environ |= KEYS | {"PATH": f"{os.path.abspath(sys.argv[1])}:{os.environ['PATH']}", "no_proxy": "*"}
     run("ip link set lo up")
     with tempfile.TemporaryDirectory() as folder:

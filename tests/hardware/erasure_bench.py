@@ -142,6 +142,7 @@ def beside_minio(minio: str) -> None:
 
 
 def main() -> None:
+    run(f"'{Path(__file__).resolve().parents[2]}/scripts/checks/optimized.sh' '{sys.argv[1]}'")
     os.environ |= KEYS | {"PATH": f"{os.path.abspath(sys.argv[1])}:{os.environ['PATH']}", "no_proxy": "*"}
     peers = [os.path.abspath(path) for path in sys.argv[2:]]
     run("ip link set lo up")

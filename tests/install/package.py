@@ -20,9 +20,7 @@ UNITS = "'metaserver*' 'dataserver*' 'minfs-*'"
 def prepare(work):
     sandbox.debian()
     shared = work / "shared"
-    # Where the README's build puts the programs.
-    (work / "release").symlink_to(PROGRAMS)
-    environment = {"PATH": os.environ["PATH"], "CARGO_TARGET_DIR": work}
+    environment = {"PATH": os.environ["PATH"], "MINFS_BIN_DIR": PROGRAMS}
     begun = time.monotonic()
     run(ROOT / "scripts/package.sh", "--quick", shared, env=environment)
     [package] = shared.iterdir()

@@ -90,5 +90,7 @@ def restart():
         print(f"a million keys, after {name}: the first event takes {seconds:.1f} s; {len(receiver.records) - before - 1} come twice")
 
 
+if subprocess.run([servers.ROOT / "scripts/checks/optimized.sh", servers.PROGRAMS], check=False).returncode != 0:
+    sys.exit(1)
 for part in sys.argv[1:] or ["delay", "rate", "restart"]:
     {"delay": delay, "rate": rate, "restart": restart}[part]()

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::process::{Child, Command};
 use std::time::Duration;
 
 pub use rustix::process::Signal;
@@ -15,6 +15,17 @@ pub fn program(name: &str) -> PathBuf {
         // Servers run in directories of their own.
         Some(dir) => std::path::absolute(dir).unwrap().join(name),
         None => Path::new(env!("CARGO_BIN_EXE_minfs")).with_file_name(name),
+    }
+}
+
+/// Ends a benchmark unless the programs that it would measure are optimized.
+pub fn require_optimized() {
+    let mut check = Command::new(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/scripts/checks/optimized.sh"
+    ));
+    if !check.arg(program("")).status().unwrap().success() {
+        std::process::exit(1);
     }
 }
 

@@ -1,0 +1,9 @@
+//! Tells the programs whether they are optimized (`src/profile.rs`).
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rustc-check-cfg=cfg(optimized)");
+    if !matches!(std::env::var("OPT_LEVEL").as_deref(), Ok("0" | "1")) {
+        println!("cargo::rustc-cfg=optimized");
+    }
+}
