@@ -35,8 +35,10 @@ while (($# > 0)); do
     case "$1" in
     --scale) [[ "${2:-}" =~ ^[1-9][0-9]*$ ]] || usage; scale=$2; shift ;;
     --seed) [[ "${2:-}" =~ ^[0-9]+$ ]] || usage; seed=$2; shift ;;
-    pjdfstest | fsx | kills) suites+=("$1"); tools+=(exercisers) ;;
-    fio | stress_ng | rsync | postgres | power) suites+=("$1"); tools+=(workloads) ;;
+    pjdfstest) suites+=("$1"); tools+=(pjdfstest) ;;
+    power) suites+=("$1"); tools+=(ext4) ;;
+    fsx | kills) suites+=("$1"); tools+=(exercisers) ;;
+    fio | stress_ng | rsync | postgres) suites+=("$1"); tools+=(workloads) ;;
     sqlite | git | cargo | memory) suites+=("$1") ;;
     *) usage ;;
     esac

@@ -2,15 +2,17 @@
 # Tests the console in headless Chromium, against real servers (tests/console/).
 #
 #   scripts/test-console.sh [-k WORD]           all tests, or those with WORD in their names
-#   scripts/test-console.sh quick               those that scripts/test.sh runs
+#   scripts/test-console.sh quick               those that scripts/test.sh --all runs
 #   scripts/test-console.sh large               a million names and 5 GB; prints times and memory
 #   scripts/test-console.sh screenshots DIR     pictures of every page: light, dark, and on a phone
 #
-# It builds nothing. It uses the debug programs, or those in MINFS_BIN_DIR: `large` needs a release build.
+# It uses the programs in MINFS_BIN_DIR, or else brings the debug build up to date. `large` needs a release build.
 set -euo pipefail
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 
 "$root/scripts/setup.sh" browser
+MINFS_BIN_DIR="${MINFS_BIN_DIR:-$("$root/scripts/build.sh")}"
+export MINFS_BIN_DIR
 export PYTHONPATH="$root/tests/console:$root/tests/support:$HOME/.cache/minfs/playwright"
 case "${1:-}" in
 quick)

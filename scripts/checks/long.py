@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the long tests: each ignored test, and each proof of the manual that plain scripts/test.sh leaves out.
+"""Runs the long tests: each ignored test, and each proof of the manual that `scripts/test.sh --all` leaves out.
 
 The servers are the release build, or the programs in MINFS_BIN_DIR. The code of the tests is the debug build.
 MINFS_FORMER_PROGRAMS may name the programs of the last release; otherwise the parts `upgrade` and `year` build them.
@@ -13,7 +13,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from tally import Tally
+from tally import NEEDS_TOOL, Tally
 
 CARGO_TEST = "cargo test --locked --workspace"
 
@@ -118,8 +118,8 @@ def all_parts(full: bool) -> dict[str, Part]:
             ignored(cluster, "mount::work_in_turns"),
             tools="fuse",
         ),
-        "mount-power": mount("power losses under a mount", "power", 4, "workloads", "mount::power_loss"),
-        "pjdfstest": mount("the rules of POSIX", "pjdfstest", 1, "exercisers"),
+        "mount-power": mount("power losses under a mount", "power", 4, "ext4", "mount::power_loss"),
+        "pjdfstest": mount("the rules of POSIX", "pjdfstest", 1, "pjdfstest"),
         "fsx": mount("random reads and writes, also while servers are killed", "fsx kills", 50, "exercisers"),
         "mount-programs": mount(
             "fio, stress-ng, SQLite, git, cargo, rsync, PostgreSQL; the memory of a mount",
@@ -204,7 +204,8 @@ def check(parts: dict[str, Part], programs: list[str]) -> None:
     """Ends with an error if one of these test programs has an ignored test that no part runs."""
     words = [word for part in parts.values() for step in part.steps if step.ignored for word in step.tests.split()]
     listed = "".join(subprocess.check_output([path, "--list", "--ignored", "--format=terse"], text=True) for path in programs)
-    if orphans := [line.removesuffix(": test") for line in listed.splitlines() if not any(word in line for word in words)]:
+    tests = [line.removesuffix(": test") for line in listed.splitlines() if not NEEDS_TOOL.search(line)]
+    if orphans := [test for test in tests if not any(word in test for word in words)]:
         sys.exit(f"no part of scripts/checks/long.py runs these ignored tests: {', '.join(orphans)}")
 
 

@@ -20,6 +20,9 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+# The ignored tests that `scripts/test.sh --all` runs. All others belong to `--long`.
+NEEDS_TOOL = re.compile("::with_(root|rsync)_")
+
 
 def lines_of(process: subprocess.Popen[bytes]) -> Iterator[str]:
     """Ends with the process, also if a server that it has left keeps the pipe open."""
@@ -111,7 +114,7 @@ class Tally:
         return code if code >= 0 else 128 - code
 
     def report(self, passed: bool) -> None:
-        left = [(test, "left to scripts/test.sh --long") for test in self.ignored if test not in self.ran]
+        left = [(test, "left to scripts/test.sh " + ("--all" if NEEDS_TOOL.search(test) else "--long")) for test in self.ignored if test not in self.ran]
         skips = dict.fromkeys(left + self.skips())
         print()
         for reason in dict.fromkeys(why for _, why in skips):

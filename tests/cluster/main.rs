@@ -4,6 +4,8 @@
 //! Begin with `leader_killed` for a typical test, and with `support::cluster` for how a cluster is started. A test that
 //! must run alone calls [`support::cluster::turn`].
 //!
+//! Many of these tests need root or other programs, so plain `cargo test` leaves them out. `scripts/test.sh --all` runs them.
+//!
 //! ```text
 //! cargo test --test cluster                      runs all tests
 //! cargo test --test cluster leader_killed        runs the tests of one file
@@ -34,7 +36,6 @@ mod disk_full;
 mod drain_and_balance;
 mod erasure;
 mod fault_tolerance;
-mod files_in_and_out;
 mod files_service;
 mod first_steps;
 mod golden_data;
@@ -57,13 +58,11 @@ mod monitoring;
 mod mount;
 mod no_quorum;
 mod old_clients_and_the_past;
-mod old_clients_day;
 mod old_clients_failover;
 mod old_data_server;
 mod partial_partition;
 mod patched_blocks;
 mod patched_files;
-mod puts_across_a_failover;
 mod quotas;
 mod ranges;
 mod reader;

@@ -14,7 +14,6 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use minfs_client::{Client, Options, Source};
@@ -30,6 +29,8 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use super::process::{self, Signal, processor_time, program};
+#[allow(unused_imports, reason = "not every test program takes turns")]
+pub use super::turns::{Turn, shared_turn, turn};
 use super::wait::{until, until_newest_format};
 
 /// How long a test waits for a condition that the cluster should reach by itself. The limit is generous because the
@@ -41,31 +42,6 @@ pub const FAILOVER: Duration = Duration::from_secs(2);
 
 /// How many lines of each log are printed when a test fails.
 const TAIL: usize = 80;
-
-/// Decides which tests of this process run together. A test that must run alone takes the write lock, and tests that
-/// may run in parallel take the read lock.
-static TURN: RwLock<()> = RwLock::new(());
-
-/// A test's permission to run, either alone or in parallel with other tests. The test must keep this guard until it
-/// ends.
-#[allow(dead_code)]
-pub enum Turn {
-    Alone(RwLockWriteGuard<'static, ()>),
-    Shared(RwLockReadGuard<'static, ()>),
-}
-
-/// Waits until the calling test can run alone in this process. Use this for tests that measure time or need most of the
-/// CPUs.
-pub fn turn() -> Turn {
-    // A test that failed poisons the lock. The next test must still run.
-    Turn::Alone(TURN.write().unwrap_or_else(PoisonError::into_inner))
-}
-
-/// Waits until no test is running that must run alone. Tests that call this function run in parallel, so they must not
-/// measure time.
-pub fn shared_turn() -> Turn {
-    Turn::Shared(TURN.read().unwrap_or_else(PoisonError::into_inner))
-}
 
 /// The configuration of a cluster. Everything that is not here has its default value.
 #[derive(Clone, Debug)]

@@ -8,6 +8,7 @@
 //! - `etcd`, `prometheus` and `s3` start third-party servers.
 //! - `load` and `writers` keep clients writing while a test injects faults.
 //! - `network` and `small_disk` provide network partitions and full disks.
+//! - `turns` decides which tests run at the same time.
 //! - `skip` reports tests that cannot run on this machine.
 #![allow(dead_code, clippy::unwrap_used)]
 
@@ -29,5 +30,6 @@ pub mod s3;
 pub mod s3_gateway;
 pub mod skip;
 pub mod small_disk;
+mod turns;
 pub mod wait;
 pub mod writers;

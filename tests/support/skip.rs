@@ -10,15 +10,21 @@ use std::io::Write;
 /// Also panics in CI, where every test must run.
 pub fn skip(why: &str) {
     assert!(std::env::var_os("CI").is_none(), "CI must run this test: {why}");
+    assert!(
+        std::env::var_os("MINFS_SKIPS").is_some(),
+        "this test cannot run: {why}. scripts/test.sh --all installs what it can, and skips the rest"
+    );
     note(why);
 }
 
 fn note(why: &str) {
-    let Some(skips) = std::env::var_os("MINFS_SKIPS") else {
-        panic!("this test cannot run: {why}. scripts/test.sh installs what it can, and skips the rest");
-    };
     let why = why.replace('\n', " ");
     let line = format!("{}\t{why}\n", std::thread::current().name().unwrap_or("?"));
+    let Some(skips) = std::env::var_os("MINFS_SKIPS") else {
+        // The test harness would hide the output of `eprintln!`.
+        write!(std::io::stderr(), "SKIPPED in whole or in part: {line}").unwrap();
+        return;
+    };
     let mut skips = std::fs::File::options().append(true).open(skips).unwrap();
     skips.write_all(line.as_bytes()).unwrap();
 }

@@ -241,7 +241,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_uid_of_the_client_decides() {
+    #[ignore = "it needs root: scripts/test.sh --all runs it"]
+    async fn with_root_the_uid_of_the_client_decides() {
         if !skip::root_or_skip() {
             return;
         }

@@ -55,7 +55,8 @@ fn rsync(arguments: &[&str]) -> bool {
 }
 
 #[tokio::test]
-async fn sync_and_cp_leave_out_and_keep_what_rsync_does() {
+#[ignore = "it needs rsync: scripts/test.sh --all runs it"]
+async fn with_rsync_sync_and_cp_leave_out_and_keep_what_rsync_does() {
     let scene = TestEnv::new();
     let make = |root: &str, files: &str| {
         files

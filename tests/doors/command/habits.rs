@@ -1,10 +1,13 @@
 //! What people type because they know it from other programs.
 
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use minfs_client::AttributeChange;
 use minfs_client::proto::v1::SetAttributes;
+use rustix::pty::{self, OpenptFlags};
 
 use super::*;
 use crate::process::{code, command, stdout};
@@ -210,21 +213,24 @@ async fn stat_shows_extended_attributes_as_text() {
 fn a_terminal_shows_local_times_that_at_takes() {
     let cluster = Cluster::shared();
     cluster.put("/f", Kind::File);
-    let mut on_terminal = Command::new("python3");
-    on_terminal.args([
-        "-c",
-        "import pty, sys; pty.spawn(sys.argv[1:])",
-        env!("CARGO_BIN_EXE_minfs"),
-    ]);
-    on_terminal
-        .args(["--server", &cluster.addr, "log", "/f"])
-        .env("TZ", "XXX-5:30");
-    let shown = on_terminal.output().unwrap();
+    let terminal = pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+    pty::unlockpt(&terminal).unwrap();
+    let screen = pty::ioctl_tiocgptpeer(
+        &terminal,
+        OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC,
+    );
+    let mut on_terminal = command(&cluster.addr, &["log", "/f"]);
+    on_terminal.env("TZ", "XXX-5:30").stdout(screen.unwrap());
+    assert!(on_terminal.status().unwrap().success());
+    let mut shown = String::new();
+    BufReader::new(File::from(terminal))
+        .read_line(&mut shown)
+        .unwrap();
     let piped = command(&cluster.addr, &["log", "/f"])
         .env("TZ", "XXX-5:30")
         .output()
         .unwrap();
-    let [shown, piped] = [&shown, &piped].map(|output| stdout(output).split(' ').next().unwrap());
+    let [shown, piped] = [shown.as_str(), stdout(&piped)].map(|output| output.split(' ').next().unwrap());
     assert!(
         shown.ends_with("+05:30") && piped.ends_with('Z'),
         "{shown} {piped}"
