@@ -130,8 +130,8 @@ use_idle_time() {
     renice -n 19 "$BASHPID" >/dev/null
     check_sources
     check_with_clippy
-    step env RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --keep-going
-    ((EUID != 0)) || install_tools pjdfstest
+    # `--examples` selects the features of the tests, so the dependencies that clippy has checked are used again.
+    step env RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps --keep-going --lib --bin metaserver --bin dataserver --examples
     # CI runs the fuzzer afterwards.
     [[ "${CI:-}" != true ]] || step scripts/checks/fuzz.sh --only-build
 }
@@ -140,22 +140,29 @@ check_console() {
     step_if 'scripts/setup.sh browser' env MINFS_BIN_DIR="${MINFS_BIN_DIR:-$programs}" scripts/test-console.sh quick
 }
 
+# As `scripts/mount-suites.sh --scale 10 --seed 1 pjdfstest power` does.
+check_posix_and_power_cuts() {
+    MINFS_MOUNT_ONLY="pjdfstest power" MINFS_MOUNT_SCALE=10 MINFS_MOUNT_SEED=1 \
+        run_tests cluster --ignored --exact --nocapture --test-threads 1 mount::suites mount::power_loss
+}
+
 rest() {
     step build_tests plain.built --tests
     step build_tests other.built --test '*'
     step check_ignored_tests
     install_tools network prometheus rsync s3 fuse etcd ext4 lint docs browser
     step cargo test --locked --no-fail-fast --tests -- --ignored ::with_root_ ::with_rsync_
-    check_manual
     comm -13 <(test_programs plain.built) <(test_programs other.built) | sed '/^cluster$/d' >"$steps_dir/queue"
-    beside after_it check_console
-    work_off_queue
-    await_beside
+    # From here on no step calls cargo, which would wait for the builds of this job.
     beside use_idle_time
+    beside after_it check_console
+    check_manual
+    work_off_queue
+    ((EUID != 0)) || install_tools pjdfstest
+    await_last_beside
     # Only a few of these threads run a test at a time (tests/support/turns.rs).
     step run_tests cluster --test-threads 64
-    await_beside
-    step_if '((EUID == 0))' scripts/mount-suites.sh --scale 10 --seed 1 pjdfstest power
+    step_if '((EUID == 0))' check_posix_and_power_cuts
 }
 
 if [[ "$1" == --quick ]]; then

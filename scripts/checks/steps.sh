@@ -35,13 +35,17 @@ beside() {
     beside_jobs+=($!)
 }
 
+await_last_beside() {
+    local n=$((${#beside_jobs[@]} - 1))
+    wait "${beside_jobs[n]}" || echo "a job in the background has ended early" | tee -a "$steps_dir/failed" >>"$MINFS_FAILURES"
+    cat "$steps_dir/beside-$n"
+    unset "beside_jobs[n]"
+}
+
 await_beside() {
-    local n
-    for n in "${!beside_jobs[@]}"; do
-        wait "${beside_jobs[n]}" || echo "a job in the background has ended early" | tee -a "$steps_dir/failed" >>"$MINFS_FAILURES"
-        cat "$steps_dir/beside-$n"
+    while ((${#beside_jobs[@]} > 0)); do
+        await_last_beside
     done
-    beside_jobs=()
 }
 
 # Whether all steps of this script have passed.

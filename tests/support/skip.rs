@@ -22,7 +22,8 @@ fn note(why: &str) {
     let line = format!("{}\t{why}\n", std::thread::current().name().unwrap_or("?"));
     let Some(skips) = std::env::var_os("MINFS_SKIPS") else {
         // The test harness would hide the output of `eprintln!`.
-        write!(std::io::stderr(), "SKIPPED in whole or in part: {line}").unwrap();
+        let said = format!("SKIPPED in whole or in part: {line}");
+        std::io::stderr().write_all(said.as_bytes()).unwrap();
         return;
     };
     let mut skips = std::fs::File::options().append(true).open(skips).unwrap();
