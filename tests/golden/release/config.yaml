@@ -1,143 +1,206 @@
-# The configuration of a MetaServer. All nodes of a cluster share this file.
+# The configuration of a MetaServer. All MetaServers of a cluster can share this file.
 #
-# It shows the default values. Only raft.peers is required. Write durations as 500ms, 1s or 2m, and sizes as a
-# number of bytes or as 4M, 64GiB or 1.5TB. An unknown key or an impossible value stops the start; the message
-# names the key. A relative path starts at the working directory, "~/…" at the home directory, and "${config_dir}/…" at the
-# directory of this file. `metaserver --check-config` prints the settings in effect.
+# The values shown are the defaults. Only raft.peers is required. Write durations as 500ms, 1s or 2m, and sizes as a
+# number of bytes or as 4M, 64GiB or 1.5TB. If a key is unknown or a value is invalid, the MetaServer refuses to start
+# and names the key. A relative path starts at the working directory, "~/…" at the home directory, and "${config_dir}/…"
+# at the directory of this file. `metaserver --check-config` prints the settings in effect.
 
-# Requests of clients and DataServers.
+# How the MetaServer serves the requests of clients and DataServers.
 server:
-  grpc_port: 9090            # the port for clients and DataServers; --port overrides it
-  request_timeout: 5s        # every request is answered within this time
-  max_in_flight: 4096        # concurrent requests; further ones are refused at once
-  max_connections: 16384     # connections of clients and DataServers; requests on further ones are refused at once
-  # Threads that serve these connections, in addition to the actors' thread. auto: 0 with fewer than 4 CPUs,
-  # otherwise half of the CPUs, 8 at most. Use 0 for nodes that share a machine.
+  # The port for clients and DataServers. --port overrides this setting.
+  grpc_port: 9090
+  # The MetaServer answers every request within this time, with an error if necessary.
+  request_timeout: 5s
+  # The maximum number of concurrent requests. Further requests are refused immediately.
+  max_in_flight: 4096
+  # The maximum number of connections from clients and DataServers. Requests on further connections are refused
+  # immediately.
+  max_connections: 16384
+  # The number of threads that serve connections, in addition to the MetaServer's main thread. `auto` means 0 on a
+  # machine with fewer than 4 CPUs, and otherwise half the number of CPUs, up to 8. Use 0 for MetaServers that share a
+  # machine.
   grpc_threads: auto
 
-# The state on the disk.
+# How the MetaServer stores the metadata (also called the state) on its disk.
 database:
-  # The data directory. --data-dir overrides it. Peers on the same machine (the same host in raft.peers) use <dir>/<id>.
-  # badger_dir is another name of this key.
+  # The data directory. --data-dir overrides this setting. If several MetaServers have the same host in raft.peers, each
+  # one uses <dir>/<id>. badger_dir is an alias of this key.
   dir: "./metadb"
-  map_size: 1TiB             # the largest size of the state; uses no disk space in advance
-  # A node needs this free space plus the size of the state, for the next Raft snapshot. With less, it takes no
-  # writes: other nodes take them, or they are refused with RESOURCE_EXHAUSTED. Reads continue. 0 turns the check off.
+  # The maximum size of the metadata. No disk space is reserved in advance.
+  map_size: 1TiB
+  # A MetaServer needs this much free disk space, plus the size of the metadata for its next Raft snapshot. With less
+  # space it accepts no writes, but still serves reads. The other MetaServers then handle the writes, or the writes fail
+  # with RESOURCE_EXHAUSTED. 0 turns the check off.
   min_free_space: 512MiB
-  # Verify the whole state and the newest Raft snapshot at start. A damaged state is rebuilt. With a damaged Raft snapshot
-  # the node refuses to start.
+  # Whether the MetaServer verifies all metadata and the newest Raft snapshot when it starts. Damaged metadata is
+  # rebuilt. If the Raft snapshot is damaged, the MetaServer refuses to start.
   verify_at_start: true
-  # A state up to this size is verified before the node serves. After an unclean stop, any state is. A larger state is
-  # verified while the node serves: damage stops the node, and its next start rebuilds the state. To verify every state
-  # first, use the value of map_size.
+  # Metadata up to this size is verified before the MetaServer serves requests, and so is metadata of any size after a
+  # crash. Larger metadata is verified in the background. If that check finds damage, the MetaServer stops, and rebuilds
+  # the metadata at its next start. To always verify before serving, use the value of map_size.
   verify_first_up_to: 256MiB
-  compare_interval: 10s      # how often nodes compare the hash of their state; one that differs from the majority stops
+  # How often the MetaServers compare the hashes of their metadata. A MetaServer stops if its hash differs from the
+  # majority's.
+  compare_interval: 10s
 
-# The replication of blocks, and the health of DataServers.
+# How blocks are replicated, and when a DataServer counts as failed.
 cluster:
-  default_replication: 3           # the replication factor of new files
-  # With fewer healthy DataServers than default_replication, new blocks get one replica on each of them. The other
-  # replicas follow when there are more DataServers. With fewer DataServers than this value, writes are refused. The
-  # default is 2, or default_replication if that is smaller, which is also the largest value.
+  # The number of replicas that each block of a new file gets.
+  default_replication: 3
+  # Writes are refused when fewer than this many DataServers are healthy. When enough are healthy, but fewer than
+  # default_replication, a new block gets one replica on each of them, and gets its missing replicas once more
+  # DataServers are available. The value cannot exceed default_replication. The default is 2, or 1 if
+  # default_replication is 1.
   min_write_replicas: 2
-  heartbeat_timeout: 15s           # a DataServer that is silent for longer gets no new blocks
-  permanent_down_threshold: 60s    # after this silence, its blocks are copied to other DataServers
-  max_file_size: 16TiB             # the largest file
+  # A DataServer that sends no heartbeat for this long gets no new blocks.
+  heartbeat_timeout: 15s
+  # When a DataServer has sent no heartbeat for this long, its replicas count as lost, and are created again on other
+  # DataServers.
+  permanent_down_threshold: 60s
+  # The maximum size of a file.
+  max_file_size: 16TiB
 
-# Optional discovery: clients and DataServers can find the MetaServers in etcd.
+# Optional service discovery: clients and DataServers can look up the addresses of the MetaServers in etcd.
 etcd:
-  endpoints: ["localhost:2379"]    # the addresses of etcd; an empty list turns discovery off
-  timeout: 5s                      # the time limit of one request to etcd
-  dataServer_key_prefix: "/dfs/dataServers/"    # where DataServers register; the same as their --etcd-prefix
+  # The addresses of etcd. An empty list turns discovery off.
+  endpoints: ["localhost:2379"]
+  # The time limit of one request to etcd.
+  timeout: 5s
+  # The etcd key prefix under which DataServers register. It must match the --etcd-prefix option of the DataServers.
+  dataServer_key_prefix: "/dfs/dataServers/"
 
-# The replication between the MetaServers.
+# How the MetaServers replicate the metadata among themselves.
 raft:
-  # Required: the MetaServers, each with id, raft_addr (for other nodes) and grpc_addr (for clients). A node whose own host
-  # is localhost or 127.x listens on the loopback interface only; any other node listens on all interfaces. The list forms
-  # the first cluster. After that only a node's own entry counts, and the others help it to find the cluster: `minfs node`
-  # adds and removes members.
+  # The list of MetaServers; this setting is required. Each entry has an id, a raft_addr for the other MetaServers, and
+  # a grpc_addr for clients. A MetaServer whose host is localhost or 127.x listens only on the loopback interface;
+  # otherwise it listens on all interfaces. The list defines the members only when the cluster is first formed.
+  # Afterwards a MetaServer takes its addresses from its own entry, and uses the other entries only to find the cluster.
+  # To add or remove members, use `minfs node`.
   peers:
     - { id: "meta-9090", raft_addr: "localhost:10090", grpc_addr: "localhost:9090" }
     - { id: "meta-9091", raft_addr: "localhost:10091", grpc_addr: "localhost:9091" }
     - { id: "meta-9092", raft_addr: "localhost:10092", grpc_addr: "localhost:9092" }
-  # The leader sends heartbeats at a tenth of this time, or of election_timeout if that is shorter.
+  # The interval between the leader's heartbeats is a tenth of this time, or a tenth of election_timeout if that is
+  # shorter.
   heartbeat_timeout: 1s
-  # The election of a new leader begins 65 to 80 % of this time after the last heartbeat. Less than 200ms counts as 200ms.
+  # The followers elect a new leader when they have received no heartbeat for 65 to 80 % of this time. Values below
+  # 200ms are treated as 200ms.
   election_timeout: 1s
-  # A node without data waits so long after its start before it forms a cluster. In this time an existing cluster that has
-  # it as a member calls it, even if `peers` lists none of the others.
+  # How long a MetaServer with an empty data directory waits after its start before it forms a new cluster. If it is a
+  # member of an existing cluster, that cluster contacts it during this time, even if `peers` lists no other member.
   bootstrap_wait: 3s
-  snapshot_interval: 120s          # the least time between two Raft snapshots; the first one after a start does not wait
-  snapshot_threshold: 8192         # a node makes a Raft snapshot when it has applied so many log entries since the last one; a large state waits for more
+  # The minimum time between two Raft snapshots. It does not delay the first Raft snapshot after a start.
+  snapshot_interval: 120s
+  # A MetaServer takes a Raft snapshot when it has applied this many log entries since the previous one. If the metadata
+  # is large, the MetaServer waits for more entries.
+  snapshot_threshold: 8192
 
-# Background work of the leader: repair, rebalancing and garbage collection.
+# The leader's background work: repair, rebalancing, erasure coding and garbage collection.
 scheduler:
-  fsck_interval: 30s               # time between two checks of the replicas that have changed; the repair of a reported loss does not wait for it
-  gc_interval: 1m                  # time between two passes of garbage collection
-  block_size: 4194304              # the size of a block; the Java SDK works only with 4 MiB
-  max_concurrent_repairs: 100      # full blocks that are copied at once; more if they are smaller
-  balance_rate: 16MiB              # bytes per second that rebalancing moves to and from each DataServer; 0 turns it off
-  erasure_delay: 1m                # with erasure coding, a block is coded when it is so old
-  erasure_rate: 32MiB              # bytes per second that each DataServer reads to code blocks or to replicate them again; 0 pauses that
-  write_lease: 1h                  # a write without progress for this time is abandoned
-  orphan_grace: 2h                 # how long an orphan (a block that the state does not know) is kept; longer than write_lease
-  # If more than this share of a DataServer's blocks are orphans, they are not deleted until an operator runs
-  # `minfs fsck --allow-mass-delete`. 1 turns this protection off.
+  # How often the leader checks the replicas that have changed. When a DataServer reports a lost replica, the repair
+  # starts without waiting for the next check.
+  fsck_interval: 30s
+  # The time between two passes of garbage collection.
+  gc_interval: 1m
+  # The size of the blocks into which files are split. The Java SDK works only with 4 MiB.
+  block_size: 4194304
+  # The maximum number of full-size blocks that repairs copy at the same time. If the blocks are smaller, more of them
+  # are copied.
+  max_concurrent_repairs: 100
+  # The maximum bytes per second that rebalancing moves to and from each DataServer. 0 turns rebalancing off.
+  balance_rate: 16MiB
+  # When erasure coding is on, a replicated block is converted to shards once it has reached this age.
+  erasure_delay: 1m
+  # The maximum bytes per second that each DataServer reads to convert replicas to shards, or shards back to replicas. 0
+  # pauses the conversion.
+  erasure_rate: 32MiB
+  # A write that makes no progress for this long is abandoned.
+  write_lease: 1h
+  # How long an orphan is kept before it is deleted. An orphan is a block on a DataServer that the metadata does not
+  # mention. The value must be longer than write_lease.
+  orphan_grace: 2h
+  # If more than this fraction of a DataServer's blocks are orphans, they are not deleted until an operator runs `minfs
+  # fsck --allow-mass-delete`. 1 turns this protection off.
   mass_delete_share: 0.2
 
-# Point-in-time restore of deleted and replaced files: docs/guides/point-in-time.md.
+# The history lets you restore deleted and replaced files. See docs/guides/point-in-time.md.
 history:
-  keep: 7d                         # the retention time; 0 turns it off, and blocks of deleted files are freed at once
-  min_free: 0.15                   # with a smaller share of the DataServers' space free, the oldest history expires early
+  # How long deleted and replaced files are kept. 0 turns the history off, so the blocks of deleted files are freed
+  # immediately.
+  keep: 7d
+  # When less than this fraction of the DataServers' space is free, the oldest history is deleted early.
+  min_free: 0.15
 
-# Scheduled backups, made by the leader: docs/guides/backup.md.
+# The leader can make backups on a schedule. See docs/guides/backup.md.
 backup:
-  to: ""                           # a directory (on all MetaServers) or s3://bucket/path; empty: no schedule
-  every: 6h                        # time between two backups
-  keep: 7d                         # older backups are deleted, but never the newest one
-  keep_last: 0                     # so many of the newest backups stay, however old they are
-  keep_daily: 0                    # the newest backup of so many days stays
-  keep_weekly: 0                   # the newest backup of so many weeks stays
-  keep_monthly: 0                  # the newest backup of so many months stays
-  with_content: false              # true: backups hold the content of files; false: only the metadata
-  bwlimit: 0                       # the most bytes of content in a second, such as 50MiB; 0: no limit
-  key_file: ""                     # the file with the key that encrypts backups; empty: they are not encrypted
+  # The backup location: a directory that is available on every MetaServer, or s3://bucket/path. An empty value turns
+  # scheduled backups off.
+  to: ""
+  # The time between two backups.
+  every: 6h
+  # Backups older than this are deleted, unless another keep setting protects them. The newest backup is never deleted.
+  keep: 7d
+  # Keep this many of the newest backups, regardless of their age.
+  keep_last: 0
+  # Keep the newest backup of each day, for this many days.
+  keep_daily: 0
+  # Keep the newest backup of each week, for this many weeks.
+  keep_weekly: 0
+  # Keep the newest backup of each month, for this many months.
+  keep_monthly: 0
+  # If true, backups include the content of files. If false, they contain only the metadata.
+  with_content: false
+  # The maximum bytes of file content that a backup copies per second, such as 50MiB. 0 means no limit.
+  bwlimit: 0
+  # The file with the key that encrypts the backups. If the value is empty, backups are not encrypted.
+  key_file: ""
 
-# TLS and authentication: docs/guides/security.md.
+# TLS and authentication. See docs/guides/security.md.
 security:
-  tls: "off"                 # off, optional (if the other end can do it) or required; a running cluster goes through optional
-  # The files that `minfs security` makes for this node: ca.pem, node.pem, node.key and secrets.key. They may also be in
-  # <dir>/<id>, so that all nodes can have the same directory.
+  # Whether connections use TLS: `off`, `optional` (used if the other side supports it) or `required`. To secure a
+  # running cluster, first set all servers to `optional`, and then to `required`.
+  tls: "off"
+  # The directory with the files that `minfs security` creates for this MetaServer: ca.pem, node.pem, node.key and
+  # secrets.key. The files may also be in <dir>/<id>, so that all MetaServers can use the same value.
   dir: "./security"
-  # Old clients, such as the Java SDK, have no TLS. Those in these networks, for example ["10.1.0.0/16"], get a port
-  # 2,000 above the port for clients. Give DataServers the same networks with --legacy-networks.
+  # The networks from which old clients without TLS, such as the Java SDK, may connect, for example ["10.1.0.0/16"].
+  # These clients use a separate port: the client port plus 2,000. Give the DataServers the same networks with
+  # --legacy-networks.
   legacy_networks: []
-  legacy_user: "legacy"      # the user whose rights old clients have
-  # The ids of old DataServers in these networks. They serve their blocks to everybody, without TLS.
+  # Requests of old clients run with the rights of this user.
+  legacy_user: "legacy"
+  # The ids of the old DataServers that run in legacy_networks. An old DataServer serves its blocks to anybody, without
+  # TLS.
   legacy_data_servers: []
-  # Only for `minfs server` (docs/guides/standalone.md). false: other accounts than its owner and root need a token. true:
-  # everybody who reaches its ports may do everything; old clients of other accounts need that.
+  # This setting applies only to `minfs server` (see docs/guides/standalone.md). If false, every Unix account except
+  # root and the server's owner needs a token. If true, anybody who can reach the server's ports may do everything. Old
+  # clients that run under another account need true.
   open_to_all: false
 
-# The log and the audit log.
+# The server log and the audit log.
 logging:
-  level: "info"                    # a level, or directives such as info,minfs::raft=debug; RUST_LOG overrides it
-  # The log always goes to stderr. This file, for example "/var/log/minfs/metaServer.log", gets the same lines. SIGHUP
-  # reopens it. Peers on the same machine add -<id> before the extension.
+  # A log level, or directives such as info,minfs::raft=debug. RUST_LOG overrides this setting.
+  level: "info"
+  # A file that receives a copy of the log, for example "/var/log/minfs/metaServer.log". The log always goes to stderr
+  # as well. SIGHUP reopens the file. MetaServers that share a machine insert -<id> before the file's extension.
   file: ""
-  # The audit log, for example "/var/log/minfs/audit.log": one JSON line for each change, refusal and operator's command
-  # (docs/guides/audit-log.md). SIGHUP reopens it.
+  # The file for the audit log, for example "/var/log/minfs/audit.log". It receives one JSON line for each change, each
+  # refused request and each operator command (see docs/guides/audit-log.md). SIGHUP reopens the file.
   record: ""
-  record_keep: 1GiB                # the size of the audit log, in ten files; the oldest is deleted. 0: one file without a limit
+  # The maximum total size of the audit log. The log is rotated through ten files, and the oldest file is deleted. 0
+  # means a single file without a size limit.
+  record_keep: 1GiB
 
-# Metrics and health checks: docs/guides/monitoring.md.
+# Metrics and health checks. See docs/guides/monitoring.md.
 monitoring:
-  # The HTTP port for /metrics (Prometheus), /live and /ready. auto: 3,000 above the port for clients, so 12090 for 9090.
-  # 0 turns it off. --monitoring-port overrides it.
+  # The HTTP port for /metrics (Prometheus), /live and /ready. `auto` means the client port plus 3,000, such as 12090
+  # for 9090. 0 turns the port off. --monitoring-port overrides this setting.
   port: auto
-  slow_request: 1s           # a request that takes so long is logged with what it waited for; 0 turns this off
+  # A request that takes at least this long is logged, together with what it waited for. 0 turns this logging off.
+  slow_request: 1s
 
-# The consistency of reads. linearizable: a quorum confirms the leader, once for all reads that wait. lease: no confirmation
-# while the leader's lease lasts; this assumes clocks that run at about the same speed. local: a node answers with its own
-# data, which may be stale.
+# The consistency of reads. With `linearizable`, a quorum confirms the leader before a read is answered; concurrent
+# reads share one confirmation. With `lease`, the confirmation is skipped while the leader's lease is valid, which
+# assumes that all clocks run at about the same speed. With `local`, a MetaServer answers from its own copy of the
+# metadata, which may be stale.
 reads: linearizable
