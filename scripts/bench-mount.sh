@@ -12,7 +12,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 case "${1:-}" in
 -h | --help) sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2 ;;
 esac
-scripts/setup.sh fuse network juicefs seaweedfs moosefs cephfs >&2
 MINFS_BIN_DIR="$(scripts/bench-programs.sh)"
 export MINFS_BIN_DIR
+scripts/setup.sh fuse network juicefs seaweedfs moosefs cephfs >&2
 exec unshare --net sh -c 'ip link set lo up && exec python3 -B benches/mount/bench.py "$@"' sh "$@"

@@ -6,12 +6,16 @@
 #   scripts/test-console.sh large               a million names and 5 GB; prints times and memory
 #   scripts/test-console.sh screenshots DIR     pictures of every page: light, dark, and on a phone
 #
-# It uses the programs in MINFS_BIN_DIR, or else brings the debug build up to date. `large` needs a release build.
+# It uses the programs in MINFS_BIN_DIR, or else brings the debug build up to date. `large` takes only a release build.
 set -euo pipefail
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 
 "$root/scripts/setup.sh" browser
-MINFS_BIN_DIR="${MINFS_BIN_DIR:-$("$root/scripts/build.sh")}"
+if [[ "${1:-}" == large ]]; then
+    MINFS_BIN_DIR="$("$root/scripts/bench-programs.sh")"
+else
+    MINFS_BIN_DIR="${MINFS_BIN_DIR:-$("$root/scripts/build.sh")}"
+fi
 export MINFS_BIN_DIR
 export PYTHONPATH="$root/tests/console:$root/tests/support:$HOME/.cache/minfs/playwright"
 case "${1:-}" in

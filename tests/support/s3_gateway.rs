@@ -23,7 +23,11 @@ pub fn client(endpoint: &str, bucket: &str) -> AmazonS3 {
     // Clients of HTTP need a provider also without TLS. An error means that there is one.
     #[expect(deprecated)]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let options = ClientOptions::new().with_allow_http(true).with_timeout(TIMEOUT);
+    // Plain HTTP needs no CA certificates, and a bare system has none.
+    let options = ClientOptions::new()
+        .with_allow_http(true)
+        .with_no_system_certificates(endpoint.starts_with("http://"))
+        .with_timeout(TIMEOUT);
     let builder = AmazonS3Builder::new()
         .with_endpoint(endpoint)
         .with_bucket_name(bucket)
