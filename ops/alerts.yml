@@ -109,6 +109,10 @@ groups:
         for: 15m
         labels: { severity: ticket }
         annotations: { summary: "{{ $labels.instance }} has {{ $value }} damaged blocks" }
+      - alert: MinfsChecksFail
+        expr: increase(minfs_failed_checks_total[1h]) >= 3
+        labels: { severity: ticket }
+        annotations: { summary: "{{ $labels.instance }} sends data that fail their checksums" }
       - alert: MinfsDeletesHeldBack
         expr: minfs_blocks_held_back > 0
         for: 15m

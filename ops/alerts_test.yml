@@ -25,6 +25,7 @@ tests:
       - { series: minfs_heartbeat_accepted, values: "0x60" }
       - { series: minfs_disk_failed, values: "1x60" }
       - { series: minfs_corrupt_blocks, values: "1x60" }
+      - { series: minfs_failed_checks_total, values: "0+1x60" }
       - { series: minfs_blocks_held_back, values: "1x60" }
       - { series: 'minfs_s3_events_stuck_seconds{target="hook"}', values: "0+30x60" }
       - { series: 'minfs_s3_events_lost_timestamp_seconds{target="hook"}', values: "60x60" }
@@ -53,6 +54,7 @@ tests:
           - { labels: '{alertname="MinfsAtRisk"}', value: 1 }
           - { labels: '{alertname="MinfsBlocksMissing"}', value: 1 }
           - { labels: '{alertname="MinfsCertificateExpires"}', value: 2 }
+          - { labels: '{alertname="MinfsChecksFail"}', value: 1 }
           - { labels: '{alertname="MinfsConnectionsAtLimit"}', value: 2 }
           - { labels: '{alertname="MinfsCorruptBlocks"}', value: 1 }
           - { labels: '{alertname="MinfsDataServersNearlyFull"}', value: 1 }
@@ -108,6 +110,7 @@ tests:
       - { series: minfs_heartbeat_accepted, values: "1x60" }
       - { series: minfs_disk_failed, values: "0x60" }
       - { series: minfs_corrupt_blocks, values: "0x60" }
+      - { series: minfs_failed_checks_total, values: "0x10 1x50" }
       - { series: minfs_blocks_held_back, values: "0x60" }
       - { series: minfs_s3_events_stuck_seconds, values: "0+30x10 0x50" }
       - { series: minfs_s3_events_lost_timestamp_seconds, values: "0x60" }

@@ -1,22 +1,27 @@
 //! Reads the metadata inside a backup, to tell the crate `minfs-backup` which files the backup contains and which
 //! blocks they use.
 
+use std::collections::BTreeSet;
 use std::collections::HashSet;
 use std::path::Path;
 
 use minfs_backup::catalog::{Attributes, Catalog, Extent, Item, Kind};
 use minfs_backup::records::Records;
 use minfs_backup::{Error, Result};
+use minfs_proto::checksum::combined;
+use minfs_proto::ids::BlockId;
 use minfs_proto::ids::InodeId;
 use minfs_proto::object_keys::{VERSION_MOMENTS, version_id};
 use minfs_proto::path::CleanPath;
 use rustix::fs::FileType;
 
 use crate::domain::access::rights::Demand;
+use crate::domain::blocks::checksums::ChecksumReader;
 use crate::domain::blocks::extents::next_with_bytes;
 use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::history::kept_files::{self, Position, Walk};
 use crate::domain::history::past::children_at;
+use crate::domain::state::Checksums;
 use crate::domain::state::{self, Entry, EntryKind, Special, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::walk::{LastLink, find};
@@ -118,34 +123,101 @@ impl Catalog for Files {
 
     fn files_with(&self, blocks: &[u64], visit: &mut dyn FnMut(&str, u64)) -> Result<()> {
         let view = &self.0.view().map_err(of_scratch)?;
-        let among = |file: &Entry| {
-            let found = extents(view, file)?.into_iter().map(|extent| extent.block);
-            Ok::<Vec<_>, StorageError>(
-                found
-                    .filter(|block| blocks.binary_search(block).is_ok())
-                    .collect(),
-            )
-        };
-        view.for_each_file(InodeId::ROOT, &CleanPath::root(), &mut |path, file| {
-            among(file)?
-                .into_iter()
-                .for_each(|block| visit(path.as_str(), block));
-            Ok(true)
-        })
-        .map_err(of_scratch)?;
-        let mut walk = Walk::new(view, Position::before(InodeId::ROOT)).map_err(of_scratch)?;
-        while walk.position().is_some() {
-            let Some(file) = walk.step().map_err(of_scratch)? else {
-                continue;
-            };
-            let found = among(&file.entry).map_err(of_scratch)?;
+        let visited = each_file(view, &mut |file, name| {
+            let mut found = Vec::from_iter(extents(view, file)?.into_iter().map(|extent| extent.block));
+            found.retain(|block| blocks.binary_search(block).is_ok());
             if !found.is_empty() {
-                let label = label(view, &file).map_err(of_scratch)?;
-                found.into_iter().for_each(|block| visit(&label, block));
+                let name = name()?;
+                found.into_iter().for_each(|block| visit(&name, block));
             }
+            Ok(())
+        });
+        visited.map_err(of_scratch)
+    }
+
+    fn wrong_blocks(&self, stored: &dyn Fn(u64) -> Option<u32>) -> Result<Vec<u64>> {
+        wrong_blocks(&self.0.view().map_err(of_scratch)?, stored).map_err(of_scratch)
+    }
+}
+
+type Stored<T> = std::result::Result<T, StorageError>;
+
+/// A function that gets a file, and a function that returns the file's display name.
+type Visit<'v> = &'v mut dyn FnMut(&Entry, &dyn Fn() -> Stored<String>) -> Stored<()>;
+
+/// Visits the current files, and those in snapshots and object versions.
+fn each_file(view: &StateView<'_>, visit: Visit<'_>) -> Stored<()> {
+    view.for_each_file(InodeId::ROOT, &CleanPath::root(), &mut |path, file| {
+        visit(file, &|| Ok(path.to_string())).map(|()| true)
+    })?;
+    let mut walk = Walk::new(view, Position::before(InodeId::ROOT))?;
+    while walk.position().is_some() {
+        if let Some(file) = walk.step()? {
+            visit(&file.entry, &|| label(view, &file))?;
+        }
+    }
+    Ok(())
+}
+
+fn wrong_blocks(view: &StateView<'_>, stored: &dyn Fn(u64) -> Option<u32>) -> Stored<Vec<u64>> {
+    let (mut wrong, mut checksums) = (BTreeSet::new(), ChecksumReader::default());
+    let mut next = BlockId(0);
+    while let runs = view.runs_from(next, PAGE)?
+        && !runs.is_empty()
+    {
+        for block in runs.iter().flat_map(|used| used.run.blocks()) {
+            if let Some(stored) = stored(block.0) {
+                let sealed = checksums.of(view, block)?;
+                wrong.extend(sealed.filter(|sealed| *sealed != stored).map(|_| block.0));
+            }
+            next = BlockId(block.0 + 1);
+        }
+    }
+    each_file(view, &mut |file, _| {
+        let blocks = blocks_unless_they_match(view, file, stored)?;
+        if !blocks.iter().any(|block| wrong.contains(block)) {
+            let mut suspects = Vec::new();
+            for &block in &blocks {
+                if checksums.of(view, BlockId(block))?.is_none() {
+                    suspects.push(block);
+                }
+            }
+            // A block can be sealed with wrong content, if all its replicas were wrong when an upgrade sealed it.
+            wrong.extend(if suspects.is_empty() { blocks } else { suspects });
         }
         Ok(())
+    })?;
+    Ok(wrong.into_iter().collect())
+}
+
+/// Returns the blocks of `file` if their `stored` checksums do not combine into the file's checksum. Returns none if
+/// they do, or if that cannot be computed.
+fn blocks_unless_they_match(
+    view: &StateView<'_>,
+    file: &Entry,
+    stored: &dyn Fn(u64) -> Option<u32>,
+) -> Stored<Vec<u64>> {
+    let EntryKind::File {
+        checksums: Checksums {
+            crc32c: Some(expected),
+            ..
+        },
+        ..
+    } = file.kind
+    else {
+        return Ok(Vec::new());
+    };
+    let (mut blocks, mut crc32c) = (Vec::new(), 0);
+    for used in runs_of_file(view, file)? {
+        for block in used.run.blocks() {
+            let Some(of_block) = stored(block.0) else {
+                return Ok(Vec::new());
+            };
+            crc32c = combined(crc32c, of_block, used.bytes_of(block));
+            blocks.push(block.0);
+        }
     }
+    Ok(if crc32c == expected { Vec::new() } else { blocks })
 }
 
 /// Returns the display name of a file in a snapshot or of an S3 version, in the same form as `minfs fsck` prints it.

@@ -591,12 +591,14 @@ fn check_what_clients_exchange_with_dataservers(goldens: &mut Goldens) {
     goldens.check(
         WriteBlockRequest {
             content: Some(write_block_request::Content::Metadata(metadata)),
+            chunk_crc32c: None,
         },
         &[b"\x0a\x16", &metadata_fields.concat()], // 1 metadata
     );
     goldens.check(
         WriteBlockRequest {
             content: Some(write_block_request::Content::ChunkData((&b"\x00\xff"[..]).into())),
+            chunk_crc32c: None,
         },
         &[b"\x12\x02\x00\xff"], // 2 chunk_data
     );
@@ -625,6 +627,7 @@ fn check_what_clients_exchange_with_dataservers(goldens: &mut Goldens) {
             chunk_data: (&b"\x00\xff"[..]).into(),
             offset: Some(5),
             crc32c: Some(7),
+            remainder: None,
         },
         &[b"\x0a\x02\x00\xff", b"\x10\x05", b"\x1d\x07\x00\x00\x00"], // 1 chunk_data, 2 offset, 3 crc32c
     );

@@ -8,6 +8,7 @@
 //! - [`data_servers`] tracks the health and the blocks of the DataServers.
 //! - [`delivery`] copies the content of small files, which the MetaServers store at first, to DataServers.
 //! - [`scheduler`] runs the upkeep: repair, rebalancing, garbage collection and expiry.
+//! - [`sealer`] records the checksums of blocks whose writers sent none.
 //! - [`surveyor`] computes how many zones, hosts or disks the cluster can lose without losing data.
 //! - [`auditor`] checks that all MetaServers have the same state.
 //! - [`registrar`] registers this node in etcd.
@@ -31,6 +32,7 @@ pub mod proposer;
 pub mod raft_node;
 pub mod registrar;
 pub mod scheduler;
+pub mod sealer;
 pub mod store;
 pub mod surveyor;
 #[cfg(test)]

@@ -275,6 +275,7 @@ pub fn allocate(path: &str, size: u64, plan: Option<AllocationPlan>) -> Op {
         plan,
         staged: false,
         wishes: Default::default(),
+        block_checksums: Vec::new(),
     })
 }
 
@@ -288,6 +289,7 @@ pub fn finalize(path: &str, inode: InodeId, size: u64) -> Op {
         staged: None,
         attributes: AttributeChange::default(),
         condition: Condition::Any,
+        block_checksums: Vec::new(),
     })
 }
 

@@ -128,6 +128,7 @@ fn commands() -> Vec<Vec<u8>> {
             staged: Some(BlockId(4)),
             attributes: AttributeChange::default(),
             condition: Condition::Missing,
+            block_checksums: Vec::new(),
         }),
         Op::Client(ClientOp::Restore {
             from: target("/gone/x"),
@@ -184,6 +185,7 @@ fn commands() -> Vec<Vec<u8>> {
                         scheme: 0,
                     }),
                     wishes: None,
+                    block_checksums: Vec::new(),
                 })),
             })),
             ..Default::default()
@@ -269,6 +271,7 @@ fn peer_messages_seeds() -> Vec<Vec<u8>> {
             entry(9, Some(pb::entry::Payload::Membership(membership()))),
         ],
         leader_commit: Some(id(1, 6)),
+        crc32c: None,
     };
     let request = pb::VoteRequest {
         vote: Some(vote),

@@ -23,6 +23,7 @@ use crate::actors::raft_node::messages::LeadershipChanged;
 use crate::actors::raft_node::{RaftNodeActor, RaftNodeSettings};
 use crate::actors::registrar::{Registrar, RegistrarSettings};
 use crate::actors::scheduler::{SchedulerActor, SchedulerNeighbours, SchedulerSettings};
+use crate::actors::sealer::{SealerNeighbours, seal};
 use crate::actors::surveyor::{SurveyorActor, SurveyorNeighbours};
 use crate::actors::unix_ms;
 use crate::backups::{BackupStatus, Schedule, make_backups};
@@ -90,6 +91,7 @@ impl Actors {
             get_tolerance: surveyor.clone().recipient(),
         };
         start_deliveries(core, &raft_node, &leadership);
+        start_sealer(core, &raft_node, &data_servers, &leadership);
         let neighbours = GatewayNeighbours {
             leadership,
             members: core.members.subscribe(),
@@ -153,6 +155,33 @@ fn start_raft_node(
     let propose = raft_node.clone().recipient();
     let data_servers = DataServersActor::new(data_servers, core.reader.clone(), contacts, propose).start();
     (raft_node, data_servers, leadership)
+}
+
+/// Starts the task that records the checksums of the blocks that have none.
+fn start_sealer(
+    core: &Core,
+    raft_node: &Addr<RaftNodeActor>,
+    data_servers: &Addr<DataServersActor>,
+    leadership: &watch::Receiver<LeadershipChanged>,
+) {
+    let neighbours = SealerNeighbours {
+        propose: raft_node.clone().recipient(),
+        unchecked: data_servers.clone().recipient(),
+        checked: data_servers.clone().recipient(),
+    };
+    let sealed = seal(
+        core.reader.clone(),
+        core.tickets.clone(),
+        core.channels.tls().clone(),
+        core.settings.peer.grpc_addr.clone(),
+        neighbours,
+        leadership.clone(),
+    );
+    actix::spawn(async {
+        if let Err(error) = sealed.await {
+            log::error!("the blocks of old clients get no checksums: {error}");
+        }
+    });
 }
 
 /// Starts the task that moves the content of small files from the MetaServers to the DataServers.

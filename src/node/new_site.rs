@@ -5,6 +5,7 @@
 //! through the Raft log.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use minfs_backup::Hold;
@@ -13,6 +14,8 @@ use minfs_daemon::durable;
 use minfs_security::Secrets;
 
 use crate::actors::gateway::owner_of;
+use crate::actors::unix_ms;
+use crate::domain::history::thinning::drop_lost_versions;
 use crate::domain::state::{DataServer, ServerMode, ServerStatus};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::storage::tables::with_replication;
@@ -72,6 +75,23 @@ pub(super) fn leave_behind(storage: &mut Storage, are_lost: bool) -> Result<(), 
             })?;
         }
         Ok(())
+    })
+}
+
+/// Drops the earlier versions that use one of the sorted blocks that the backup lacks. The cluster deleted those blocks
+/// while the backup was made, so the history must not offer these versions.
+pub(super) fn drop_versions_without(storage: &mut Storage, lacking: &[u64]) -> Result<(), StorageError> {
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    let is_lost = |blocks: Range<u64>| {
+        lacking
+            .get(lacking.partition_point(|block| *block < blocks.start))
+            .is_some_and(|block| *block < blocks.end)
+    };
+    let applied = storage.progress()?.applied.unwrap_or_default();
+    storage.fill(&applied, |txn| {
+        drop_lost_versions(txn, unix_ms(), &is_lost).map(drop)
     })
 }
 

@@ -270,6 +270,9 @@ impl Restoration {
             if self.manifest.content.is_some() {
                 new_site::leave_behind(storage, self.is_new_site)?;
             }
+            if content.is_some() {
+                new_site::drop_versions_without(storage, &self.place.lacking_blocks(&self.manifest).await?)?;
+            }
             if let Some(why) = &lacks_encryption
                 && new_site::end_rule_of_encryption(storage)?
             {

@@ -7,16 +7,20 @@
 //! request   block id u64 · length of the ticket u16 · ticket
 //!     or    block id u64 · length of the ticket + RANGED u16 · start u64 · end u64 · ticket
 //! answer    length of the block u64 · checksums u32 · data
+//!     or    length of the block u64 · checksums u32 · remainder u32 · data
 //! ```
 //!
 //! All numbers are big-endian. There is a CRC-32C for each [`CHUNK`](crate::blocks::CHUNK) of the data that are sent. The last
 //! chunk may be shorter. The length [`REFUSED`] means that no data follows; a gRPC read then returns the reason.
 //!
+//! If a request for a range adds [`WITH_REMAINDER`] to the length of the ticket, the answer has the range's
+//! [remainder](crate::checksum::remainder). The reader can then compare the range with the writer's checksum.
+//!
 //! A range of up to [`MAX_EXACT`] bytes may begin and end anywhere in the block. The server verifies the chunks that cover it, and
 //! sends only the range. A longer range must consist of whole chunks.
 //!
 //! A server that does not know direct reads closes the connection, or answers with a frame of HTTP/2, which cannot be the length of a
-//! block. A server that knows no ranges closes the connection, because the ticket seems too long.
+//! block. A server that knows no ranges or no remainders closes the connection, because the ticket seems too long.
 
 use std::ops::Range;
 
@@ -34,13 +38,24 @@ pub const MAX_TICKET: usize = 4 << 10;
 
 /// A flag that is added to the ticket length to mark a request that includes a byte range.
 pub const RANGED: usize = 1 << 15;
+/// A flag that is added to the ticket length of a request for a range, to ask for the remainder.
+pub const WITH_REMAINDER: usize = 1 << 14;
 
 /// The longest range that need not consist of whole chunks, in bytes.
 pub const MAX_EXACT: u64 = 256 << 10;
 
 /// Encodes a request for the bytes `range` of a block. Returns `None` if the ticket is too long.
 pub fn range_request(block_id: u64, range: &Range<u64>, ticket: &[u8]) -> Option<Vec<u8>> {
-    let length = u16::try_from(RANGED + ticket.len())
+    flagged_request(RANGED, block_id, range, ticket)
+}
+
+/// Encodes a request for the bytes `range` of a block, and their remainder. Returns `None` if the ticket is too long.
+pub fn remainder_request(block_id: u64, range: &Range<u64>, ticket: &[u8]) -> Option<Vec<u8>> {
+    flagged_request(RANGED + WITH_REMAINDER, block_id, range, ticket)
+}
+
+fn flagged_request(flags: usize, block_id: u64, range: &Range<u64>, ticket: &[u8]) -> Option<Vec<u8>> {
+    let length = u16::try_from(flags + ticket.len())
         .ok()
         .filter(|_| ticket.len() <= MAX_TICKET)?;
     let [id, start, end] = [block_id, range.start, range.end].map(u64::to_be_bytes);

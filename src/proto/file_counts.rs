@@ -16,6 +16,7 @@ impl FileCounts {
             blocks,
             bytes,
             unreported,
+            unsealed_blocks,
         } = page;
         for (sum, more) in [
             (&mut self.files, files),
@@ -28,6 +29,7 @@ impl FileCounts {
             (&mut self.blocks, blocks),
             (&mut self.bytes, bytes),
             (&mut self.unreported, unreported),
+            (&mut self.unsealed_blocks, unsealed_blocks),
         ] {
             *sum = sum.saturating_add(*more);
         }

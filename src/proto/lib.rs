@@ -12,6 +12,7 @@
 //! - [`address`], [`channel`], [`metadata`]: addresses, connections and gRPC headers
 //! - [`reports`]: incremental block reports, which list only changed blocks
 //! - [`shards`]: the schemes of erasure coding
+//! - [`checksum`]: combines the CRC-32C values of the parts of a block
 //! - [`refusals`]: the reason and the message of each refused request
 //! - [`causes`]: the causes of failures that a client reacts to, such as a full disk
 //! - [`clock`]: converts the stamps of changes to real times after a server's clock ran ahead
@@ -22,6 +23,7 @@
 pub mod address;
 pub mod causes;
 pub mod channel;
+pub mod checksum;
 pub mod clock;
 pub mod cluster_id;
 pub mod codec;

@@ -132,6 +132,7 @@ wordings! {
         NoSpace: disks_full(text) = "the disks of the DataServers are full: {text}";
         InlineRefused: too_few_for_inline(need, have) = "{need} DataServers must store a block, and {have} can";
         InlineRefused: no_inline_write() = "the MetaServers take no content now: stage it";
+        InlineRefused: damaged_inline() = "the content differs from its CRC-32C: it was damaged on its way";
         InlineRefused: too_much_inline() =
             "the MetaServers have too much content that DataServers lack: write to DataServers";
         FormatNotRaised: format_not_raised() =

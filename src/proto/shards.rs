@@ -7,6 +7,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::checksum;
 use crate::ids::{BlockId, ID_LIMIT};
 
 /// Only blocks whose ids are below this limit can be erasure-coded. It is also the difference between the ids of
@@ -80,7 +81,18 @@ impl Scheme {
 
     /// Returns the size of each shard, including its trailer, for a block of `size` bytes.
     pub fn shard_bytes(self, size: u64) -> u64 {
-        self.part_bytes(size) + 4 * u64::from(self.data) + 8
+        self.part_bytes(size) + self.trailer_bytes()
+    }
+
+    /// Returns the size of the trailer with which all shards of a block end, in bytes.
+    pub fn trailer_bytes(self) -> u64 {
+        4 * u64::from(self.data) + 8
+    }
+
+    /// Returns how many bytes of a block of `size` bytes are in the data shard `index`, not counting padding.
+    pub fn unpadded_bytes(self, size: u64, index: usize) -> u64 {
+        let part = self.part_bytes(size);
+        size.saturating_sub(index as u64 * part).min(part)
     }
 
     /// Returns the id of shard `index` of `block`, whose id must be below [`CODED_BELOW`].
@@ -88,6 +100,52 @@ impl Scheme {
         let before = Scheme::all().take_while(|other| *other != self);
         let lane = before.map(Scheme::width).sum::<usize>() + index;
         BlockId(ID_LIMIT + lane as u64 * CODED_BELOW + block.0)
+    }
+}
+
+/// What the trailer of a shard says about its block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Trailer {
+    /// The scheme with which the block was encoded.
+    pub scheme: Scheme,
+    /// The size of the block in bytes.
+    pub size: u64,
+    /// The CRC-32C of each data shard's part of the block, without its padding.
+    pub checksums: Vec<u32>,
+}
+
+impl Trailer {
+    const VERSION: u8 = 1;
+
+    /// Returns the stored form of the trailer.
+    pub fn encode(&self) -> Vec<u8> {
+        let numbers = self.checksums.iter().copied().chain([self.size as u32]);
+        let mut bytes = Vec::from_iter(numbers.flat_map(u32::to_le_bytes));
+        bytes.extend([Self::VERSION, self.scheme.data, self.scheme.parity, 0]);
+        bytes
+    }
+
+    /// Decodes the last bytes of a shard. Returns `None` unless they are a trailer of `scheme`.
+    pub fn decode(scheme: Scheme, bytes: &[u8]) -> Option<Trailer> {
+        let numbers = bytes.strip_suffix(&[Self::VERSION, scheme.data, scheme.parity, 0])?;
+        let (checksums, size) = numbers.split_last_chunk::<4>()?;
+        if checksums.len() != 4 * scheme.data() {
+            return None;
+        }
+        Some(Trailer {
+            scheme,
+            size: u32::from_le_bytes(*size).into(),
+            checksums: Vec::from_iter(checksums.as_chunks().0.iter().copied().map(u32::from_le_bytes)),
+        })
+    }
+
+    /// Returns the CRC-32C of the whole block.
+    pub fn block_crc32c(&self) -> u32 {
+        checksum::of_parts(
+            self.checksums.iter().copied(),
+            self.scheme.part_bytes(self.size),
+            self.size,
+        )
     }
 }
 

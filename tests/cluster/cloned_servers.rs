@@ -10,7 +10,7 @@ use minfs_proto::metadata::SERVED;
 
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, copy_directory, shared_turn};
-use crate::support::minfs::{done, node, put};
+use crate::support::minfs::{done, got, put};
 use crate::support::wait::until;
 
 /// Starts a node, which must end with `why` in its last error.
@@ -274,49 +274,57 @@ async fn an_old_directory_does_not_replace_a_moved_data_server_that_restarts() {
 }
 
 #[tokio::test]
-async fn an_old_directory_replaces_a_moved_data_server_that_is_off_only_when_that_is_forgotten() {
+async fn a_stale_clone_locks_no_acknowledged_block_out() {
     let _turn = shared_turn();
     let mut cluster = Cluster::formed(Setup {
         nodes: 1,
-        cluster: "{ heartbeat_timeout: 2s, permanent_down_threshold: 3s }",
+        cluster: "{ default_replication: 1, heartbeat_timeout: 2s, permanent_down_threshold: 3s }",
         ..Setup::default()
     })
     .await;
-    let client = cluster.any_client().await;
+    let (client, servers, local) = (
+        cluster.any_client().await,
+        cluster.servers(),
+        cluster.dir().join("local"),
+    );
     let mut data = DataServers::new(cluster.servers(), 2);
     let often = ["--heartbeat-interval", "200ms"];
     let serves_at = async |addr: String| {
         until("the DataServer serves", EVENTUALLY, async || {
             let mut servers = client.upkeep().await.ok()?.data_servers.into_iter();
-            servers
-                .find(|server| server.alive && server.addr == addr)
-                .map(|server| server.id)
+            servers.find(|server| server.alive && server.addr == addr && server.silent_ms.is_some())
         })
         .await
     };
     data.start_with(0, &often);
-    let id = serves_at(data.addr(0)).await;
+    serves_at(data.addr(0)).await;
     data.terminate(0).await;
     copy_directory(data.data_dir(0), data.data_dir(1));
     data.start_with(1, &often);
     serves_at(data.addr(1)).await;
-    data.terminate(1).await;
-    // A new leader remembers nothing of the move but the address.
+    let sizes = [50_000, 400_000];
+    for size in sizes {
+        fs::write(&local, content(1, size)).unwrap();
+        put(&servers, &local, &format!("/{size}"));
+    }
+    data.kill(1);
+
+    // A new leader remembers nothing of the move but the address, so the stale directory takes the place.
     cluster.kill(0);
     cluster.start(0);
-
     data.start_with(0, &often);
-    until_logged(&data, 0, &format!("run `minfs node forget {id}`")).await;
-    assert_eq!(client.upkeep().await.unwrap().data_servers[0].addr, data.addr(1));
-    until("it is down, and forgotten", EVENTUALLY, async || {
-        node(&cluster, &["forget", &id])
-            .await
-            .status
-            .success()
-            .then_some(())
-    })
-    .await;
     serves_at(data.addr(0)).await;
+    data.start_with(1, &often);
+    until_logged(
+        &data,
+        1,
+        "the cluster lacked 2 blocks of this data directory, and has got them",
+    )
+    .await;
+    data.kill(1);
+    for size in sizes {
+        assert!(got(&servers, &format!("/{size}")) == content(1, size));
+    }
 }
 
 #[tokio::test]

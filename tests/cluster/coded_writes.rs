@@ -335,3 +335,35 @@ async fn a_reader_asks_a_second_source_when_one_block_hangs() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_stall_affects_only_the_blocks_of_its_time() {
+    const BLOCKS: usize = 40;
+    let _turn = shared_turn();
+    let (_cluster, client, data) = site("4+2").await;
+    let signal = |signal| {
+        (0..2).for_each(|n| kill_process(Pid::from_raw(data.process(n) as i32).unwrap(), signal).unwrap())
+    };
+    let (files, bytes) = (
+        Files::new(client.clone(), TransferOptions::default()),
+        content(7, BLOCKS * BLOCK),
+    );
+    let begun = files.begin("/f", bytes.len() as u64).await.unwrap();
+    // The source gives four blocks a second, so the upload lasts well beyond the stall.
+    let paced = futures::StreamExt::then(futures::stream::iter(bytes.chunks(BLOCK)), async |piece| {
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        Ok::<_, TransferError>(Bytes::copy_from_slice(piece))
+    });
+    signal(Signal::STOP);
+    let (written, ()) = tokio::join!(files.write_stream(begun, Box::pin(paced)), async {
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        signal(Signal::CONT);
+    });
+    files
+        .finish("/f", &written.unwrap(), AttributeChange::default(), None)
+        .await
+        .unwrap();
+    let forms = forms(&client, "/f").await;
+    assert_eq!(forms[BLOCKS - 10..], [true; 10], "{forms:?}");
+    assert!(whole(&client, "/f").await == bytes);
+}

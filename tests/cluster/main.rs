@@ -43,6 +43,7 @@ mod hardware;
 mod idle;
 mod inline_content;
 mod integrations;
+mod integrity;
 mod intruders;
 mod ipv6;
 mod large_files;

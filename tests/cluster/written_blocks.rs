@@ -14,16 +14,16 @@ use crate::support::minfs::{done, got, put};
 use crate::support::wait::until_newest_format;
 
 /// An old client's write of one block, through one MetaServer.
-struct OldWrite<'a> {
+pub struct OldWrite<'a> {
     cluster: &'a Cluster,
     node: usize,
     path: &'a str,
     inode: u64,
-    block: BlockLocations,
+    pub block: BlockLocations,
 }
 
 impl<'a> OldWrite<'a> {
-    async fn begin(cluster: &'a Cluster, node: usize, path: &'a str, size: usize) -> Self {
+    pub async fn begin(cluster: &'a Cluster, node: usize, path: &'a str, size: usize) -> Self {
         let request = GetBlockLocationsRequest {
             path: path.to_owned(),
             size: size as i64,
@@ -40,7 +40,7 @@ impl<'a> OldWrite<'a> {
         }
     }
 
-    async fn send(&self, bytes: &[u8]) -> Result<bool, Code> {
+    pub async fn send(&self, bytes: &[u8]) -> Result<bool, Code> {
         let all: Vec<_> = self.block.locations.iter().map(String::as_str).collect();
         let answer = write(&peer(all[0]), metadata(self.block.block_id, &all), bytes).await;
         answer
@@ -48,7 +48,7 @@ impl<'a> OldWrite<'a> {
             .map_err(|status| status.code())
     }
 
-    async fn finalize(&self, bytes: &[u8]) -> Result<(), Code> {
+    pub async fn finalize(&self, bytes: &[u8]) -> Result<(), Code> {
         let request = FinalizeWriteRequest {
             path: self.path.to_owned(),
             inode: self.inode,

@@ -27,10 +27,14 @@ use super::setting;
 use super::support::blocks::{DataServers, content, impatient, read_block};
 use super::support::cluster::{Cluster, Setup, shared_turn};
 use super::support::http::get;
+use super::support::link::{Link, Way};
 use super::support::minfs::done;
 use super::support::wait::until;
 
 const SERVERS: usize = 4;
+
+/// The DataServer that is reached through a link which can flip bits.
+const LINKED: usize = 3;
 /// The sizes of files: in a pack, and with a file of their own.
 const SIZES: [usize; 2] = [40_000, 300_000];
 /// More than the buffers on the way to a DataServer take.
@@ -55,12 +59,15 @@ enum Fault {
     FailedFlush,
     ReadOnly,
     Eio,
+    /// The link of one DataServer flips bits in both directions.
+    FlippedBits,
     /// A DataServer and the MetaServer.
     Killed,
 }
 
-const FAULTS: [Fault; 8] = [
+const FAULTS: [Fault; 9] = [
     Fault::Killed,
+    Fault::FlippedBits,
     Fault::NotMounted,
     Fault::Unmounted,
     Fault::Paused,
@@ -196,6 +203,7 @@ struct Site {
     data: DataServers,
     cluster: Cluster,
     machines: Vec<Machine>,
+    link: Link,
     ledger: Arc<Ledger>,
     /// Files that are written first and stay.
     old: Vec<u64>,
@@ -230,6 +238,7 @@ impl Site {
             stop: AtomicBool::new(false),
         });
         let mut site = Site {
+            link: Link::to(data.addr(LINKED)).await,
             data,
             cluster,
             machines,
@@ -245,8 +254,17 @@ impl Site {
 
     /// Every other DataServer has a configured id.
     fn start_server(&mut self, n: usize) {
-        let arguments = ["--heartbeat-interval", "1s", "--id", &format!("ds-{n}")];
-        self.data.start_with(n, &arguments[..2 + n % 2 * 2]);
+        let (addr, id) = (self.advertised(n), format!("ds-{n}"));
+        let arguments = ["--heartbeat-interval", "1s", "--advertise", &addr, "--id", &id];
+        self.data.start_with(n, &arguments[..4 + n % 2 * 2]);
+    }
+
+    fn advertised(&self, n: usize) -> String {
+        if n == LINKED {
+            self.link.addr.clone()
+        } else {
+            self.data.addr(n)
+        }
     }
 
     fn restart(&mut self, n: usize) {
@@ -337,6 +355,17 @@ impl Site {
                 self.restart(n);
                 self.cluster.start_again(0);
             }
+            Fault::FlippedBits => {
+                self.link.flip(&[Way::In, Way::Out]);
+                let before = self.link.flipped();
+                for size in SIZES {
+                    for number in self.puts(&[size]).await {
+                        self.ledger.compare(number, size).await.unwrap();
+                    }
+                }
+                assert!(self.link.flipped() > before);
+                self.link.flip(&[]);
+            }
             Fault::FailedFlush => self.errors(n, Failure::Flush, thorough).await,
             Fault::ReadOnly => self.errors(n, Failure::ReadOnly, thorough).await,
             Fault::Eio => self.errors(n, Failure::Io, thorough).await,
@@ -400,7 +429,7 @@ impl Site {
             (shown.contains("DISK FAILED") && shown.contains(why)).then_some(())
         })
         .await;
-        let addr = self.data.addr(n);
+        let addr = self.advertised(n);
         let new = self.ledger.put(SIZES[0]).await.unwrap();
         let located = self.ledger.client.locate(&format!("/{new}")).await.unwrap();
         assert!(!located.blocks[0].locations.contains(&addr), "it gets new blocks");

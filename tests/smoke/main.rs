@@ -9,6 +9,7 @@ mod files_in_and_out;
 mod objects;
 mod old_clients_day;
 mod puts_across_a_failover;
+mod single_server;
 #[path = "../support/mod.rs"]
 mod support;
 mod unoptimized;

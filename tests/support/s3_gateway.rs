@@ -20,6 +20,11 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Returns an S3 client for `bucket` that signs its requests with [`KEY`].
 pub fn client(endpoint: &str, bucket: &str) -> AmazonS3 {
+    builder(endpoint, bucket).build().unwrap()
+}
+
+/// Returns the settings of [`client`], for a test that adds its own.
+pub fn builder(endpoint: &str, bucket: &str) -> AmazonS3Builder {
     // Clients of HTTP need a provider also without TLS. An error means that there is one.
     #[expect(deprecated)]
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -28,14 +33,13 @@ pub fn client(endpoint: &str, bucket: &str) -> AmazonS3 {
         .with_allow_http(true)
         .with_no_system_certificates(endpoint.starts_with("http://"))
         .with_timeout(TIMEOUT);
-    let builder = AmazonS3Builder::new()
+    AmazonS3Builder::new()
         .with_endpoint(endpoint)
         .with_bucket_name(bucket)
         .with_region("us-east-1")
         .with_access_key_id(KEY[0])
         .with_secret_access_key(KEY[1])
-        .with_client_options(options);
-    builder.build().unwrap()
+        .with_client_options(options)
 }
 
 /// A running gateway. It is killed when the test ends, also when the test fails.

@@ -37,6 +37,14 @@ pub trait Catalog: Send {
     /// # Errors
     /// Fails if the backup's metadata is damaged.
     fn files_with(&self, blocks: &[u64], visit: &mut dyn FnMut(&str, u64)) -> Result<()>;
+
+    /// Returns, sorted, the blocks whose content in the backup is not what their writer sent. `stored` returns the checksum
+    /// of a block in the backup. A block is compared with its own checksum. If it has none, it is suspect whenever the
+    /// blocks of a file that uses it do not add up to the file's CRC-32C.
+    ///
+    /// # Errors
+    /// Fails if the backup's metadata is damaged.
+    fn wrong_blocks(&self, stored: &dyn Fn(u64) -> Option<u32>) -> Result<Vec<u64>>;
 }
 
 /// A file, directory or link.

@@ -320,6 +320,14 @@ impl Client {
         }
     }
 
+    /// Returns a client that reaches DataServers without TLS, as on their ports for old clients.
+    #[doc(hidden)]
+    pub fn for_old_ports(&self) -> Self {
+        let mut client = self.clone();
+        client.options.tls = Tls::off();
+        client
+    }
+
     /// Returns the in-process DataServer if its address is `address`.
     pub(crate) fn local(&self, address: &str) -> Option<&dyn LocalDataServer> {
         self.local.as_deref().filter(|local| local.address() == address)

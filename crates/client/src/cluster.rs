@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use minfs_proto::admin::OfferBlocksRequest;
 use minfs_proto::admin::change_data_server_request::Change;
 use minfs_proto::admin::{
     AdmitDataServerRequest, AllowMassDeleteRequest, BlockSize, ChangeDataServerRequest, ChangeMembersRequest,
@@ -17,6 +18,7 @@ use minfs_proto::dfs::{
     GetReplicationInfoResponse, HeartbeatRequest, HeartbeatResponse, MetaServerMsg,
 };
 use minfs_proto::shards::Scheme;
+use minfs_proto::v1::Block;
 use tonic::{Response, Status};
 
 use super::client::{Client, DISCOVERY_INTERVAL, MEMBERS_INTERVAL, missing_content};
@@ -285,8 +287,30 @@ impl Client {
     /// Returns [`Error::InvalidArgument`] for more than 4,096 blocks, and [`Error::Unavailable`] if no MetaServer
     /// answers in time.
     pub async fn block_sizes(&self, block_ids: Vec<u64>) -> Result<Vec<BlockSize>> {
-        let answer = rpc::get_block_sizes(self, GetBlockSizesRequest { block_ids });
-        Ok(answer.await?.sizes)
+        self.block_sizes_for("", block_ids).await
+    }
+
+    /// Like [`Self::block_sizes`], but also tells which of the blocks on the DataServer with the id `data_server` belong to
+    /// another cluster.
+    ///
+    /// # Errors
+    /// Returns [`Error::Unavailable`] if no server answers in time.
+    #[doc(hidden)]
+    pub async fn block_sizes_for(&self, data_server: &str, block_ids: Vec<u64>) -> Result<Vec<BlockSize>> {
+        let request = GetBlockSizesRequest {
+            block_ids,
+            data_server: data_server.to_owned(),
+        };
+        Ok(rpc::get_block_sizes(self, request).await?.sizes)
+    }
+
+    /// Offers the blocks of a refused data directory to the leader, and returns those that the cluster lacks.
+    ///
+    /// # Errors
+    /// Returns [`Error::Unavailable`] if the leader does not answer in time.
+    #[doc(hidden)]
+    pub async fn offer_blocks(&self, request: OfferBlocksRequest) -> Result<Vec<Block>> {
+        Ok(rpc::offer_blocks(self, request).await?.wanted)
     }
 
     /// Approves the block deletions that the leader is holding back as suspicious. Returns the number of blocks.

@@ -20,8 +20,19 @@ pub trait LocalDataServer: std::fmt::Debug + Send + Sync {
         None
     }
 
+    /// Like [`Self::read_cached`], but returns `None` unless the stored checksums match `crc32c`, the checksum that the
+    /// writer recorded for the whole block.
+    fn read_matching(&self, _block: u64, _crc32c: u32, _range: &Range<u64>) -> Option<(u64, Vec<Bytes>)> {
+        None
+    }
+
     /// Stores a new block. Returns whether it is durable.
     fn write(&self, block: u64, data: Bytes) -> BoxFuture<'_, bool>;
+
+    /// Like [`Self::write`], but stores nothing unless `data` has the checksum `crc32c`.
+    fn write_matching(&self, block: u64, _crc32c: u32, data: Bytes) -> BoxFuture<'_, bool> {
+        self.write(block, data)
+    }
 }
 
 /// A block that a [`LocalDataServer`] has opened.
@@ -29,4 +40,9 @@ pub trait LocalBlock: std::fmt::Debug + Send + Sync {
     /// Returns the 64 KiB chunks that cover `range` and their expected CRC-32C values, or `None` if that would need
     /// disk I/O. The caller must verify the checksums.
     fn read_cached(&self, range: &Range<u64>) -> Option<(Bytes, &[u32])>;
+
+    /// Returns the CRC-32C of the whole block according to its stored checksums, if that is known.
+    fn crc32c(&self) -> Option<u32> {
+        None
+    }
 }

@@ -126,6 +126,7 @@ calls! {
     Read get_replication_info(dfs::GetReplicationInfoRequest) -> dfs::GetReplicationInfoResponse = GetReplicationInfo;
     Read heartbeat(dfs::HeartbeatRequest) -> dfs::HeartbeatResponse = Heartbeat;
     Read report_blocks(admin::ReportBlocksRequest) -> admin::ReportBlocksResponse = ReportBlocks;
+    Read offer_blocks(admin::OfferBlocksRequest) -> admin::OfferBlocksResponse = OfferBlocks;
 
     Read check_files(admin::CheckFilesRequest) -> admin::CheckFilesResponse = CheckFiles;
     Read get_fault_tolerance(admin::GetFaultToleranceRequest) -> admin::GetFaultToleranceResponse = GetFaultTolerance;

@@ -47,7 +47,7 @@ use minfs_proto::ids::BlockId;
 use minfs_proto::shards::{MAX_CODED_BYTES, Scheme};
 use minfs_proto::v1::{Block, Extent};
 use tokio::sync::Semaphore;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::block_store::{BlockStore, CHUNK};
 use super::conversion_pace::ConversionPace;
@@ -114,7 +114,8 @@ impl Assembler {
         self.files.get_or_init(|| Files::new(client, options));
     }
 
-    fn files(&self) -> Result<&Files, Status> {
+    /// Returns the client that reads blocks from other DataServers.
+    pub fn files(&self) -> Result<&Files, Status> {
         let files = self.files.get();
         files.ok_or_else(|| Status::unavailable("this DataServer knows no MetaServer yet"))
     }
@@ -133,6 +134,10 @@ impl Assembler {
             }),
             Err(Error::NotFound(why)) => Err(Status::not_found(why)),
             Err(Error::Denied(why)) => Err(Status::permission_denied(why)),
+            Err(Error::Server {
+                code: Code::Unimplemented,
+                ..
+            }) => Err(Status::unimplemented("the MetaServers cannot locate blocks")),
             Err(error) => Err(Status::unavailable(format!(
                 "block {id} cannot be located: {error}"
             ))),
@@ -207,6 +212,11 @@ impl Assembled {
             TransferError::Damaged(why) => Status::data_loss(why),
             other => Status::unavailable(other.to_string()),
         })
+    }
+
+    /// Returns what the MetaServers have recorded about the block.
+    pub fn block(&self) -> &Block {
+        &self.block
     }
 
     /// Returns the length of the block in bytes.
@@ -301,7 +311,8 @@ fn read_own(
     (data, extents)
 }
 
-/// Copies one extent from the local disk into `into`. Returns `None` if this DataServer has no intact replica.
+/// Copies one extent from the local disk into `into`. Returns `None` if this DataServer has no intact replica with
+/// the writer's checksum.
 fn read_extent(store: &BlockStore, extent: &Extent, mut into: &mut [u8]) -> Option<()> {
     let stored = extent
         .stored
@@ -309,6 +320,9 @@ fn read_extent(store: &BlockStore, extent: &Extent, mut into: &mut [u8]) -> Opti
         .filter(|stored| stored.content.is_empty())?;
     let range = extent.stored_offset..extent.stored_offset.checked_add(extent.length)?;
     let mut reader = store.read_range(BlockId(stored.id), &range).ok()?;
+    if stored.crc32c.is_some() && stored.crc32c != reader.block_crc32c() {
+        return None;
+    }
     for piece in reader.next(usize::MAX).ok()? {
         into.split_off_mut(..piece.len())?.copy_from_slice(&piece);
     }

@@ -1,32 +1,46 @@
-//! Asks the MetaServers whether a block is still open for writing. The module `guard` needs to know that for clients
-//! without a ticket, and for blocks that may be erasure-coded.
+//! Asks the MetaServers what they have recorded about a block, and remembers whether they accept this DataServer.
+//! `guard` needs to know whether a block is still open for writing, and `checker` needs the writer's checksum.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use minfs_client::{Client, Error};
 use minfs_proto::admin::BlockSize;
-use minfs_proto::heartbeat::LACKS_SERVED_STATE;
+use tokio::sync::watch;
+
 use minfs_proto::ids::BlockId;
 use tonic::{Code, Status};
 
 /// How long to wait for the MetaServers. This is longer than a leader failover takes.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What the MetaServers have answered to this DataServer's heartbeats.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// The last heartbeat was accepted, or none has been sent yet.
+    #[default]
+    Accepted,
+    /// No MetaServer has answered the last heartbeat.
+    Unheard,
+    /// The MetaServers refuse this DataServer for this reason, and have accepted no heartbeat since.
+    Refused(String),
+}
+
 /// Looks up the state of blocks on the MetaServers. Clones share the same connection.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct BlockStates {
-    client: Arc<OnceLock<Client>>,
+    /// The client for the MetaServers, and this DataServer's id.
+    client: Arc<OnceLock<(Client, String)>>,
     coded_below: Arc<AtomicU64>,
-    is_outdated: Arc<AtomicBool>,
+    standing: watch::Sender<Standing>,
 }
 
 impl BlockStates {
     /// Sets the client through which the MetaServers are queried.
-    pub fn connect(&self, client: &Client) {
+    pub fn connect(&self, client: &Client, id: &str) {
         self.client
-            .get_or_init(|| client.with_timeout(TIMEOUT).linearizable());
+            .get_or_init(|| (client.with_timeout(TIMEOUT).linearizable(), id.to_owned()));
     }
 
     /// Stores the leader's bound: only blocks with numbers below `block` may have been erasure-coded.
@@ -34,18 +48,30 @@ impl BlockStates {
         self.coded_below.store(block, Ordering::Relaxed);
     }
 
-    /// Records whether the last heartbeat reached only MetaServers that were started from outdated copies of their data
-    /// directories.
-    pub fn set_outdated(&self, is_outdated: bool) {
-        self.is_outdated.store(is_outdated, Ordering::Relaxed);
+    /// Records the result of a heartbeat. Only an accepted heartbeat ends a refusal.
+    pub fn set_standing(&self, new: Standing) {
+        self.standing.send_if_modified(|standing| {
+            let changes = new != Standing::Unheard || *standing == Standing::Accepted;
+            if changes {
+                *standing = new;
+            }
+            changes
+        });
     }
 
-    /// Fails while the MetaServers' state is outdated, because they would then allocate block numbers that are already
-    /// in use.
-    pub fn check_current(&self) -> Result<(), Status> {
-        match self.is_outdated.load(Ordering::Relaxed) {
-            true => Err(Status::unavailable(LACKS_SERVED_STATE)),
-            false => Ok(()),
+    /// Returns whether the last heartbeat found no MetaServer, so that a lookup would only wait for its timeout.
+    pub fn is_unheard(&self) -> bool {
+        *self.standing.borrow() == Standing::Unheard
+    }
+
+    /// Fails while the MetaServers refuse this DataServer. They may then mean other content by the numbers of its blocks,
+    /// for example after they were started from outdated copies of their data directories.
+    pub fn check_accepted(&self) -> Result<(), Status> {
+        match &*self.standing.borrow() {
+            Standing::Refused(why) => Err(Status::unavailable(format!(
+                "the cluster refuses this DataServer: {why}"
+            ))),
+            Standing::Accepted | Standing::Unheard => Ok(()),
         }
     }
 
@@ -57,16 +83,26 @@ impl BlockStates {
 
     /// Returns the MetaServers' record of a block, or `None` if no MetaServer answered.
     pub async fn of(&self, block: BlockId) -> Option<BlockSize> {
-        match self.client.get()?.block_sizes(vec![block.0]).await {
-            Ok(mut sizes) => sizes.pop(),
+        self.of_all(&[block]).await?.pop()
+    }
+
+    /// Returns the records of the blocks that these replicas or shards belong to, in order, or `None` if no MetaServer
+    /// answered.
+    pub async fn of_all(&self, blocks: &[BlockId]) -> Option<Vec<BlockSize>> {
+        let (client, id) = self.client.get()?;
+        match client
+            .block_sizes_for(id, blocks.iter().map(|block| block.whole().0).collect())
+            .await
+        {
+            Ok(sizes) => Some(sizes).filter(|sizes| sizes.len() == blocks.len()),
             // An old MetaServer that lacks this call allows overwriting in place, so treat every block as open for
             // writing.
             Err(Error::Server {
                 code: Code::Unimplemented,
                 ..
-            }) => Some(BlockSize::default()),
+            }) => Some(vec![BlockSize::default(); blocks.len()]),
             Err(error) => {
-                log::debug!("the state of block {block} is unknown: {error}");
+                log::debug!("the state of {} blocks is unknown: {error}", blocks.len());
                 None
             }
         }

@@ -1,8 +1,8 @@
 //! Serves block reads over a simple binary protocol instead of gRPC. [`minfs_proto::direct_reads`] defines the format.
 //!
 //! The kernel sends whole chunks straight from the file to the socket, so the client verifies their checksums instead
-//! of this server. If a checksum is wrong, the client repeats the read through gRPC. This server then verifies the
-//! block, and quarantines it.
+//! of this server. If a checksum is wrong, the client reports that. This server then verifies the block, and
+//! quarantines it if it is damaged.
 //!
 //! A short range is verified here, because the client does not receive the whole chunks that the stored checksums
 //! cover.
@@ -17,7 +17,8 @@ use bytes::{Buf, BufMut};
 use minfs_daemon::calls::Calls;
 use minfs_daemon::connections::Connection;
 use minfs_proto::blocks::{CHUNK, chunks_of};
-use minfs_proto::direct_reads::{HEAD, MAX_EXACT, MAX_TICKET, RANGED, REFUSED, head};
+use minfs_proto::checksum::of_chunks;
+use minfs_proto::direct_reads::{HEAD, MAX_EXACT, MAX_TICKET, RANGED, REFUSED, WITH_REMAINDER, head};
 use minfs_proto::ids::BlockId;
 use minfs_security::tickets::Operation;
 use minfs_security::{Caller, Stream};
@@ -53,6 +54,7 @@ pub(super) struct DirectReads {
 struct Request {
     id: u64,
     range: Option<Range<u64>>,
+    wants_remainder: bool,
     ticket: Vec<u8>,
 }
 
@@ -128,40 +130,72 @@ impl DirectReads {
                     .memory
                     .take(party(), 2 * (length(&range) as usize + CHUNK));
                 let permits = [Some(read), Some(memory.ok()?)];
-                Some((self.exactly(block, range).await?, permits))
+                Some((
+                    self.exactly(block, range, request.wants_remainder).await?,
+                    permits,
+                ))
             }
-            range => Some((self.chunks(block, range).await?, [Some(read), None])),
+            range => Some((
+                self.chunks(block, range, request.wants_remainder).await?,
+                [Some(read), None],
+            )),
         }
     }
 
     /// Builds the response for a short byte range, which this server verifies and sends from memory.
-    async fn exactly(&self, block: BlockId, range: Range<u64>) -> Option<DirectReadResponse> {
+    async fn exactly(
+        &self,
+        block: BlockId,
+        range: Range<u64>,
+        wants_remainder: bool,
+    ) -> Option<DirectReadResponse> {
         self.service.assembler.pace.small_requests.note();
         let store = &self.service.store;
         if let Some(reader) = store.read_cached(block, &range) {
-            return in_memory(reader, &range);
+            return in_memory(reader, &range, wants_remainder);
         }
         let store = store.clone();
-        let read = move || in_memory(store.read_range(block, &range).ok()?, &range);
+        let read = move || in_memory(store.read_range(block, &range).ok()?, &range, wants_remainder);
         blocking(read).await.ok()?
     }
 
     /// Prepares to send a block from its file: either the whole block, or `range`, which must consist of whole chunks.
-    async fn chunks(&self, block: BlockId, range: Option<Range<u64>>) -> Option<DirectReadResponse> {
+    async fn chunks(
+        &self,
+        block: BlockId,
+        range: Option<Range<u64>>,
+        wants_remainder: bool,
+    ) -> Option<DirectReadResponse> {
         let store = self.service.store.clone();
         let reader = blocking(move || store.read(block)).await.ok()?.ok()?;
-        let length = reader.length();
-        let (file, checksums) = reader.into_file()?;
-        let sent = chunks_of(range.as_ref().unwrap_or(&WHOLE), length);
+        let sent = chunks_of(range.as_ref().unwrap_or(&WHOLE), reader.length());
         if range.is_some_and(|range| range != sent) {
             return None;
         }
-        let checksums = &checksums[sent.start as usize / CHUNK..(sent.end as usize).div_ceil(CHUNK)];
-        let mut bytes = length.to_be_bytes().to_vec();
-        bytes.extend(checksums.iter().flat_map(|checksum| checksum.to_be_bytes()));
-        let chunks = Some(Chunks { file, range: sent });
+        let checksums = &reader.checksums()[sent.start as usize / CHUNK..(sent.end as usize).div_ceil(CHUNK)];
+        let bytes = head_of(&reader, &sent, checksums, wants_remainder)?;
+        let chunks = Some(Chunks {
+            file: reader.into_file()?,
+            range: sent,
+        });
         Some(DirectReadResponse { bytes, chunks })
     }
+}
+
+/// Encodes what precedes the bytes `range` in a response. `checksums` are those of these bytes.
+fn head_of(
+    reader: &BlockReader,
+    range: &Range<u64>,
+    checksums: &[u32],
+    wants_remainder: bool,
+) -> Option<Vec<u8>> {
+    let mut head = reader.length().to_be_bytes().to_vec();
+    checksums.iter().for_each(|checksum| head.put_u32(*checksum));
+    if wants_remainder {
+        let crc32c = of_chunks(checksums.iter().copied(), range.end - range.start);
+        head.put_u32(reader.remainder(crc32c, range.end)?);
+    }
+    Some(head)
 }
 
 /// Waits for the next request. Once its fixed-size header has arrived, the rest must follow within `limit`.
@@ -169,7 +203,13 @@ async fn receive(stream: &mut Stream, limit: Duration) -> io::Result<Request> {
     let mut begun = [0; HEAD];
     timeout(IDLE, stream.read_exact(&mut begun)).await??;
     let (id, length) = head(begun);
-    let (is_ranged, length) = (length & RANGED != 0, length & !RANGED);
+    let is_ranged = length & RANGED != 0;
+    let wants_remainder = is_ranged && length & WITH_REMAINDER != 0;
+    let length = if is_ranged {
+        length & !(RANGED | WITH_REMAINDER)
+    } else {
+        length
+    };
     if length > MAX_TICKET {
         return Err(io::Error::new(ErrorKind::InvalidData, "the ticket is too long"));
     }
@@ -178,26 +218,35 @@ async fn receive(stream: &mut Stream, limit: Duration) -> io::Result<Request> {
     let mut rest = &rest[..];
     let range = is_ranged.then(|| rest.get_u64()..rest.get_u64());
     let ticket = rest.to_vec();
-    Ok(Request { id, range, ticket })
+    Ok(Request {
+        id,
+        range,
+        wants_remainder,
+        ticket,
+    })
 }
 
 /// Builds the complete response for a short range. Returns `None` if the block is damaged or ends before the range
 /// does.
-fn in_memory(mut reader: BlockReader, range: &Range<u64>) -> Option<DirectReadResponse> {
+fn in_memory(
+    mut reader: BlockReader,
+    range: &Range<u64>,
+    wants_remainder: bool,
+) -> Option<DirectReadResponse> {
     let length = range
         .end
         .checked_sub(range.start)
         .filter(|_| range.end <= reader.length())? as usize;
-    let data_at = size_of::<u64>() + length.div_ceil(CHUNK) * size_of::<u32>();
+    let data_at =
+        size_of::<u64>() + (length.div_ceil(CHUNK) + usize::from(wants_remainder)) * size_of::<u32>();
     let mut bytes = Vec::with_capacity(data_at + length);
     bytes.resize(data_at, 0);
     for piece in reader.next(usize::MAX).ok()? {
         bytes.extend_from_slice(&piece);
     }
-    let (mut head, data) = bytes.split_at_mut(data_at);
-    head.put_u64(reader.length());
-    data.chunks(CHUNK)
-        .for_each(|chunk| head.put_u32(crc32c::crc32c(chunk)));
+    let (head, data) = bytes.split_at_mut(data_at);
+    let checksums = Vec::from_iter(data.chunks(CHUNK).map(crc32c::crc32c));
+    head.copy_from_slice(&head_of(&reader, range, &checksums, wants_remainder)?);
     Some(DirectReadResponse { bytes, chunks: None })
 }
 

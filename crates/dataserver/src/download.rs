@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
+use minfs_proto::checksum::remainder;
 use minfs_proto::dfs::ReadBlockResponse;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -27,13 +28,15 @@ enum ReadAhead {
 }
 
 /// Converts a block's data into response messages, reading one batch ahead. `offset` is the start of the requested
-/// range, if the client asked for a range.
+/// range, if the client asked for a range. `whole` has the length of the stored replica or shard, and the checksum of
+/// its block, from which the remainders follow.
 ///
 /// A client that accepts no data for `limit` receives an error, so that it cannot mistake the end of the stream for the
 /// end of the block.
 pub(super) fn block_messages(
     batches: Batches,
     mut offset: Option<u64>,
+    whole: Option<(u64, u32)>,
     permit: Share,
     limit: Duration,
 ) -> BoxStream<'static, Result<ReadBlockResponse, Status>> {
@@ -57,8 +60,11 @@ pub(super) fn block_messages(
     });
     let messages = pieces.map_ok(move |chunk_data: Bytes| {
         let end = offset.map(|offset| offset + chunk_data.len() as u64);
+        let crc32c = offset.map(|_| crc32c::crc32c(&chunk_data));
+        let proof = whole.zip(crc32c.zip(end));
         ReadBlockResponse {
-            crc32c: offset.map(|_| crc32c::crc32c(&chunk_data)),
+            crc32c,
+            remainder: proof.map(|((length, whole), (crc32c, end))| remainder(whole, crc32c, length - end)),
             offset: std::mem::replace(&mut offset, end),
             chunk_data,
         }

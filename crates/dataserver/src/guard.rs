@@ -3,6 +3,7 @@
 //!
 //! Invariants:
 //!
+//! - A DataServer that the cluster refuses serves no request.
 //! - A ticket never allows changing a stored block. A write ticket remains valid after its file is finalized or its
 //!   user has lost access, so a repeated write must send identical bytes.
 //! - A ticket never stores more than its size limit, however often it is used. An existing block is not stored again,
@@ -76,6 +77,7 @@ impl Guard {
         operation: Operation,
         block: BlockId,
     ) -> Result<Option<WriteLimit>, Status> {
+        self.states.check_accepted()?;
         let check = |block: BlockId| self.tickets.check(ticket, operation, block.0).map(|()| None);
         let checked = match (account_of(caller), operation) {
             (Account::Owner, _) => Ok(None),
@@ -124,7 +126,7 @@ impl Guard {
             return Err(Status::invalid_argument(why));
         }
         let limit = self.permit(caller, ticket, Operation::Write, block)?;
-        self.states.check_current()?;
+
         if block.is_patched() {
             let why = format!("block {block} is a patched block, which has no replicas");
             return Err(Status::invalid_argument(why));

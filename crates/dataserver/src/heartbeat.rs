@@ -32,6 +32,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use minfs_client::{self as client, Client, Options, Source};
 use minfs_proto::admin::{Condition, ReportBlocksRequest, Role};
 use minfs_proto::dfs::{HeartbeatRequest, HeartbeatResponse};
@@ -44,12 +45,13 @@ use tokio::time::{Instant, timeout};
 
 use super::assembler::Assembler;
 use super::blank::Blank;
-use super::block_states::BlockStates;
+use super::block_states::{BlockStates, Standing};
 use super::block_store::{BlockStore, DiskFailure, Space};
+use super::checker::Checker;
 use super::copies::CopyCheck;
-use super::lineage::Lineage;
 use super::members::Members;
 use super::meta_servers;
+use super::offer::offer_blocks;
 use super::orders::Orders;
 use super::owning_cluster::{ClusterCheck, OwningCluster};
 use super::rewrite::Rewriter;
@@ -64,9 +66,9 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which MetaServers of another cluster are checked again.
 const OTHER_CLUSTER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The longest heartbeat interval while an empty data directory waits for admission. It is short, so that the
-/// operator's admission takes effect quickly.
-const BLANK_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest heartbeat interval while the cluster refuses this DataServer, for example because its data directory is
+/// empty. It is short, so that the DataServer serves again soon after the cause is gone.
+const REFUSED_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check for a disk failure while waiting for the free space query.
 const SPACE_TICK: Duration = Duration::from_millis(500);
 
@@ -141,7 +143,7 @@ pub(super) struct HeartbeatSender {
     /// heartbeat task then exits.
     pub is_copy: watch::Sender<Option<String>>,
     pub served: Served,
-    pub lineage: Option<Lineage>,
+    pub checker: Checker,
     /// Whether this DataServer is part of `minfs server`, which reports the paths of its data directories itself.
     pub is_standalone: bool,
     pub tls: Tls,
@@ -171,7 +173,7 @@ impl HeartbeatSender {
             _ = leave.wait_for(|leave| *leave) => return,
         };
         self.assembler.connect(&client);
-        self.states.connect(&client);
+        self.states.connect(&client, &self.id);
         let (given, problem) = (self.metaservers.clone(), self.problem.subscribe());
         let condition = self.condition();
         tokio::select! {
@@ -181,10 +183,12 @@ impl HeartbeatSender {
             never = self.surplus.clone().remove(&client, self.store.clone()) => match never {},
             never = self.served.clone().store(self.store.clone()) => match never {},
             why = self.send_regularly(&client, outage) => {
+                let cluster = self.owning_cluster.cluster().unwrap_or_default();
+                offer_blocks(&client, &self.store, &self.id, cluster).await;
                 self.is_copy.send_replace(Some(why.to_string()));
                 return;
             }
-            _ = leave.wait_for(|leave| *leave) => (),
+            () = leave.wait_for(|leave| *leave).map(drop) => (),
         }
         sign_off(async { Ok(client) }, self.id, self.addr).await;
     }
@@ -195,11 +199,16 @@ impl HeartbeatSender {
     fn condition(&self) -> impl Fn() -> Condition + use<> {
         let (id, at_rest, store) = (self.id.clone(), self.at_rest.clone(), self.store.clone());
         let (blank, is_standalone) = (self.blank.clone(), self.is_standalone);
+        let checker = self.checker.clone();
         move || {
             let is_sought = !is_standalone && (blank.is_blank() || store.failure().is_some());
             let directory = is_sought.then(|| (id.clone(), store.dir().display().to_string()));
             Condition {
-                problems: at_rest.problems(),
+                problems: at_rest
+                    .problems()
+                    .into_iter()
+                    .chain(checker.problem(&id))
+                    .collect(),
                 directories: directory.into_iter().collect(),
                 ..Condition::default()
             }
@@ -216,8 +225,9 @@ impl HeartbeatSender {
             // another heartbeat.
             changes.borrow_and_update();
             let answer = self.send(client, &mut reporting).await;
-            self.states
-                .set_outdated(answer.as_ref().is_err_and(is_from_outdated_state));
+            if let Err(error) = &answer {
+                self.states.set_standing(self.standing_after(error));
+            }
             match answer {
                 Ok(answer) if answer.unregistered => {
                     self.handle_answer(client, answer).await;
@@ -231,9 +241,7 @@ impl HeartbeatSender {
                     if reporting.list_from.is_none() {
                         outage.record_success();
                     }
-                    if let Some(lineage) = &mut self.lineage {
-                        lineage.accepted_at(&self.addr);
-                    }
+
                     self.handle_answer(client, answer).await;
                     if reporting.is_listing {
                         continue;
@@ -249,12 +257,26 @@ impl HeartbeatSender {
                     }
                 }
             }
-            if self.blank.is_blank() {
+            if self.blank.is_blank() || self.states.check_accepted().is_err() {
                 self.blank.refuse();
-                tokio::time::sleep_until(began + BLANK_INTERVAL.min(self.schedule.interval)).await;
+                tokio::time::sleep_until(began + REFUSED_INTERVAL.min(self.schedule.interval)).await;
                 continue;
             }
             self.pause(began, &reporting, &mut changes).await;
+        }
+    }
+
+    /// Returns what a failed heartbeat means for the requests of clients.
+    fn standing_after(&self, error: &client::Error) -> Standing {
+        // An empty directory has nothing to serve, and `blank` refuses its writes.
+        let is_refusal = matches!(
+            error,
+            client::Error::FailedPrecondition(_) | client::Error::Denied(_)
+        ) && !self.blank.is_blank();
+        if is_refusal || is_from_outdated_state(error) {
+            Standing::Refused(error.to_string())
+        } else {
+            Standing::Unheard
         }
     }
 
@@ -327,7 +349,7 @@ impl HeartbeatSender {
         changes.sequence = reporting.sequence;
         let request = ReportBlocksRequest {
             encryption: self.at_rest.status(),
-            known_at: self.lineage.iter().flat_map(|it| it.addresses.clone()).collect(),
+
             ..ReportBlocksRequest::new(&self.heartbeat(space, failure), &changes)
         };
         let answer = client.report_blocks(request).await;
@@ -407,6 +429,7 @@ impl HeartbeatSender {
         }
         match self.check_cluster(&answer.cluster_id) {
             Ok(ClusterCheck::Same) => {
+                self.states.set_standing(Standing::Accepted);
                 let keys = answer.ticket_keys.into_iter();
                 self.tickets.replace(keys.map(|key| (key.period, key.key)));
                 self.tls.allow_old_data_servers(&answer.old_locations);
@@ -424,6 +447,7 @@ impl HeartbeatSender {
                     self.store.dir().display(),
                 );
                 let why = format!("the MetaServers belong to cluster {}", answer.cluster_id);
+                self.states.set_standing(Standing::Refused(why.clone()));
                 self.problem.send_replace(Some(why));
                 while !self.is_own_cluster(client).await {
                     tokio::time::sleep(OTHER_CLUSTER_INTERVAL).await;
@@ -485,15 +509,6 @@ impl HeartbeatSender {
                 log::error!("{why}");
             }
             return false;
-        }
-        // Clear the address history, because the restored state may know this DataServer by any of its earlier
-        // addresses.
-        if let Some(lineage) = self
-            .lineage
-            .as_mut()
-            .filter(|_| self.owning_cluster.accepts(&led))
-        {
-            lineage.addresses.clear();
         }
         let checked = self.check_cluster(&led);
         let checked = checked.inspect_err(|e| log::error!("cannot follow cluster {led}: {e}"));

@@ -19,9 +19,9 @@
 //! 6. `assembler` builds patched and erasure-coded blocks from their parts.
 //! 7. `heartbeat` reports to the leader, and `orders` executes the leader's orders. `meta_servers` remembers the
 //!    MetaServers' addresses, and `registration` announces this server in etcd.
-//! 8. `identity`, `owning_cluster`, `blank`, `copies`, `lineage` and `served` protect against a wrong cluster, an
+//! 8. `identity`, `owning_cluster`, `blank`, `copies`, `offer` and `served` protect against a wrong cluster, an
 //!    unmounted disk, and cloned or outdated data directories.
-//! 9. `scrubber` finds silent corruption, and `surplus` removes bytes that belong to no file.
+//! 9. `scrubber` and `checker` find damaged and wrong replicas, and `surplus` removes bytes that belong to no file.
 //! 10. `monitoring` provides metrics and readiness.
 
 mod admission;
@@ -29,6 +29,7 @@ mod assembler;
 mod blank;
 mod block_states;
 pub mod block_store;
+mod checker;
 mod conversion_pace;
 mod copies;
 mod direct_reads;
@@ -41,12 +42,13 @@ mod guard;
 mod heartbeat;
 mod identity;
 mod incoming;
-mod lineage;
+
 mod liveness;
 mod local;
 mod members;
 mod meta_servers;
 mod monitoring;
+mod offer;
 mod orders;
 mod owning_cluster;
 mod peers;
@@ -160,6 +162,7 @@ pub struct DataServer {
     local_addr: SocketAddr,
     store: BlockStore,
     blank: Blank,
+    states: block_states::BlockStates,
     record: Recorder,
     stop_timeout: Duration,
     stop_serving: Option<oneshot::Sender<()>>,
@@ -219,6 +222,7 @@ impl DataServer {
             address: self.addr.clone(),
             store: self.store.clone(),
             blank: self.blank.clone(),
+            states: self.states.clone(),
         })
     }
 
@@ -244,7 +248,11 @@ impl DataServer {
         let (store, owning_cluster, id) = open(&settings, given).await?;
         let copy_check = Arc::new(CopyCheck::new(settings.data_dir.clone(), id.clone(), tls.clone()));
         if !standalone {
-            refuse_copy(&copy_check, &settings, &id, &source, &tls).await?;
+            let refused = refuse_copy(&copy_check, &settings, &id, &source, &tls).await;
+            if refused.is_err() {
+                offer_at_start(&store, &id, &owning_cluster, &source, &tls).await;
+            }
+            refused?;
         }
         let addr = settings.listen;
         let listen_error = |source| StartError::Listen { addr, source };
@@ -252,13 +260,10 @@ impl DataServer {
         let local_addr = listener.local_addr().map_err(listen_error)?;
         let monitoring = minfs_daemon::monitoring::listen(settings.monitoring_port, local_addr).await?;
         let addr = advertised(&settings, local_addr);
-        // `minfs server` needs no address history, because it assigns the addresses and directories of its DataServers
-        // itself.
-        let lineage = (!standalone).then(|| {
-            let lineage = lineage::Lineage::open(&settings.data_dir, copy_check.former_address(), &addr);
+        // `minfs server` assigns the addresses and directories of its DataServers itself.
+        if !standalone {
             copy_check.store_address(&addr);
-            lineage
-        });
+        }
         log_start(&id, &addr, &store, &owning_cluster);
         if tls.mode() != Mode::Required && !local_addr.ip().is_loopback() {
             log::warn!(
@@ -289,7 +294,7 @@ impl DataServer {
         let blank = Blank::new(owning_cluster.cluster().is_none() && store.counts() == (0, 0));
         let mut service = Service::new(
             store.clone(),
-            peers.clone(),
+            peers,
             settings.max_writes,
             copies.clone(),
             settings.stall_timeout,
@@ -302,14 +307,12 @@ impl DataServer {
         );
         service.blank = blank.clone();
         let (surplus, assembler) = (service.guard.surplus.clone(), service.assembler.clone());
+        let checker = service.checker.clone();
         let orders = Orders::start(
-            store.clone(),
-            peers,
-            assembler.clone(),
+            &service,
             orders::CopyLimits {
                 permits: copies,
                 workers: settings.max_copies,
-                stall_timeout: settings.stall_timeout,
             },
             of_orders,
             &mut tasks,
@@ -338,6 +341,7 @@ impl DataServer {
                 scrub: scrub.subscribe(),
                 store: store.clone(),
                 orders: orders.clone(),
+                checker: checker.clone(),
                 calls: ports.calls,
                 at_rest: settings.at_rest.clone(),
                 tls: tls.clone(),
@@ -351,7 +355,7 @@ impl DataServer {
         let (found_copy, is_copy) = watch::channel(None);
         let sender = HeartbeatSender {
             copies: copy_check,
-            lineage,
+            checker: checker.clone(),
             log: minfs_daemon::logging::LogThrottle::new(),
             is_copy: found_copy,
             served: Served::open(&settings.data_dir),
@@ -367,7 +371,7 @@ impl DataServer {
             tickets,
             members,
             surplus,
-            states,
+            states: states.clone(),
             assembler,
             store: store.clone(),
             orders,
@@ -387,12 +391,15 @@ impl DataServer {
         tasks.spawn(rescan(store.clone(), settings.rescan_interval));
         tasks.spawn(compact(store.clone()));
         if settings.scrub_rate > 0 {
+            let (intact, scrubbed) = tokio::sync::mpsc::channel(checker::MAX_WAITING);
             tasks.spawn(scrubber::run(
                 store.clone(),
                 settings.scrub_rate,
                 settings.scrub_interval,
                 scrub,
+                intact,
             ));
+            tasks.spawn(checker.compare_scrubbed(scrubbed));
         }
         if !settings.etcd.is_empty() {
             let registration = Registration {
@@ -410,6 +417,7 @@ impl DataServer {
             local_addr,
             store,
             blank,
+            states,
             record,
             stop_timeout: settings.stop_timeout,
             stop_serving: Some(stop_serving),
@@ -546,6 +554,23 @@ async fn refuse_copy(
         heartbeat::sign_off(Client::connect(source.clone(), options), id.to_owned(), addr).await;
     }
     checked.map_err(StartError::Store)
+}
+
+/// Offers the blocks of a data directory that may not serve, because another one has its id.
+async fn offer_at_start(store: &BlockStore, id: &str, owner: &OwningCluster, source: &Source, tls: &Tls) {
+    let options = Options {
+        tls: tls.clone(),
+        ..Options::default()
+    };
+    match Client::connect(source.clone(), options).await {
+        Ok(client) => {
+            let client = client.for_data_server(Served::open(store.dir()).subscribe());
+            offer::offer_blocks(&client, store, id, owner.cluster().unwrap_or_default()).await;
+        }
+        Err(error) => {
+            log::error!("the blocks of this data directory are not offered to the cluster: {error}")
+        }
+    }
 }
 
 /// Opens the data directory of the DataServer with the `given` id.

@@ -5,16 +5,55 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use minfs_client::{LocalBlock, LocalDataServer};
+use minfs_proto::ids::BlockId;
 
 use super::blank::Blank;
-use super::block_store::{BlockStore, CachedFile};
+use super::block_states::BlockStates;
+use super::block_store::{BlockReader, BlockStore, CachedFile, Checksums};
 use super::service::block_id;
 
-#[derive(Debug)]
 pub(super) struct Local {
     pub address: String,
     pub store: BlockStore,
     pub blank: Blank,
+    pub states: BlockStates,
+}
+
+impl std::fmt::Debug for Local {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Local({})", self.address)
+    }
+}
+
+impl Local {
+    /// Returns the id of a block that may be served.
+    fn served(&self, block: u64) -> Option<BlockId> {
+        self.states.check_accepted().and_then(|()| block_id(block)).ok()
+    }
+
+    /// Stores a new block, unless its writer has `declared` another checksum. Returns whether it is durable.
+    async fn store(&self, block: u64, declared: Option<u32>, data: Bytes) -> bool {
+        // Decline existing blocks. The client then uses the network service, which checks whether the block may be
+        // replaced.
+        let Some(block) = self.served(block).filter(|block| !self.store.has(*block)) else {
+            return false;
+        };
+        let pieces = vec![data];
+        let checksums = Checksums::of(&pieces);
+        if declared.is_some_and(|declared| declared != checksums.crc32c()) {
+            return false;
+        }
+        let written = async {
+            self.blank.check().await?;
+            let writer = self.store.write(block, checksums.length())?;
+            writer.append(pieces).await?.finish(checksums).await
+        };
+        written.await.is_ok()
+    }
+}
+
+fn all_of(mut reader: BlockReader) -> Option<(u64, Vec<Bytes>)> {
+    Some((reader.length(), reader.next(usize::MAX).ok()?))
 }
 
 impl LocalDataServer for Local {
@@ -23,34 +62,34 @@ impl LocalDataServer for Local {
     }
 
     fn read_cached(&self, block: u64, range: &Range<u64>) -> Option<(u64, Vec<Bytes>)> {
-        let mut reader = self.store.read_cached(block_id(block).ok()?, range)?;
-        Some((reader.length(), reader.next(usize::MAX).ok()?))
+        all_of(self.store.read_cached(self.served(block)?, range)?)
+    }
+
+    fn read_matching(&self, block: u64, crc32c: u32, range: &Range<u64>) -> Option<(u64, Vec<Bytes>)> {
+        let reader = self.store.read_cached(self.served(block)?, range);
+        all_of(reader.filter(|reader| reader.block_crc32c() == Some(crc32c))?)
     }
 
     fn open(&self, block: u64, length: u64) -> Option<Box<dyn LocalBlock>> {
-        let file = self.store.open_cached(block_id(block).ok()?)?;
+        let file = self.store.open_cached(self.served(block)?)?;
         (file.length() == length).then(|| Box::new(file) as _)
     }
 
     fn write(&self, block: u64, data: Bytes) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            // Decline existing blocks. The client then uses the network service, which checks whether the block may be
-            // replaced.
-            let Some(block) = block_id(block).ok().filter(|block| !self.store.has(*block)) else {
-                return false;
-            };
-            let written = async {
-                self.blank.check().await?;
-                let writer = self.store.write(block, data.len() as u64)?;
-                writer.append(vec![data]).await?.finish().await
-            };
-            written.await.is_ok()
-        })
+        Box::pin(self.store(block, None, data))
+    }
+
+    fn write_matching(&self, block: u64, crc32c: u32, data: Bytes) -> BoxFuture<'_, bool> {
+        Box::pin(self.store(block, Some(crc32c), data))
     }
 }
 
 impl LocalBlock for CachedFile {
     fn read_cached(&self, range: &Range<u64>) -> Option<(Bytes, &[u32])> {
         self.chunks(range)
+    }
+
+    fn crc32c(&self) -> Option<u32> {
+        self.block_crc32c
     }
 }

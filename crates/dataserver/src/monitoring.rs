@@ -20,6 +20,7 @@ pub(super) struct Monitor {
     pub scrub: watch::Receiver<super::scrubber::ScrubPosition>,
     pub store: BlockStore,
     pub orders: Orders,
+    pub checker: super::checker::Checker,
     pub calls: Calls,
     pub tls: Tls,
     pub at_rest: minfs_daemon::at_rest::AtRest,
@@ -44,6 +45,7 @@ impl Monitored for Monitor {
             self.at_rest.register(&mut registry);
             certificates(&mut registry, self.tls.expires(), self.tls.authority_expires());
             self.orders.register(&mut registry);
+            self.checker.register(&mut registry);
             registry.register_with_unit(
                 "block_flush_duration",
                 "Time from the last byte of a block until it is on the disk",

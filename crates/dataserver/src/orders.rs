@@ -9,13 +9,17 @@
 //! - A repeated order is not queued a second time while the first is waiting or running.
 //! - At most one order runs for each block, and the newest order for a block wins.
 //! - At most [`MAX_WAITING`] blocks have pending orders.
+//! - A replica or shard of a sealed block that files use is deleted only if enough others match the writer's checksum.
+//!   The leader's plan rests on block reports, which cannot show that a replica is wrong.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::stream::{self, StreamExt};
 use minfs_client::files::Delivery;
+use minfs_daemon::logging::LogThrottle;
 use minfs_daemon::metrics::Labeled;
 use minfs_daemon::metrics::prometheus_client::metrics::counter::Counter;
 use minfs_daemon::metrics::prometheus_client::registry::Registry;
@@ -25,11 +29,15 @@ use minfs_proto::ids::BlockId;
 use minfs_security::tickets::{Operation, TicketKeys};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
+use tonic::{Code, Status};
 
-use super::assembler::Assembler;
-use super::block_store::{BlockStore, MAX_BLOCK};
-use super::fetch;
+use super::assembler::{Assembled, Assembler};
+use super::block_states::BlockStates;
+use super::block_store::{BlockStore, Checksums};
+use super::checker::Checker;
+use super::fetch::{self, Wanted};
 use super::peers::Peers;
+use super::service::Service;
 
 /// The maximum number of blocks with pending copy or delete orders. Further orders are dropped, and the leader repeats
 /// them later.
@@ -39,6 +47,9 @@ const MAX_WAITING: usize = 10_000;
 const DELETE_WORKERS: usize = 2;
 /// The maximum number of blocks that a worker deletes in one batch. The small blocks of a batch share one flush.
 const MAX_DELETES: usize = 256;
+
+/// How many of the blocks in one batch are checked at once before they are deleted.
+const CHECKS: usize = 16;
 
 /// The leader's instruction to copy, rebuild or delete one block.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +65,8 @@ enum Order {
         /// Whether this rebuild has already been delayed by the [rate limit](super::conversion_pace) for conversions.
         has_waited: bool,
     },
-    Delete,
+    /// Delete the block. The ticket lets this DataServer ask where the other replicas are.
+    Delete(Bytes),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +79,7 @@ impl Order {
     fn kind(&self) -> Kind {
         match self {
             Order::CopyFrom(..) | Order::Rebuild { .. } => Kind::Copy,
-            Order::Delete => Kind::Delete,
+            Order::Delete(_) => Kind::Delete,
         }
     }
 }
@@ -169,12 +181,14 @@ struct Shared {
     assembler: Assembler,
     /// Limits concurrent copies. The `CopyBlock` RPC uses the same permits.
     copies: Arc<Semaphore>,
-    stall_timeout: Duration,
+    checker: Checker,
+    states: BlockStates,
     tickets: TicketKeys,
     queue: Mutex<OrderQueue>,
     wake: [Notify; 2],
     copied: Results,
     deleted: Results,
+    log: LogThrottle,
 }
 
 /// The counts of completed and failed orders of one kind (copy or delete), for the metrics.
@@ -190,31 +204,29 @@ pub(super) struct CopyLimits {
     pub permits: Arc<Semaphore>,
     /// The number of tasks that copy blocks.
     pub workers: usize,
-    /// A copy fails if it makes no progress for this long.
-    pub stall_timeout: Duration,
 }
 
 impl Orders {
     /// Starts the worker tasks in `tasks`, with `limits.workers` concurrent copies.
     pub fn start(
-        store: BlockStore,
-        peers: Peers,
-        assembler: Assembler,
+        service: &Service,
         limits: CopyLimits,
         tickets: TicketKeys,
         tasks: &mut JoinSet<()>,
     ) -> Orders {
         let shared = Arc::new(Shared {
-            store,
-            peers,
-            assembler,
+            store: service.store.clone(),
+            peers: service.peers.clone(),
+            assembler: service.assembler.clone(),
+            checker: service.checker.clone(),
+            states: service.guard.states.clone(),
             copies: limits.permits,
-            stall_timeout: limits.stall_timeout,
             tickets,
             queue: Mutex::default(),
             wake: Default::default(),
             copied: Results::default(),
             deleted: Results::default(),
+            log: LogThrottle::default(),
         });
         for _ in 0..limits.workers {
             tasks.spawn(shared.clone().run_worker(Kind::Copy));
@@ -250,7 +262,8 @@ impl Orders {
     /// delete a block's shards while trusting a replica that is about to disappear, or the reverse.
     pub fn doomed(&self) -> BTreeSet<u64> {
         let queue = self.shared.queue();
-        let is_doomed = |it: &Pending| it.running == Some(Kind::Delete) || it.next == Some(Order::Delete);
+        let is_doomed =
+            |it: &Pending| it.running == Some(Kind::Delete) || matches!(it.next, Some(Order::Delete(_)));
         queue
             .pending
             .iter()
@@ -304,7 +317,7 @@ fn read(command: &Command, tickets: &TicketKeys) -> Result<(BlockId, Order), Str
         return Err(format!("not a block id: {block}"));
     }
     let (order, operation) = match Action::try_from(command.action) {
-        Ok(Action::DeleteBlock) => (Order::Delete, Operation::Delete),
+        Ok(Action::DeleteBlock) => (Order::Delete(command.ticket.clone()), Operation::Delete),
         Ok(Action::CopyBlock) => match command.targets.first() {
             Some(source) => (
                 Order::CopyFrom(source.clone(), command.ticket.clone()),
@@ -378,8 +391,18 @@ impl Shared {
                 match result {
                     Ok(None) => drop(results.done.inc()),
                     Ok(Some((delay, order))) => self.add_later(delay, *block, order),
-                    Err(what) => {
-                        log::debug!("an order of the leader failed and will be repeated: {what}");
+                    Err(status) => {
+                        let is_loud = status.code() == Code::DataLoss && self.log.is_due();
+                        let level = if is_loud {
+                            log::Level::Error
+                        } else {
+                            log::Level::Debug
+                        };
+                        log::log!(
+                            level,
+                            "an order of the leader failed and will be repeated: {}",
+                            status.message()
+                        );
                         results.failed.inc();
                     }
                 }
@@ -392,27 +415,106 @@ impl Shared {
 
     /// Executes a batch that contains either only copy orders or only delete orders. Returns one result for each
     /// element of `orders`, in the same sequence.
-    async fn execute(&self, orders: &[(BlockId, Order)]) -> Vec<Result<Postponed, String>> {
+    async fn execute(&self, orders: &[(BlockId, Order)]) -> Vec<Result<Postponed, Status>> {
         let (mut results, mut deletes) = (Vec::new(), Vec::new());
         for (block, order) in orders {
             match order {
                 Order::CopyFrom(source, ticket) => {
-                    results.push(self.copy(*block, source, ticket.clone()).await.map(|()| None));
+                    let wanted = Wanted {
+                        number: *block,
+                        source,
+                        ticket: ticket.clone(),
+                    };
+                    results.push(self.copy(wanted).await.map(|()| None));
                 }
                 Order::Rebuild {
                     ticket,
                     others,
                     has_waited,
-                } => results.push(
-                    self.rebuild(*block, ticket.clone(), others.clone(), *has_waited)
-                        .await,
-                ),
-                Order::Delete => deletes.push(*block),
+                } => {
+                    results.push(
+                        self.rebuild(*block, ticket.clone(), others.clone(), *has_waited)
+                            .await,
+                    );
+                }
+                Order::Delete(ticket) => deletes.push((*block, ticket.clone())),
             }
         }
-        let deleted = self.store.delete_all(deletes).await.into_iter();
-        results.extend(deleted.map(|result| result.map(|_| None).map_err(|e| e.to_string())));
+        if !deletes.is_empty() {
+            results.extend(
+                self.delete(deletes)
+                    .await
+                    .into_iter()
+                    .map(|result| result.map(|()| None)),
+            );
+        }
         results
+    }
+
+    /// Deletes the blocks that the cluster can do without. Returns one result for each, in order.
+    async fn delete(&self, orders: Vec<(BlockId, Bytes)>) -> Vec<Result<(), Status>> {
+        let blocks = Vec::from_iter(orders.iter().map(|(block, _)| *block));
+        let Some(records) = self.states.of_all(&blocks).await else {
+            return vec![
+                Err(Status::unavailable(
+                    "no MetaServer says whether the blocks are in use"
+                ));
+                blocks.len()
+            ];
+        };
+        let checks = orders
+            .into_iter()
+            .zip(records)
+            .map(|((block, ticket), record)| async move {
+                match record.crc32c {
+                    Some(_) => self.check_spare(block, ticket).await,
+                    None => Ok(()),
+                }
+            });
+        let mut results: Vec<_> = stream::iter(Vec::from_iter(checks))
+            .buffered(CHECKS)
+            .collect()
+            .await;
+        let spare = blocks
+            .into_iter()
+            .zip(&results)
+            .filter(|(_, checked)| checked.is_ok());
+        let deleted = self
+            .store
+            .delete_all(spare.map(|(block, _)| block).collect())
+            .await;
+        for (result, deleted) in results.iter_mut().filter(|checked| checked.is_ok()).zip(deleted) {
+            *result = deleted
+                .map(drop)
+                .map_err(|error| Status::internal(error.to_string()));
+        }
+        results
+    }
+
+    /// Fails unless the sealed block that `number` belongs to is readable without this DataServer's `number`.
+    async fn check_spare(&self, number: BlockId, ticket: Bytes) -> Result<(), Status> {
+        let located = match self.assembler.locate(number.whole(), ticket).await {
+            Err(status) if status.code() == Code::NotFound => return Ok(()),
+            located => located?,
+        };
+        let is_gone = |other, addr: &str| other == number && self.peers.own_address().is_own(addr);
+        if self
+            .assembler
+            .files()?
+            .stays_readable(located.block(), &is_gone)
+            .await
+        {
+            return Ok(());
+        }
+        let block = number.whole();
+        Err(Status::data_loss(format!(
+            "block {block} is kept: too few of its other replicas or shards match their checksum"
+        )))
+    }
+
+    /// Returns whether this DataServer has `number` already. A replica or shard that is wrong does not count.
+    async fn has(&self, number: BlockId) -> bool {
+        self.store.has(number) && self.checker.compare(number).await.is_ok()
     }
 
     async fn rebuild(
@@ -421,21 +523,11 @@ impl Shared {
         ticket: Bytes,
         others: Vec<Delivery>,
         has_waited: bool,
-    ) -> Result<Postponed, String> {
-        if self.store.has(block) && others.is_empty() {
+    ) -> Result<Postponed, Status> {
+        if self.has(block).await && others.is_empty() {
             return Ok(None);
         }
-        let failed = |status: tonic::Status| {
-            if status.code() == tonic::Code::DataLoss {
-                log::error!("a shard or replica was not made: {}", status.message());
-            }
-            status.message().to_owned()
-        };
-        let located = self
-            .assembler
-            .locate(block.whole(), ticket.clone())
-            .await
-            .map_err(failed)?;
+        let located = self.assembler.locate(block.whole(), ticket.clone()).await?;
         let delay = (!has_waited).then(|| located.delay_of(block));
         if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
             return Ok(Some((
@@ -447,33 +539,77 @@ impl Shared {
                 },
             )));
         }
-        let data = located.rebuild(block, others).await.map_err(failed)?;
+        self.store_rebuilt(located, block, others).await.map(|()| None)
+    }
+
+    async fn store_rebuilt(
+        &self,
+        located: Assembled,
+        block: BlockId,
+        others: Vec<Delivery>,
+    ) -> Result<(), Status> {
+        let sealed = located.block().crc32c;
+        let pieces = vec![located.rebuild(block, others).await?];
+        if self.store.has(block) {
+            return Ok(());
+        }
+        let checksums = Checksums::of(&pieces);
+        fetch::check_footer(block, &checksums, sealed)?;
         let stored = async {
-            if self.store.has(block) {
-                return Ok(());
-            }
-            let writer = self.store.write(block, data.len() as u64)?.uncached();
-            writer.append(vec![data]).await?.finish().await
+            let writer = self.store.write(block, checksums.length())?.uncached();
+            writer.append(pieces).await?.finish(checksums).await
         };
         stored
             .await
-            .map(|()| None)
-            .map_err(|e| format!("block {block} cannot be stored: {e}"))
+            .map_err(|e| Status::internal(format!("block {block} cannot be stored: {e}")))
     }
 
-    async fn copy(&self, block: BlockId, source: &str, ticket: Bytes) -> Result<(), String> {
+    async fn copy(&self, wanted: Wanted<'_>) -> Result<(), Status> {
         let permit = self.copies.acquire().await;
-        let _permit = permit.map_err(|closed| closed.to_string())?;
-        let copied = fetch::copy(
-            &self.store,
-            &self.peers,
-            block,
-            source,
-            ticket,
-            MAX_BLOCK,
-            self.stall_timeout,
-        );
-        copied.await.map_err(|e| e.to_string())
+        let _permit = permit.map_err(|closed| Status::internal(closed.to_string()))?;
+        let (number, own_address) = (wanted.number, self.peers.own_address());
+        if self.has(number).await {
+            return Ok(());
+        }
+        wanted.check_source(own_address)?;
+        let files = self.assembler.files()?;
+        let located = match self.assembler.locate(number.whole(), wanted.ticket.clone()).await {
+            Ok(located) => located,
+            Err(status) if status.code() == Code::Unavailable => return Err(status),
+            // The leader is of a release that seals no blocks, or the block is not in a file.
+            Err(_) => {
+                let known = self
+                    .states
+                    .of(number)
+                    .await
+                    .ok_or_else(|| Status::unavailable("no MetaServer answers"))?;
+                return fetch::copy(
+                    &self.store,
+                    files,
+                    wanted.as_at_source(files, known.crc32c).await?,
+                )
+                .await;
+            }
+        };
+        // No checksum of the writer covers parity, so it is computed from verified data instead of being copied.
+        if number
+            .shard()
+            .is_none_or(|shard| shard.index < shard.scheme.data())
+        {
+            let copied = async {
+                fetch::copy(
+                    &self.store,
+                    files,
+                    wanted.as_recorded(files, located.block(), own_address).await?,
+                )
+                .await
+            };
+            let copied = copied.await;
+            if copied.is_ok() || number.shard().is_none() {
+                return copied;
+            }
+        }
+        self.store_rebuilt(located, number, Vec::new()).await
     }
 }
 
@@ -503,9 +639,12 @@ mod tests {
         let mut queue = OrderQueue::default();
         let block = BlockId(7);
         queue.add(block, copy());
-        queue.add(block, Order::Delete);
+        queue.add(block, Order::Delete(Bytes::new()));
         assert_eq!(queue.start(Kind::Copy), None);
-        assert_eq!(queue.start(Kind::Delete), Some((block, Order::Delete)));
+        assert_eq!(
+            queue.start(Kind::Delete),
+            Some((block, Order::Delete(Bytes::new())))
+        );
     }
 
     #[test]
@@ -514,13 +653,16 @@ mod tests {
         let block = BlockId(7);
         queue.add(block, copy());
         queue.start(Kind::Copy).unwrap();
-        queue.add(block, Order::Delete);
+        queue.add(block, Order::Delete(Bytes::new()));
         assert_eq!(queue.start(Kind::Delete), None);
         queue.end(block);
-        assert_eq!(queue.start(Kind::Delete), Some((block, Order::Delete)));
+        assert_eq!(
+            queue.start(Kind::Delete),
+            Some((block, Order::Delete(Bytes::new())))
+        );
         // A copy and then a delete: the last order wins.
         queue.add(block, copy());
-        queue.add(block, Order::Delete);
+        queue.add(block, Order::Delete(Bytes::new()));
         queue.end(block);
         assert_eq!((queue.start(Kind::Copy), queue.start(Kind::Delete)), (None, None));
         assert!(queue.pending.is_empty());
@@ -532,7 +674,10 @@ mod tests {
         for block in 1..=MAX_WAITING as u64 {
             assert!(queue.add(BlockId(block), copy()));
         }
-        assert!(!queue.add(BlockId(u64::MAX), copy()) && !queue.add(BlockId(u64::MAX), Order::Delete));
+        assert!(
+            !queue.add(BlockId(u64::MAX), copy())
+                && !queue.add(BlockId(u64::MAX), Order::Delete(Bytes::new()))
+        );
         assert!(queue.add(BlockId(1), copy()));
         for block in 1..=MAX_WAITING as u64 {
             assert_eq!(queue.start(Kind::Copy), Some((BlockId(block), copy())));
@@ -550,7 +695,10 @@ mod tests {
             ticket: Bytes::new(),
         };
         let read = |command: &Command| read(command, &TicketKeys::not_needed());
-        assert_eq!(read(&command(0, 7, &[])), Ok((BlockId(7), Order::Delete)));
+        assert_eq!(
+            read(&command(0, 7, &[])),
+            Ok((BlockId(7), Order::Delete(Bytes::new())))
+        );
         assert_eq!(read(&command(1, 7, &["a:1", "b:1"])), Ok((BlockId(7), copy())));
         for (command, named) in [
             (command(0, 0, &[]), "block id: 0"),

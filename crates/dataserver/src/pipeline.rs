@@ -31,7 +31,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-use super::block_store::BlockWriter;
+use super::block_store::{BlockWriter, Checksums};
 use super::liveness::Liveness;
 use super::peers::Peer;
 
@@ -79,8 +79,8 @@ pub(super) fn disk_failure(error: &io::Error) -> Failure {
 #[derive(Clone)]
 enum Part {
     Data(Bytes),
-    /// The block is complete and valid.
-    End,
+    /// The block is complete, and matches what its writer has declared. These are the checksums of its data.
+    End(Arc<Checksums>),
 }
 
 /// One destination of the block.
@@ -166,7 +166,7 @@ impl Pipeline {
             loop {
                 match feed.recv().await {
                     Some(Part::Data(_)) => (),
-                    Some(Part::End) => return Ok(()),
+                    Some(Part::End(_)) => return Ok(()),
                     None => return Err(Failure::Cancelled),
                 }
             }
@@ -237,8 +237,8 @@ impl Pipeline {
     }
 
     /// Marks the block as complete and waits for all destinations.
-    pub async fn finish(mut self) -> Vec<Outcome> {
-        self.send(Part::End).await;
+    pub async fn finish(mut self, checksums: Checksums) -> Vec<Outcome> {
+        self.send(Part::End(Arc::new(checksums))).await;
         self.outcomes().await
     }
 
@@ -297,20 +297,23 @@ async fn store(mut writer: BlockWriter, mut feed: mpsc::Receiver<Part>) -> Resul
     loop {
         let mut batch = Vec::new();
         let mut bytes = 0;
-        let mut ended = false;
-        while !ended && bytes < BATCH {
+        let mut end = None;
+        while end.is_none() && bytes < BATCH {
             match feed.recv().await {
                 Some(Part::Data(data)) => {
                     bytes += data.len();
                     batch.push(data);
                 }
-                Some(Part::End) => ended = true,
+                Some(Part::End(checksums)) => end = Some(checksums),
                 None => return Err(Failure::Cancelled),
             }
         }
         writer = writer.append(batch).await.map_err(|e| disk_failure(&e))?;
-        if ended {
-            return writer.finish().await.map_err(|e| disk_failure(&e));
+        if let Some(checksums) = end {
+            return writer
+                .finish(Arc::unwrap_or_clone(checksums))
+                .await
+                .map_err(|e| disk_failure(&e));
         }
     }
 }
@@ -328,7 +331,7 @@ async fn forward_directly(
     let pieces = futures::stream::poll_fn(|context| {
         feed.poll_recv(context).map(|part| match part {
             Some(Part::Data(data)) => Some(Ok(data)),
-            Some(Part::End) => None,
+            Some(Part::End(_)) => None,
             None => Some(Err(Status::cancelled("cancelled"))),
         })
     });
@@ -370,7 +373,13 @@ fn body(
     ended: Arc<AtomicBool>,
     abandon: oneshot::Sender<()>,
 ) -> impl Stream<Item = WriteBlockRequest> + Send + 'static {
-    let message = |content| WriteBlockRequest {
+    // Without a declared checksum, only the checksums of the chunks let the receiver notice damage on the way.
+    let is_declared = metadata.crc32c.is_some();
+    let message = move |content: Content| WriteBlockRequest {
+        chunk_crc32c: match &content {
+            Content::ChunkData(data) if !is_declared => Some(crc32c::crc32c(data)),
+            Content::ChunkData(_) | Content::Metadata(_) => None,
+        },
         content: Some(content),
     };
     let start = (Some(metadata), feed, ended, abandon);
@@ -380,7 +389,7 @@ fn body(
         }
         match feed.recv().await {
             Some(Part::Data(data)) => Some((message(Content::ChunkData(data)), (None, feed, ended, abandon))),
-            Some(Part::End) => {
+            Some(Part::End(_)) => {
                 ended.store(true, Ordering::SeqCst);
                 None
             }

@@ -1,7 +1,7 @@
 //! Reads all blocks regularly at a low rate, to find silent corruption while good replicas still exist.
 //!
-//! `DataServer` starts this task, and the block reader quarantines any damaged block. A pass over a large disk takes
-//! weeks, so its progress is saved in `<data dir>/scrub`. That file is not flushed: if it is lost, the pass simply
+//! `DataServer` starts this task, and the block reader quarantines any damaged block. A replica can also be wrong
+//! but consistent in itself, so `checker` compares each one with the metadata. A pass over a large disk takes weeks, so its progress is saved in `<data dir>/scrub`. That file is not flushed: if it is lost, the pass simply
 //! starts again.
 
 use std::fs::File;
@@ -9,10 +9,11 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use minfs_proto::ids::BlockId;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::block_store::{BlockReader, BlockStore, ReadError};
+use super::checker::Stored;
 use super::pipeline::BATCH;
 
 /// How often the scrubber checks whether an unreadable disk has recovered.
@@ -115,6 +116,7 @@ pub(super) async fn run(
     rate: u64,
     interval: Duration,
     position: watch::Sender<ScrubPosition>,
+    checker: mpsc::Sender<Stored>,
 ) {
     let pace = Pace::new(rate);
     loop {
@@ -139,6 +141,10 @@ pub(super) async fn run(
                 return log::error!("the scrub has failed, and stops until the next start");
             };
             scrub = after;
+            for intact in scrub.intact.drain(..) {
+                // The queue is full only if no MetaServer has answered for long. The next pass then compares the block.
+                let _ = checker.try_send(intact);
+            }
             at.last = scrub.last;
             tokio::time::sleep(pace.pause(bytes, step_began.elapsed())).await;
             if saved.elapsed() >= SAVE_INTERVAL {
@@ -172,6 +178,8 @@ struct Scrub {
     last: u64,
     /// The block after `last`, with its reader, if it has been read only in part.
     reading: Option<(BlockId, BlockReader)>,
+    /// The blocks that were read to their end without damage, and are not compared with the metadata yet.
+    intact: Vec<Stored>,
     is_done: bool,
     read: u64,
     damaged: u64,
@@ -202,7 +210,8 @@ impl Scrub {
                     self.reading = Some((block, reader));
                     continue;
                 }
-                Ok(_) | Err(ReadError::Missing(_)) => (),
+                Ok((_, reader)) => self.intact.push((block, reader.block_crc32c())),
+                Err(ReadError::Missing(_)) => (),
                 Err(ReadError::Corrupt(_) | ReadError::Damaged { .. }) => self.damaged += 1,
                 Err(e @ ReadError::Io { .. }) => log::warn!("{e}"),
             }
@@ -221,7 +230,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = BlockStore::open(dir.path(), Some(0)).unwrap();
         store
-            .put_all(
+            .put_unchecked(
                 (1..=3)
                     .map(|id| (BlockId(id), vec![vec![0; 1000].into()]))
                     .collect(),
@@ -238,7 +247,7 @@ mod tests {
         assert!(position.borrow().oldest_unchecked().abs_diff(now() - 100) < 60);
         let (mut passes, began) = (position.subscribe(), Instant::now());
         tokio::select! {
-            () = run(store.clone(), 2 * MIN_BLOCK_BYTES as u64, Duration::from_secs(3600), position) => unreachable!(),
+            () = run(store.clone(), 2 * MIN_BLOCK_BYTES as u64, Duration::from_secs(3600), position, mpsc::channel(1).0) => unreachable!(),
             ended = passes.changed() => ended.unwrap(),
         }
         assert_eq!((passes.borrow().last, passes.borrow().checked), (0, 200));

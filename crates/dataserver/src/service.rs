@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use minfs_client::files::{Files, TransferOptions};
 use minfs_proto::causes::FailureKind;
 use minfs_proto::dfs::data_server_service_server::DataServerService;
 use minfs_proto::dfs::{
@@ -24,9 +25,10 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::admission::Charge;
 use super::assembler::{Assembled, Assembler};
 use super::blank::Blank;
-use super::block_store::{BlockStore, MAX_BLOCK, ReadError, WHOLE};
+use super::block_store::{BlockStore, Checksums, MAX_BLOCK, ReadError, WHOLE};
+use super::checker::Checker;
 use super::download::{batches, block_messages};
-use super::fetch::{self, CopyError, DEFAULT_BLOCK_SIZE};
+use super::fetch::{self, DEFAULT_BLOCK_SIZE, Wanted};
 use super::guard::{Guard, WriteOnce};
 use super::liveness::Liveness;
 use super::peers::Peers;
@@ -70,6 +72,9 @@ pub(super) struct Service {
     pub(super) liveness: Liveness,
     pub(super) blank: Blank,
     pub(super) assembler: Assembler,
+    pub(super) checker: Checker,
+    /// Whether this service answers on the port for old clients.
+    is_for_old_clients: bool,
 }
 
 impl Service {
@@ -85,6 +90,8 @@ impl Service {
         Service {
             liveness: Liveness::new(store.disk().clone(), &peers),
             blank: Blank::default(),
+            checker: Checker::new(store.clone(), guard.states.clone()),
+            is_for_old_clients: false,
             assembler: Assembler::new(store.clone(), peers.own_address().clone(), stall_timeout),
             store,
             peers,
@@ -107,6 +114,7 @@ impl Service {
         Service {
             liveness: Liveness::new(self.store.disk().clone(), &peers),
             peers,
+            is_for_old_clients: true,
             guard: Guard {
                 tickets: TicketKeys::for_old_clients(),
                 ..self.guard.clone()
@@ -151,6 +159,24 @@ impl Service {
             located if block.is_patched() => located.map(Some),
             Err(status) if status.code() == Code::Unavailable => Err(status),
             located => Ok(located.ok().filter(Assembled::is_coded)),
+        }
+    }
+
+    /// Compares a replica with the writer's checksum for a client that cannot do so itself. If the replica is wrong,
+    /// returns the block as the other DataServers have it.
+    async fn stand_in(&self, block: BlockId, ticket: Bytes) -> Result<Option<Assembled>, Status> {
+        if !self.store.has(block) {
+            return Ok(None);
+        }
+        match self.checker.compare(block).await {
+            Ok(()) => Ok(None),
+            Err(wrong) if block.shard().is_some() => Err(wrong),
+            Err(wrong) => self
+                .assembler
+                .locate(block, ticket)
+                .await
+                .map(Some)
+                .map_err(|_| wrong),
         }
     }
 
@@ -200,7 +226,34 @@ impl Service {
         if !rest.is_empty() {
             pipeline.feed(&rest).await;
         }
-        write_response(block, pipeline.finish().await)
+        write_response(block, pipeline.finish(check.checksums).await)
+    }
+
+    /// Copies a replica of at most `most` bytes for the RPC `CopyBlock`, unless this DataServer has it already.
+    async fn copy(&self, wanted: Wanted<'_>, most: u64) -> Result<(), Status> {
+        let block = wanted.number;
+        if self.store.has(block) && self.checker.compare(block).await.is_ok() {
+            return Ok(());
+        }
+        wanted.check_source(self.peers.own_address())?;
+        let mut files = self.assembler.files()?.clone();
+        if self.is_for_old_clients {
+            files = Files::new(files.client().for_old_ports(), TransferOptions::default());
+        }
+        let states = &self.guard.states;
+        let known = if states.is_unheard() {
+            None
+        } else {
+            states.of(block).await
+        };
+        let source = wanted
+            .as_at_source(&files, known.and_then(|known| known.crc32c))
+            .await?;
+        if source.size > most {
+            let why = format!("block {block} has more than the {most} bytes that it may have");
+            return Err(Status::permission_denied(why));
+        }
+        fetch::copy(&self.store, &files, source).await
     }
 
     /// Creates the pipeline for one block: the local disk and the other DataServers.
@@ -299,19 +352,26 @@ impl DataServerService for Service {
             length => offset..offset.saturating_add(length),
         };
         let offset = (offset > 0 || length > 0).then_some(offset);
-        let (memory, batches) = if let Some(assembled) = self.assembled(block, ticket).await? {
-            (assembled.memory(), assembled.batches(range))
+        let mut assembled = self.assembled(block, ticket.clone()).await?;
+        if assembled.is_none() && offset.is_none() {
+            assembled = self.stand_in(block, ticket).await?;
+        }
+        let (memory, whole, batches) = if let Some(assembled) = assembled {
+            (assembled.memory(), None, assembled.batches(range))
         } else {
             let store = self.store.clone();
             let reader = blocking(move || store.read_range(block, &range)).await?;
             let reader = reader.map_err(|e| read_status(&e))?;
             // A small block is in memory twice: as it was read, and as messages.
             let twice = usize::try_from(2 * reader.length()).unwrap_or(usize::MAX);
-            (twice.min(BLOCK_BUFFERS), batches(reader))
+            let whole = reader.block_crc32c().map(|crc32c| (reader.length(), crc32c));
+            (twice.min(BLOCK_BUFFERS), whole, batches(reader))
         };
         charge.add(memory)?;
         let limit = self.stall_timeout * CLIENT_TIMEOUT_FACTOR;
-        Ok(Response::new(block_messages(batches, offset, permit, limit)))
+        Ok(Response::new(block_messages(
+            batches, offset, whole, permit, limit,
+        )))
     }
 
     async fn delete_block(
@@ -370,28 +430,24 @@ impl DataServerService for Service {
         once.check_not_coded().await?;
         let most = once.limit.map_or(MAX_BLOCK, |limit| limit.bytes.into());
         once.will_store(most);
-        let copied = fetch::copy(
-            &self.store,
-            &self.peers,
-            once.block,
-            &source_address,
+        let wanted = Wanted {
+            number: once.block,
+            source: &source_address,
             ticket,
-            most,
-            self.stall_timeout,
-        );
-        copied.await.map_err(|e| copy_status(&e))?;
+        };
+        self.copy(wanted, most).await?;
         Ok(Response::new(CopyBlockResponse { success: true }))
     }
 }
 
 /// Compares the received data with the declared length and checksum. This happens before any destination is
-/// told that the block is complete, because old DataServers cannot check it themselves.
+/// told that the block is complete, because old DataServers cannot check it themselves. The checksums that are compared
+/// here become the footer, so no byte is hashed twice, and none can change unnoticed in between.
 struct DeclarationCheck {
     block: BlockId,
     declared_length: Option<u64>,
     declared_crc: Option<u32>,
-    length: u64,
-    crc: u32,
+    checksums: Checksums,
 }
 
 impl DeclarationCheck {
@@ -402,35 +458,33 @@ impl DeclarationCheck {
                 block,
                 declared_length,
                 declared_crc: metadata.crc32c,
-                length: 0,
-                crc: 0,
+                checksums: Checksums::default(),
             }),
         }
     }
 
     fn add(&mut self, data: &Bytes) -> Result<(), Status> {
-        self.length += data.len() as u64;
-        if self.declared_crc.is_some() {
-            self.crc = crc32c::crc32c_append(self.crc, data);
-        }
+        self.checksums.add(data);
+        let length = self.checksums.length();
         match self.declared_length {
-            Some(declared) if self.length > declared => Err(self.wrong_length(declared, "at least ")),
-            _ if self.length > MAX_BLOCK => Err(too_large(self.block, self.length)),
+            Some(declared) if length > declared => Err(self.wrong_length(declared, "at least ")),
+            _ if length > MAX_BLOCK => Err(too_large(self.block, length)),
             _ => Ok(()),
         }
     }
 
     fn finish(&self) -> Result<(), Status> {
+        let (length, received) = (self.checksums.length(), self.checksums.crc32c());
         match (self.declared_length, self.declared_crc) {
-            (Some(declared), _) if self.length != declared => Err(self.wrong_length(declared, "")),
+            (Some(declared), _) if length != declared => Err(self.wrong_length(declared, "")),
             // Reject an undeclared empty block. It comes from a client that failed before sending any data, because a
             // client that intends an empty block declares its length.
-            (None, _) if self.length == 0 => Err(Status::invalid_argument(format!(
+            (None, _) if length == 0 => Err(Status::invalid_argument(format!(
                 "block {} has no data",
                 self.block
             ))),
-            (_, Some(declared)) if self.crc != declared => {
-                Err(wrong_checksum(self.block, declared, self.crc))
+            (_, Some(declared)) if received != declared => {
+                Err(wrong_checksum(self.block, declared, received))
             }
             _ => Ok(()),
         }
@@ -439,7 +493,8 @@ impl DeclarationCheck {
     fn wrong_length(&self, declared: u64, qualifier: &str) -> Status {
         Status::invalid_argument(format!(
             "block {} was declared with {declared} bytes, {qualifier}{} were received",
-            self.block, self.length
+            self.block,
+            self.checksums.length()
         ))
     }
 }
@@ -501,7 +556,7 @@ pub(super) fn write_response(block: BlockId, outcomes: Vec<Outcome>) -> Result<W
 
 /// Builds the status for a full disk. An overloaded DataServer uses the same gRPC code, so the status also carries the
 /// cause.
-fn disk_full(message: String) -> Status {
+pub(super) fn disk_full(message: String) -> Status {
     FailureKind::DiskFull.mark(Status::resource_exhausted(message))
 }
 
@@ -538,22 +593,5 @@ pub(super) fn read_status(error: &ReadError) -> Status {
         ReadError::Missing(_) => Status::not_found(message),
         ReadError::Corrupt(_) | ReadError::Damaged { .. } => Status::data_loss(message),
         ReadError::Io { .. } => Status::internal(message),
-    }
-}
-
-fn copy_status(error: &CopyError) -> Status {
-    let message = error.to_string();
-    match error {
-        CopyError::Address(_) | CopyError::SourceIsSelf { .. } => Status::invalid_argument(message),
-        CopyError::TooLarge { .. } => Status::permission_denied(message),
-        CopyError::Source { code, .. } => match code {
-            Code::NotFound => Status::not_found(message),
-            Code::DataLoss => Status::data_loss(message),
-            _ => Status::unavailable(message),
-        },
-        CopyError::Disk { source, .. } => match disk_failure(source) {
-            Failure::DiskFull(_) => disk_full(message),
-            _ => Status::internal(message),
-        },
     }
 }

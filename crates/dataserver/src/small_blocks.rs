@@ -15,9 +15,10 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use minfs_proto::blocks::blocks_server::Blocks;
 use minfs_proto::blocks::{
-    GetChecksumsRequest, GetChecksumsResponse, MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_BYTES, NewBlock, QUORUM,
-    ReadRequest, ReadResponse, ReadResult, WriteRequest, WriteResponse, WriteResult,
+    ByteRange, GetChecksumsRequest, GetChecksumsResponse, MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_BYTES, NewBlock,
+    QUORUM, ReadRequest, ReadResponse, ReadResult, WriteRequest, WriteResponse, WriteResult,
 };
+use minfs_proto::checksum::{of_chunks, remainder};
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockResponse};
 use minfs_proto::ids::BlockId;
 use minfs_security::Caller;
@@ -27,7 +28,7 @@ use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::admission::Charge;
-use super::block_store::{BlockStore, CHUNK, ReadError};
+use super::block_store::{BlockStore, CHUNK, Checksums, ReadError};
 use super::guard::WriteOnce;
 use super::pipeline::{FINISH_TIMEOUT_FACTOR, Failure, Outcome, Pipeline, disk_failure};
 use super::service::{
@@ -47,7 +48,7 @@ struct Accepted<'w> {
     once: WriteOnce<'w>,
     id: BlockId,
     data: Bytes,
-    crc32c: u32,
+    checksums: Checksums,
     ticket: Bytes,
     /// The addresses of the other DataServers to which the block must be forwarded.
     others: Vec<String>,
@@ -98,17 +99,34 @@ impl Blocks for SmallBlocks {
         request: Request<GetChecksumsRequest>,
     ) -> Result<Response<GetChecksumsResponse>, Status> {
         Charge::of(&request).add(2 * MAX_BLOCK_BYTES)?;
-        let (caller, GetChecksumsRequest { block_id, ticket }) = split(request);
+        let (
+            caller,
+            GetChecksumsRequest {
+                block_id,
+                ticket,
+                expected,
+                has_failed,
+            },
+        ) = split(request);
         let block = self
             .0
             .guard
             .check(caller.as_ref(), &ticket, Operation::Read, block_id)?;
         let _place = self.0.reads.take(Party::of(caller.as_ref()), 1)?;
+        if has_failed {
+            self.0.checker.investigate(block).await?;
+        }
         let store = self.0.store.clone();
-        let reader = blocking(move || store.read(block)).await?;
+        let reader = blocking(move || store.read_range(block, &(0..0))).await?;
         let reader = reader.map_err(|e| read_status(&e))?;
-        let (length, crc32c) = (reader.length(), reader.into_checksums());
-        Ok(Response::new(GetChecksumsResponse { length, crc32c }))
+        if expected.is_some() && expected != reader.block_crc32c() {
+            self.0.checker.compare(block).await?;
+        }
+        Ok(Response::new(GetChecksumsResponse {
+            length: reader.length(),
+            crc32c: reader.checksums().to_vec(),
+            block_crc32c: reader.block_crc32c(),
+        }))
     }
 
     async fn read(&self, request: Request<ReadRequest>) -> Result<Response<ReadResponse>, Status> {
@@ -133,14 +151,17 @@ impl Blocks for SmallBlocks {
                 wasted: 0,
             };
             let tickets = tickets.into_iter().chain(std::iter::repeat(Bytes::new()));
+            let ranges = ranges.into_iter().map(Some).chain(std::iter::repeat(None));
             let (mut results, mut patched) = (Vec::with_capacity(ids.len()), Vec::new());
-            for (id, ticket) in ids.into_iter().zip(tickets) {
+            for ((id, ticket), range) in ids.into_iter().zip(tickets).zip(ranges) {
                 results.push(match guard.check(caller.as_ref(), &ticket, Operation::Read, id) {
                     Ok(id) if service.may_assemble(id) => {
-                        patched.push((results.len(), id, ticket));
+                        patched.push((results.len(), id, ticket, range));
                         ReadResult::default()
                     }
-                    permitted => read_result(permitted.and_then(|id| read(store, id, &mut room))),
+                    permitted => permitted
+                        .and_then(|id| read(store, id, range, &mut room))
+                        .unwrap_or_else(ReadResult::from),
                 });
             }
             (results, patched, room)
@@ -149,14 +170,10 @@ impl Blocks for SmallBlocks {
         if !patched.is_empty() {
             charge.add(BLOCK_BUFFERS)?;
         }
-        for (index, id, ticket) in patched {
-            results[index] = read_result(self.assemble(id, ticket, &mut room).await);
-        }
-        for (ReadResult { data, cut_from, .. }, range) in results.iter_mut().zip(ranges) {
-            let range = range.start as usize..range.end as usize;
-            if data.get(range.clone()).is_some() {
-                (*cut_from, *data) = (data.len() as u32, data.slice(range));
-            }
+        for (index, id, ticket, range) in patched {
+            let assembled = self.assemble(id, ticket, &mut room).await;
+            results[index] =
+                assembled.map_or_else(ReadResult::from, |data| read_result(data, range, None, None));
         }
         Ok(Response::new(ReadResponse { results }))
     }
@@ -199,12 +216,13 @@ impl SmallBlocks {
         }
         let others = self.0.others(id, &replicas)?;
         self.0.guard.check_peers(caller, id, &others)?;
-        match crc32c::crc32c(&data) {
+        let checksums = Checksums::of(std::slice::from_ref(&data));
+        match checksums.crc32c() {
             same if same == declared => Ok(Accepted {
                 once,
                 id,
                 data,
-                crc32c: declared,
+                checksums,
                 ticket,
                 others,
                 outcomes: Vec::new(),
@@ -249,7 +267,12 @@ impl SmallBlocks {
                 .all(|block| self.0.liveness.skips(addr, &block.others));
             work.push((
                 addr.as_str(),
-                self.store_at(addr, its.map(copy_of).collect(), is_skipped),
+                self.store_at(
+                    addr,
+                    its.map(|block| (copy_of(block), block.checksums.clone()))
+                        .collect(),
+                    is_skipped,
+                ),
             ));
         }
         let count = blocks.len();
@@ -284,7 +307,7 @@ impl SmallBlocks {
     async fn store_at(
         &self,
         addr: &str,
-        blocks: Vec<NewBlock>,
+        blocks: Vec<(NewBlock, Checksums)>,
         is_skipped: bool,
     ) -> Vec<Result<(), Failure>> {
         let (count, limit) = (blocks.len(), self.0.stall_timeout * FINISH_TIMEOUT_FACTOR);
@@ -292,14 +315,16 @@ impl SmallBlocks {
             return vec![Err(Failure::Hangs); count];
         }
         if addr != self.0.peers.own_address().advertised {
-            return self.forward(addr, blocks, limit).await;
+            return self
+                .forward(addr, blocks.into_iter().map(|(block, _)| block).collect(), limit)
+                .await;
         }
         if let Err(e) = self.0.blank.check().await {
             return vec![Err(disk_failure(&e)); count];
         }
         let data = blocks
             .into_iter()
-            .map(|block| (BlockId(block.id), vec![block.data]));
+            .map(|(block, checksums)| (BlockId(block.id), vec![block.data], checksums));
         match timeout(limit, self.0.store.put_all(data.collect())).await {
             Ok(stored) => stored
                 .into_iter()
@@ -351,8 +376,9 @@ impl SmallBlocks {
         let mut pipeline = Pipeline::new(self.0.stall_timeout, self.0.liveness.clone(), CHUNK);
         pipeline.add_replica(addr, peer, None, &metadata);
         let mut data = block.data;
+        let checksums = Checksums::of(std::slice::from_ref(&data));
         while !data.is_empty() && pipeline.feed(&data.split_to(data.len().min(CHUNK))).await {}
-        let outcome = pipeline.finish().await.pop();
+        let outcome = pipeline.finish(checksums).await.pop();
         outcome.map_or(Err(Failure::Cancelled), |outcome| outcome.result)
     }
 }
@@ -372,7 +398,7 @@ fn copy_of(block: &Accepted<'_>) -> NewBlock {
     NewBlock {
         id: block.id.0,
         replicas: Vec::new(),
-        crc32c: block.crc32c,
+        crc32c: block.checksums.crc32c(),
         data: block.data.clone(),
         ticket: block.ticket.clone(),
     }
@@ -429,24 +455,51 @@ fn no_room(id: BlockId) -> Status {
     ))
 }
 
-fn read_result(read: Result<Bytes, Status>) -> ReadResult {
-    match read {
-        Ok(data) => ReadResult {
-            data,
-            ..ReadResult::default()
-        },
-        Err(status) => status.into(),
+/// Builds the result for `range` of a block, or for all of its `data`. `stored` is the checksum of `data` if it is
+/// known, and `of_block` is the checksum of the block that a stored replica or shard belongs to.
+fn read_result(
+    mut data: Bytes,
+    range: Option<ByteRange>,
+    stored: Option<u32>,
+    of_block: Option<u32>,
+) -> ReadResult {
+    let length = data.len();
+    let range = range
+        .map(|range| range.start as usize..range.end as usize)
+        .filter(|range| data.get(range.clone()).is_some());
+    let (cut_from, end) = range
+        .as_ref()
+        .map_or((0, length), |range| (length as u32, range.end));
+    if let Some(range) = range {
+        data = data.slice(range);
+    }
+    let crc32c = stored
+        .filter(|_| data.len() == length)
+        .unwrap_or_else(|| crc32c::crc32c(&data));
+    ReadResult {
+        data,
+        cut_from,
+        crc32c: Some(crc32c),
+        remainder: of_block.map(|whole| remainder(whole, crc32c, (length - end) as u64)),
+        ..ReadResult::default()
     }
 }
 
-/// Reads a whole block.
-fn read(store: &BlockStore, id: BlockId, room: &mut Room) -> Result<Bytes, Status> {
+/// Reads a whole block, and answers with `range` of it.
+fn read(
+    store: &BlockStore,
+    id: BlockId,
+    range: Option<ByteRange>,
+    room: &mut Room,
+) -> Result<ReadResult, Status> {
     room.check(id)?;
     let mut reader = store.read(id).map_err(|e| read_status(&e))?;
     room.take(id, reader.length())?;
     let mut pieces = reader.next(MAX_BLOCK_BYTES).map_err(|e| read_status(&e))?;
-    Ok(match pieces.len() {
+    let data = match pieces.len() {
         0 | 1 => pieces.pop().unwrap_or_default(),
         _ => pieces.concat().into(),
-    })
+    };
+    let stored = of_chunks(reader.checksums().iter().copied(), reader.length());
+    Ok(read_result(data, range, Some(stored), reader.block_crc32c()))
 }

@@ -24,6 +24,10 @@ use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
 use minfs_proto::dfs::meta_server_service_server::{MetaServerService, MetaServerServiceServer};
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::*;
+use minfs_proto::ids::BlockId;
+use minfs_proto::shards::Trailer;
+
+use crate::block_store::{BlockStore, CHUNK, Checksums};
 
 /// The maximum time that a test waits for a condition. Only a failing test waits that long.
 pub const EVENTUALLY: Duration = Duration::from_secs(60);
@@ -406,12 +410,14 @@ pub fn declared(block_id: u64, replicas: &[&str], data: &[u8]) -> WriteBlockMeta
 pub fn first(metadata: WriteBlockMetadata) -> WriteBlockRequest {
     WriteBlockRequest {
         content: Some(Content::Metadata(metadata)),
+        chunk_crc32c: None,
     }
 }
 
 pub fn chunk(data: impl Into<Bytes>) -> WriteBlockRequest {
     WriteBlockRequest {
         content: Some(Content::ChunkData(data.into())),
+        chunk_crc32c: None,
     }
 }
 
@@ -477,6 +483,43 @@ pub const WITH_FILE: usize = crate::block_store::PACKED_BELOW as usize;
 pub fn stored_blocks(dir: &Path) -> BTreeMap<u64, PathBuf> {
     // The directory may not exist yet.
     crate::block_store::list(dir).unwrap_or_default()
+}
+
+/// Returns the bytes of each replica and shard that a stopped DataServer takes for good. `dir` is its data directory.
+pub fn stored_bytes(dir: &Path) -> BTreeMap<u64, Vec<u8>> {
+    let store = BlockStore::open(dir, Some(0)).unwrap();
+    let read = |id: u64| Some((id, store.read(BlockId(id)).ok()?.next(usize::MAX).ok()?.concat()));
+    let all = stored_blocks(dir).into_keys().filter_map(read).collect();
+    store.close();
+    all
+}
+
+/// Makes these replicas and shards of a stopped DataServer wrong, but consistent in themselves: one bit flips in each
+/// chunk, and all checksums that are stored with the bytes are computed again.
+pub async fn plant_wrong(dir: &Path, blocks: BTreeMap<u64, Vec<u8>>) {
+    let store = BlockStore::open(dir, Some(0)).unwrap();
+    for (id, mut bytes) in blocks {
+        let shard = BlockId(id).shard();
+        let end = bytes.len() - shard.map_or(0, |shard| shard.scheme.trailer_bytes() as usize);
+        bytes[..end].iter_mut().step_by(CHUNK).for_each(|byte| *byte ^= 1);
+        if let Some(shard) = shard.filter(|shard| shard.index < shard.scheme.data()) {
+            let mut trailer = Trailer::decode(shard.scheme, &bytes[end..]).unwrap();
+            let unpadded = shard.scheme.unpadded_bytes(trailer.size, shard.index) as usize;
+            trailer.checksums[shard.index] = crc32c::crc32c(&bytes[..unpadded]);
+            bytes[end..].copy_from_slice(&trailer.encode());
+        }
+        let writer = store.write(BlockId(id), bytes.len() as u64).unwrap();
+        let pieces = vec![Bytes::from(bytes)];
+        let checksums = Checksums::of(&pieces);
+        writer
+            .append(pieces)
+            .await
+            .unwrap()
+            .finish(checksums)
+            .await
+            .unwrap();
+    }
+    store.close();
 }
 
 /// Returns the path of a block's file in the data directory `dir`. The id must be below 256. Only a block of at least

@@ -26,6 +26,9 @@ const COUNTER_LIMIT: u64 = 1 << 63;
 /// Why a message of a peer or a record on the disk is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
+    /// The entries of a request do not match its checksum. The leader sends them again.
+    #[error("the log entries were damaged on their way")]
+    Damaged,
     /// A required field is missing.
     #[error("{message} lacks its {field}")]
     Missing {

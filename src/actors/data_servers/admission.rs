@@ -3,8 +3,8 @@
 //! **One id, one address.** Two live DataServers with the same id (a copied data directory) or the same address are
 //! never merged. The registered DataServer stays. The heartbeats of the second one are refused, and [`Conflicts`] keeps
 //! the reason for operators. Once the registered DataServer has left, a successor may register at once. An older copy
-//! of its directory may not, because the DataServer may only be restarting. A directory that is known to lack
-//! acknowledged blocks cannot replace the DataServer until an operator runs `minfs node forget`.
+//! of its directory may not, because the DataServer may only be restarting. If an old copy does take the DataServer's
+//! place, no block is lost: the refused directory hands over what the copy lacks (`OfferBlocks`).
 //!
 //! **Blocks of another cluster.** A DataServer may store blocks without proof that they belong to this cluster. This
 //! happens when the MetaServers have lost their data. Such a DataServer receives no new blocks until an operator admits
@@ -19,7 +19,7 @@ use minfs_daemon::copies::KEEP_DISK;
 use minfs_proto::heartbeat::{id_awaited, id_conflict};
 use minfs_proto::ids::{BlockId, ID_LIMIT};
 use minfs_state::domain::command::{Refusal, UpkeepOp};
-use minfs_state::domain::state::{ALL_OWN, DataServer, ServerMode};
+use minfs_state::domain::state::{ALL_OWN, DataServer};
 use minfs_state::domain::upkeep::block_set::BlockSet;
 
 use super::DataServersActor;
@@ -52,10 +52,19 @@ struct Conflict {
 
 /// The recent conflicts over ids and addresses, keyed by the registered DataServer and its rival.
 #[derive(Debug, Default)]
-pub struct Conflicts(BTreeMap<(Claim, Claim), Conflict>, OldDirectories);
+pub struct Conflicts(BTreeMap<(Claim, Claim), Conflict>);
 
-/// Maps the address of each outdated data directory to the reason for refusing it and the time of its last heartbeat.
-type OldDirectories = BTreeMap<String, (String, Instant)>;
+/// The sender of the last accepted heartbeat of a DataServer.
+#[derive(Debug)]
+pub struct Sender {
+    /// See [`HeartbeatReceived::process`].
+    pub process: u64,
+    /// The DataServer's address.
+    pub addr: String,
+    /// The applied log index when this leader first accepted a heartbeat from that address. A directory that has seen
+    /// only older states is not the one that serves there.
+    pub since: u64,
+}
 
 impl Conflicts {
     /// Records that `other` claims the id or address of the registered DataServer `known`. `waits` is true if `other`
@@ -90,19 +99,9 @@ impl Conflicts {
         why
     }
 
-    /// Records that the leader has refused the outdated data directory of the DataServer at `addr`.
-    fn report_old_directory(&mut self, addr: &str, why: String, now: Instant, lasts: Duration) {
-        self.1
-            .retain(|_, (_, seen)| now.saturating_duration_since(*seen) < lasts);
-        if self.1.len() < MAX_CONFLICTS && self.1.insert(addr.to_owned(), (why.clone(), now)).is_none() {
-            log::error!("{why}");
-        }
-    }
-
     /// Records an accepted heartbeat. This ends the conflicts in which the sender was the refused rival. It confirms
     /// the conflicts in which the sender is the registered DataServer, because both DataServers evidently exist.
     pub fn accepted(&mut self, id: &str, addr: &str) {
-        self.1.remove(addr);
         let is_sender = |claim: &Claim| claim.0 == id && claim.1 == addr;
         self.0.retain(|claims, conflict| {
             if is_sender(&claims.0) && !std::mem::replace(&mut conflict.is_proven, true) {
@@ -114,16 +113,11 @@ impl Conflicts {
 
     /// Returns a message for each conflict whose refused DataServer was heard from within the last `lasts`.
     pub fn current(&self, now: Instant, lasts: Duration) -> Vec<String> {
-        let old = self
-            .1
-            .values()
-            .filter(|(_, seen)| now.saturating_duration_since(*seen) < lasts);
         self.0
             .iter()
             .filter(|(_, conflict)| conflict.waits || conflict.is_proven)
             .filter(|(_, conflict)| now.saturating_duration_since(conflict.seen) < lasts)
             .map(|(claims, conflict)| describe(claims, conflict.is_proven))
-            .chain(old.map(|(why, _)| why.clone()))
             .collect()
     }
 }
@@ -152,60 +146,30 @@ pub fn check_unique(
     now: Instant,
 ) -> Result<(), Refusal> {
     let HeartbeatReceived { id, addr, .. } = received;
+    let is_outdated = view
+        .senders
+        .get(id)
+        .zip(received.served)
+        .is_some_and(|(sender, served)| served < sender.since);
     let is_present = |known: &DataServer| {
         let last = view.last_heartbeat(known.server);
         // If a DataServer advertises no host, each MetaServer may see it at a different address. So the record may
         // contain the address that the previous leader saw.
         let moved_with_the_leader = received.addr_is_derived && matches!(last, LastHeartbeat::NoneSince(_));
-        let makes_room = view.has_left(known.server) && !(received.is_outdated && known.id == *id);
+        let makes_room = view.has_left(known.server) && !(is_outdated && known.id == *id);
         timeouts.alive(known.status, last, now) && !makes_room && !moved_with_the_leader
     };
     let rival = servers
         .iter()
         .find(|known| (known.id == *id) != (known.addr == *addr) && is_present(known));
     let Some(known) = rival else {
-        return check_newest(received, servers, view, timeouts, now);
+        return Ok(());
     };
     let other = (id.clone(), addr.clone());
     let conflict = view
         .conflicts
         .report(known, other, true, now, timeouts.heartbeat_timeout);
     Err(Refusal::about_servers(conflict))
-}
-
-/// Refuses an outdated copy of the data directory of a DataServer that is not running. If the copy could register, the
-/// newer directory would later be refused as the copy, and the blocks that only the newer directory contains would be
-/// lost.
-fn check_newest(
-    received: &HeartbeatReceived,
-    servers: &[DataServer],
-    view: &mut LeaderView,
-    timeouts: HealthTimeouts,
-    now: Instant,
-) -> Result<(), Refusal> {
-    let HeartbeatReceived {
-        id, addr, known_at, ..
-    } = received;
-    let is_newer = |known: &&DataServer| {
-        let is_another =
-            received.lacks_acknowledged || !known_at.is_empty() && !known_at.contains(&known.addr);
-        known.id == *id && known.addr != *addr && known.mode != ServerMode::Forgotten && is_another
-    };
-    let Some(known) = servers
-        .iter()
-        .find(is_newer)
-        .filter(|_| !received.addr_is_derived)
-    else {
-        return Ok(());
-    };
-    let why = format!(
-        "the data directory at {addr} is an old one of DataServer {id}, and lacks the blocks that the one at {} has taken since. \
-         Start that one. If it is lost for good, run `minfs node forget {id}`, and the old one takes its place",
-        known.addr
-    );
-    view.conflicts
-        .report_old_directory(addr, why.clone(), now, timeouts.heartbeat_timeout);
-    Err(Refusal::about_servers(why))
 }
 
 /// Determines [`DataServer::own_from`] for a new DataServer from its first block report. All block numbers that this

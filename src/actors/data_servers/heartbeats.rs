@@ -56,6 +56,37 @@ impl DataServersActor {
         })
     }
 
+    /// Notes that the sender of a heartbeat is the one that serves under its id.
+    fn accept_sender(
+        &mut self,
+        HeartbeatReceived {
+            id, addr, process, ..
+        }: &HeartbeatReceived,
+    ) {
+        let Some(view) = &mut self.view else {
+            return;
+        };
+        view.conflicts.accepted(id, addr);
+        if let Some(sender) = view.senders.get_mut(id).filter(|sender| sender.addr == *addr) {
+            sender.process = *process;
+            return;
+        }
+        let applied = self
+            .state
+            .read(|view| view.progress())
+            .ok()
+            .and_then(|progress| progress.applied);
+        let since = applied.map_or(0, |applied| applied.index);
+        view.senders.insert(
+            id.clone(),
+            admission::Sender {
+                process: *process,
+                addr: addr.clone(),
+                since,
+            },
+        );
+    }
+
     /// Keeps a heartbeat in memory.
     fn keep(&mut self, server: ServerId, heartbeat: Heartbeat) {
         if let Some(view) = &mut self.view {
@@ -126,7 +157,7 @@ impl DataServersActor {
         };
         let unique = admission::check_unique(received, &servers, view, timeouts, heartbeat.at);
         if unique.is_ok() {
-            view.conflicts.accepted(&received.id, &received.addr);
+            self.accept_sender(received);
         }
         Ok(unique.map(|()| admission::own_from(received, heartbeat, &servers, numbers_end)))
     }
@@ -139,6 +170,13 @@ impl Handler<HeartbeatReceived> for DataServersActor {
         let Some(term) = self.view.as_ref().map(|view| view.term()) else {
             return Box::pin(fut::err(HeartbeatError::NotLeader));
         };
+        let known = self.view.as_ref().and_then(|view| view.senders.get(&received.id));
+        if received.process != 0
+            && !received.is_probed
+            && known.is_none_or(|known| known.process != received.process)
+        {
+            return Box::pin(fut::err(HeartbeatError::NewProcess(Box::new(received))));
+        }
         if let Err(error) = self.check_encryption(&received, ctx) {
             return Box::pin(fut::err(error));
         }
@@ -176,9 +214,7 @@ impl DataServersActor {
         let sends_changes = matches!(heartbeat.report, Report::Changes(..));
         let record = self.record_of(&received.id, &received.addr);
         if let Ok(RegistrationState::Current(server)) = record {
-            if let Some(view) = &mut self.view {
-                view.conflicts.accepted(&received.id, &received.addr);
-            }
+            self.accept_sender(&received);
             self.record_zone(server, std::mem::take(&mut received.zone), ctx);
             let abilities = Abilities {
                 assembles: received.assembles,

@@ -13,9 +13,10 @@ use minfs_proto::reports::BlockChanges;
 use minfs_state::domain::upkeep::block_set::BlockSet;
 use tokio::sync::watch;
 
-use super::admission::Conflicts;
+use super::admission::{Conflicts, Sender};
 use super::allocation::{Contact, Contacts};
 use super::block_report::{BlockReport, ReportChange};
+use super::doubts::Doubts;
 use super::health::{LastHeartbeat, Space};
 use super::messages::HeartbeatReceived;
 use super::orders::{Orders, Rewrites};
@@ -30,6 +31,10 @@ pub struct LeaderView {
     reports: BTreeMap<ServerId, LastReport>,
     /// The copies and deletions that the DataServers must carry out.
     pub orders: Orders,
+    /// The replicas that do not count although they are reported.
+    pub doubts: Doubts,
+    /// The sender of the last accepted heartbeat for each DataServer id.
+    pub senders: BTreeMap<String, Sender>,
     /// The DataServers that are currently allowed to send their full list of blocks.
     pub list_turns: super::list_turns::ListTurns,
     /// The progress of the orders that tell DataServers to rewrite fragmented files.
@@ -156,6 +161,8 @@ impl LeaderView {
             contacts,
             reports: BTreeMap::new(),
             orders,
+            doubts: Doubts::default(),
+            senders: BTreeMap::new(),
             list_turns: Default::default(),
             rewrites: Rewrites::default(),
             conflicts: Conflicts::default(),
@@ -282,6 +289,7 @@ impl LeaderView {
             return was_in_step;
         };
         self.orders.heard(server, heartbeat.at);
+        self.doubts.reported(server, blocks);
         if was_in_step && is_exact && !disk_changed && change.is_none() {
             return false;
         }

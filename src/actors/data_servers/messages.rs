@@ -55,14 +55,12 @@ pub struct HeartbeatReceived {
     pub deadline: Instant,
     /// True if the DataServer advertises no host, so that the host in `addr` was taken from the heartbeat's connection.
     pub addr_is_derived: bool,
-    /// Whether the sender's data directory is older than another directory that has reported with the same id.
-    pub is_outdated: bool,
-    /// The addresses under which this data directory may be registered in the cluster. The list is empty if they are
-    /// unknown.
-    pub known_at: Vec<String>,
-    /// Whether the data directory is an old copy, which lacks blocks that the DataServer with this id has acknowledged
-    /// since.
-    pub lacks_acknowledged: bool,
+    /// The log index of the newest state that the DataServer has seen of this cluster, if it names one.
+    pub served: Option<u64>,
+    /// The number that identifies the DataServer's process, or 0 if a clone of its directory could not be recognized.
+    pub process: u64,
+    /// Whether the gateway has made sure that no other process with this id answers at `addr`.
+    pub is_probed: bool,
     /// The zone of the DataServer, or an empty string if it has none.
     pub zone: String,
     /// Whether the DataServer reports that it can assemble patched blocks.
@@ -115,6 +113,32 @@ pub struct SetServerMode {
     pub mode: ServerMode,
 }
 
+/// Asks to delete a replica or shard whose bytes are wrong although its own checksums match. The scheduler then repairs
+/// the block as after any other loss.
+#[derive(Clone, Debug, PartialEq, Eq, Message)]
+#[rtype(result = "Result<(), HeartbeatError>")]
+pub struct DiscardReplica {
+    /// The block, or the shard.
+    pub block: BlockId,
+    /// The id or the address of the DataServer that stores it.
+    pub holder: String,
+}
+
+/// Asks for the copies that old DataServers have made and reported, and that nobody has read back yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
+#[rtype(result = "Vec<Removal>")]
+pub struct GetUncheckedCopies;
+
+/// A copy on an old DataServer was read back, and compared with the writer's checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
+#[rtype(result = "()")]
+pub struct CopyChecked {
+    /// The DataServer and the block.
+    pub replica: Removal,
+    /// Whether the copy matches the checksum.
+    pub is_right: bool,
+}
+
 /// An order for a DataServer, in the answer to its heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataServerCommand {
@@ -161,6 +185,10 @@ pub enum HeartbeatError {
     /// The request is not allowed, for the reason in the `Refusal`.
     #[error("{0}")]
     Refused(Refusal),
+    /// The heartbeat comes from a process that this leader does not know, and that may run on a clone of the directory.
+    /// The gateway probes its address, and sends the heartbeat again.
+    #[error("the DataServer is not known yet")]
+    NewProcess(Box<HeartbeatReceived>),
 }
 
 /// Asks for the last report of every DataServer. Only the leader has them: the answer of other nodes is empty.

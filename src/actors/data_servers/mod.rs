@@ -15,6 +15,7 @@
 //! | [`health`], `health_check` | decides which DataServers are alive, and records those that are not |
 //! | [`allocation`], `leaving` | publishes which DataServers accept new blocks |
 //! | `reports`, [`block_report`] | tracks which blocks each DataServer stores |
+//! | `doubts` | keeps wrong replicas and unchecked copies from being counted |
 //! | [`orders`] | queues the copies and deletions that each DataServer must carry out |
 //!
 //! Invariants:
@@ -25,13 +26,14 @@
 //!   the heartbeats, so this data would be out of date when this node leads again.
 //! - A new leader takes the health of a DataServer from the replicated state until the first heartbeat arrives, but for
 //!   at most one `heartbeat_timeout`.
-//! - A replica is deleted only if a plan of the scheduler orders it.
+//! - Every order to delete a replica comes from this actor: for a plan of the scheduler, or for a replica that is wrong.
 
 mod admission;
 pub mod allocation;
 mod blank;
 pub mod block_report;
 mod decisions;
+mod doubts;
 mod encryption;
 pub mod health;
 mod health_check;

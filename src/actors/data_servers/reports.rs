@@ -55,7 +55,9 @@ impl DataServersActor {
         let reported = view.reported(known.server);
         let held: usize = reported.map_or(0, |(all, _)| all.iter().map(|list| list.len()).sum());
         let own = reported.map(|(all, _)| all.map(|list| own_part(list, &known)));
-        let [blocks, corrupt] = own.unwrap_or_default();
+        let [mut blocks, mut corrupt] = own.unwrap_or_default();
+        let foreign_blocks = (held - blocks.len() - corrupt.len()) as u64;
+        view.doubts.correct(known.server, &mut blocks, &mut corrupt, now);
         let disk_failure = view.disk_failure(known.server);
         let blank = view.blank.get(&known.server);
         DataServerReport {
@@ -63,7 +65,7 @@ impl DataServersActor {
             server: known.server,
             reported_ms: reported.map(|(_, at_ms)| at_ms),
             is_listing: reported.is_none() && view.report(known.server).is_some(),
-            foreign_blocks: (held - blocks.len() - corrupt.len()) as u64,
+            foreign_blocks,
             own_from: known.own_from,
             blocks,
             corrupt,
@@ -114,15 +116,19 @@ impl Handler<GetDataServerReports> for DataServersActor {
 
     fn handle(&mut self, _: GetDataServerReports, ctx: &mut Context<Self>) -> Self::Result {
         self.record_early(ctx);
-        let now = Instant::now();
         // If this node does not lead or cannot read its state, answer with empty reports, in which `complete` is false.
-        let (Some(view), Ok(servers)) = (&self.view, self.servers()) else {
-            return MessageResult(DataServerReports::default());
-        };
+        MessageResult(self.reports(Instant::now()).unwrap_or_default())
+    }
+}
+
+impl DataServersActor {
+    /// Returns the last reports of all DataServers, or `None` if this node does not lead or cannot read its state.
+    pub(super) fn reports(&self, now: Instant) -> Option<DataServerReports> {
+        let (view, servers) = (self.view.as_ref()?, self.servers().ok()?);
         let complete = self.is_complete(&servers, view, now);
         let mut servers = Vec::from_iter(servers.into_iter().map(|known| self.report_of(known, view, now)));
         share_devices(&mut servers);
-        MessageResult(DataServerReports {
+        Some(DataServerReports {
             complete,
             is_recording: !self.assembler_changes.is_empty() || !self.encryption_changes.is_empty(),
             generation: self.generation,

@@ -19,6 +19,7 @@ use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 use minfs_security::Tls;
 use minfs_security::tickets::{Operation, TicketOffice};
+use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::blocks::replicas::replicas_of;
 use minfs_state::domain::command::UpkeepOp;
 use minfs_state::domain::content::inline::KEPT_BYTES;
@@ -226,6 +227,7 @@ impl Deliveries {
             .collect();
         let mut locator =
             Locator::new(view).with_tickets(&self.tickets, &[Operation::Read, Operation::Write]);
+        let mut checksums = ChecksumReader::default();
         let mut bytes = 0;
         for (records, item) in contents.enumerate() {
             let (number, content) = item?;
@@ -258,6 +260,7 @@ impl Deliveries {
                     size: content.len() as u64,
                     ticket: located.ticket,
                     old_locations: located.old_locations,
+                    crc32c: checksums.of(view, number)?,
                     ..Block::default()
                 },
                 content: Bytes::copy_from_slice(content),

@@ -41,6 +41,7 @@ about! {
     dfs::GetClusterInfoRequest: _it => String::new();
     dfs::GetLeaderRequest: _it => String::new();
     dfs::HeartbeatRequest: it => it.data_server_id.clone();
+    admin::OfferBlocksRequest: it => it.data_server.clone();
     admin::ReportBlocksRequest: it => {
         let heartbeat: Result<dfs::HeartbeatRequest, _> = prost::Message::decode(&it.heartbeat[..]);
         heartbeat.unwrap_or_default().data_server_id

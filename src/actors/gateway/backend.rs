@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use minfs_daemon::connections::{Encoded, FairBudget, Share, UNCOUNTED};
+use minfs_daemon::logging::LogThrottle;
 use minfs_raft::types::Node;
 use minfs_security::{Guesses, Secrets};
 use minfs_state::domain::command::{Op, Outcome, Refusal};
@@ -18,11 +19,11 @@ use tonic::{Request, Response, Status};
 use super::about::About;
 use super::call::Call;
 use super::conditions::Conditions;
-use super::copies::Copies;
+
 use super::leadership::Leadership;
 use super::leases::Recaller;
 use super::neighbours::GatewayNeighbours;
-use super::operators::wrong_replicas::WrongReplicas;
+
 use super::outage::LeaderOutage;
 use super::record::{self, DONE, Trace};
 use super::rights::Rule;
@@ -51,9 +52,10 @@ pub(super) struct Backend {
     cluster_id: OnceLock<String>,
     pub outage: LeaderOutage,
     pub guesses: Guesses,
-    pub copies: Copies,
+    /// Limits how often the log says that this node's state is older than a DataServer's.
+    pub outdated_log: LogThrottle,
     pub conditions: Conditions,
-    pub wrong_replicas: WrongReplicas,
+
     /// The logger for slow requests, or `None` if they are not logged.
     slow: Option<Arc<SlowRequests>>,
     /// Becomes true when the server stops.
@@ -88,9 +90,9 @@ impl Backend {
             cluster_id: OnceLock::new(),
             outage: LeaderOutage::default(),
             guesses: Guesses::default(),
-            copies: Copies::default(),
+            outdated_log: LogThrottle::default(),
             conditions: Conditions::default(),
-            wrong_replicas: WrongReplicas::default(),
+
             stopping,
         })
     }

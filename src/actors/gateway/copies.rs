@@ -4,18 +4,12 @@
 //! The checks use *positions*. A position identifies one version of the MetaServers' state by its log index and hash.
 //! The leader sends its position in the answer to a heartbeat. The DataServer stores it, and sends it back in later
 //! calls as the position that it has *served*. If this MetaServer never had that position, the MetaServer's state is
-//! outdated. If a DataServer sends an older position than before, its own directory is outdated.
+//! outdated. The DataServer registry uses the position to tell which of two directories with one id is older.
 //!
 //! Invariant: a MetaServer gives a DataServer no orders and no information about blocks unless its state has passed
 //! through the position that the DataServer has served.
 
-use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
-
 use minfs_daemon::copies::{Probe, probe};
-use minfs_daemon::logging::LogThrottle;
-use minfs_proto::dfs::HeartbeatRequest;
 use minfs_proto::heartbeat::{LACKS_SERVED_STATE, ORIGINAL, id_conflict, original_service};
 use minfs_security::Role;
 use minfs_state::domain::command::Refusal;
@@ -28,7 +22,7 @@ use tonic_health::pb::health_client::HealthClient;
 use super::backend::Backend;
 use super::call::Call;
 use super::status::Failure;
-use crate::data_servers::messages::DataServerLeft;
+use crate::data_servers::messages::{DataServerLeft, HeartbeatReceived};
 
 /// One version of the MetaServers' state, parsed from the text that [`position`] produces.
 struct Position<'p> {
@@ -66,85 +60,11 @@ pub fn lacks_position(view: &StateView<'_>, cluster: &str, served: &str) -> Resu
     served.map_or(Ok(false), |served| Ok(!served.is_in(view)?))
 }
 
-/// The sender of the last accepted heartbeat of a DataServer.
-struct Sender {
-    /// The number that identifies the DataServer's process, or 0 if it is unknown.
-    process: u64,
-    addr: String,
-    /// The log index of the first version of the state (`Position`) that the leader sent to the DataServer at this
-    /// address.
-    since: u64,
-    /// The log index of a `Position` that the DataServer recently sent back to the leader, and the time when it did.
-    sent: (u64, Instant),
-    /// The log index of a `Position` that the DataServer sent long enough ago to have written it to its disk.
-    stored: u64,
-}
-
-/// This long after a DataServer has reported a version of the state (`Position`), the leader assumes that the
-/// DataServer has saved that version on its disk. A DataServer saves it once a second.
-const STORED_AFTER: Duration = Duration::from_secs(3);
-
-/// The memory of earlier heartbeats that is needed to recognize copied data directories.
-#[derive(Default)]
-pub(super) struct Copies {
-    /// The sender of the last accepted heartbeat for each DataServer id.
-    senders: Mutex<HashMap<String, Sender>>,
-    log: LogThrottle,
-}
-
-impl Copies {
-    fn senders(&self) -> MutexGuard<'_, HashMap<String, Sender>> {
-        // No code panics while it holds this lock, so poisoning can be ignored.
-        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Records an accepted heartbeat. `served` is the version of the state that the DataServer last saw, and `position`
-    /// is the version in the leader's answer. `check_original` then skips its probe for later heartbeats of the same
-    /// process.
-    pub fn accepted(&self, id: String, process: u64, addr: String, [served, position]: [&str; 2]) {
-        let cluster = Position::parse(position).map(|position| position.cluster);
-        let index = |text| {
-            Position::parse(text)
-                .filter(|it| Some(it.cluster) == cluster)
-                .map_or(0, |it| it.applied)
-        };
-        let mut senders = self.senders();
-        let mut sender = Sender {
-            process,
-            addr,
-            since: index(position),
-            sent: (index(served), Instant::now()),
-            stored: 0,
-        };
-        if let Some(before) = senders
-            .get(&id)
-            .filter(|before| before.addr == sender.addr && before.since > 0)
-        {
-            (sender.since, sender.stored) = (before.since, before.stored);
-            match before.sent.1.elapsed() >= STORED_AFTER {
-                // If the disk has failed meanwhile, the earlier position may not have been stored. The heartbeat then
-                // carries no position, so the minimum is 0.
-                true => sender.stored = before.sent.0.min(sender.sent.0),
-                false => sender.sent = before.sent,
-            }
-        }
-        senders.insert(id, sender);
-    }
-
-    /// Returns whether a data directory was copied while the DataServer `id` was still running, judging by `served`,
-    /// the version of the state that is saved in the directory. Such a directory lacks the blocks that were written
-    /// after the copy.
-    pub fn lacks_acknowledged(&self, id: &str, cluster: &str, served: &str) -> bool {
-        let stored = self.senders().get(id).map_or(0, |sender| sender.stored);
-        Position::parse(served).is_some_and(|served| served.cluster == cluster && served.applied < stored)
-    }
-
-    /// Returns whether a data directory is older than the directory that last reported as DataServer `id`, judging by
-    /// `served`, the version of the state that is saved in the directory.
-    pub fn is_outdated(&self, id: &str, cluster: &str, served: &str) -> bool {
-        let since = self.senders().get(id).map_or(0, |sender| sender.since);
-        Position::parse(served).is_some_and(|served| served.cluster == cluster && served.applied < since)
-    }
+/// Returns the log index of `served`, the position that a DataServer last saw, if that is a position of `cluster`.
+pub(super) fn index_of(cluster: &str, served: &str) -> Option<u64> {
+    Position::parse(served)
+        .filter(|served| served.cluster == cluster)
+        .map(|served| served.applied)
 }
 
 /// Refuses a heartbeat if a different process with the same id answers at the advertised address `addr`, which means
@@ -153,18 +73,17 @@ impl Copies {
 pub(super) async fn check_original(
     backend: &Backend,
     call: &Call,
-    request: &HeartbeatRequest,
-    addr: &str,
+    cluster_id: &str,
+    heartbeat: &HeartbeatReceived,
 ) -> Result<(), Failure> {
-    let (id, process) = (&request.data_server_id, request.process);
-    if process == 0 || backend.copies.senders().get(id).map(|sender| sender.process) == Some(process) {
-        return Ok(());
-    }
+    let HeartbeatReceived {
+        id, addr, process, ..
+    } = heartbeat;
     let (Some(sender), Ok(endpoint)) = (call.client_ip(), minfs_proto::channel::endpoint(addr)) else {
         return Ok(());
     };
     let sender = sender.to_string();
-    let service = original_service(&request.cluster_id, id, process, &sender);
+    let service = original_service(cluster_id, id, *process, &sender);
     let mut health = HealthClient::new(backend.settings.tls.connect_lazy(&endpoint, Role::DataServer));
     let found = probe(addr, health.check(HealthCheckRequest { service })).await;
     if !matches!(found, Probe::Answered(Ok(answer)) if answer.metadata().contains_key(ORIGINAL)) {
@@ -229,7 +148,7 @@ pub(super) async fn check_position(backend: &Backend, call: &Call) -> Result<(),
     if backend.scanner.state.read(has_it)? {
         return Ok(());
     }
-    if backend.copies.log.is_due() {
+    if backend.outdated_log.is_due() {
         log::error!("{} is refused: {LACKS_SERVED_STATE}", call.caller().name);
     }
     Err(Failure::OutdatedState)

@@ -24,7 +24,7 @@ use super::call::Call;
 use super::copies;
 use super::locator::NO_DATA_SERVER;
 use super::status::Failure;
-use crate::data_servers::messages::{DataServerCommand, DataServerLeft, HeartbeatReceived};
+use crate::data_servers::messages::{DataServerCommand, DataServerLeft, HeartbeatError, HeartbeatReceived};
 use crate::raft_node::messages::Leader;
 
 /// The maximum length of a DataServer's id or zone name, in bytes. They are limited because the state stores them
@@ -65,7 +65,7 @@ pub(super) async fn receive_changes(
         key_id: shortened(it.key_id, 32),
         problem: shortened(it.problem, MAX_DISK_FAILURE_CHARS),
     });
-    let known_at = std::mem::take(&mut report.known_at);
+
     let parts = report.into_parts().filter(|(request, _)| !request.leaving);
     let (mut request, changes) =
         parts.ok_or_else(|| Refusal::invalid_argument("the block report is malformed"))?;
@@ -74,33 +74,30 @@ pub(super) async fn receive_changes(
     if let Some(leader) = backend.leadership.other_leader(call)? {
         let report = ReportBlocksRequest {
             encryption,
-            known_at,
             ..ReportBlocksRequest::new(&request, &changes)
         };
         let send = |channel, report| async move { ReportsClient::new(channel).report_blocks(report).await };
         return backend.leadership.forward_on(call, leader, report, send).await;
     }
-    let report = Report {
-        changes,
-        encryption,
-        known_at,
-    };
+    let report = Report { changes, encryption };
     let (answer, mut response) = take(backend, call, request, addr, Some(report)).await?;
     response.answer = answer.encode_to_vec();
     Ok(response)
 }
 
+/// Checks that the caller's certificate, if it has one, is that of the DataServer `id`.
+pub(super) fn check_name(call: &Call, id: &str) -> Result<(), Refusal> {
+    match &call.requester.data_server {
+        Some(name) if name != id => Err(Refusal::permission_denied(format!(
+            "the certificate of DataServer {name} does not speak for {id}"
+        ))),
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// Checks that the caller may send heartbeats for this DataServer id, and starts to watch its connection.
 async fn admit(backend: &Arc<Backend>, call: &Call, request: &mut HeartbeatRequest) -> Result<(), Failure> {
-    if let Some(name) = &call.requester.data_server
-        && *name != request.data_server_id
-    {
-        let why = format!(
-            "the certificate of DataServer {name} does not speak for {}",
-            request.data_server_id
-        );
-        return Err(Refusal::permission_denied(why).into());
-    }
+    check_name(call, &request.data_server_id)?;
     if call.is_from_old_client
         && !backend
             .settings
@@ -131,7 +128,6 @@ async fn admit(backend: &Arc<Backend>, call: &Call, request: &mut HeartbeatReque
 struct Report {
     changes: BlockChanges,
     encryption: Option<Encryption>,
-    known_at: Vec<String>,
 }
 
 /// Passes a heartbeat from `addr` to the registry of this leader.
@@ -144,22 +140,9 @@ async fn take(
 ) -> Result<(HeartbeatResponse, ReportBlocksResponse), Failure> {
     let cluster_id = backend.cluster_id(call).await;
     let of_this_cluster = is_of_cluster(&request, &cluster_id)?;
-    if of_this_cluster {
-        copies::check_original(backend, call, &request, &addr).await?;
-    }
-    let (id, sender) = (request.data_server_id.clone(), addr.clone());
-    let (changes, encryption, mut known_at) = match report {
-        Some(report) => (Some(report.changes), report.encryption, report.known_at),
-        None => (None, None, Vec::new()),
-    };
-    // Ignore `known_at` where it cannot be compared with the DataServer's record. After a restore, the record may
-    // contain any earlier address. And if the DataServer advertises no host, the record contains the host that a leader
-    // saw.
-    if request.cluster_id != cluster_id || known_at.iter().any(|addr| reachable_address(addr, None).is_err())
-    {
-        known_at.clear();
-    }
-    let works = request.disk_failure.is_empty();
+    let id = request.data_server_id.clone();
+    let (changes, encryption) =
+        report.map_or((None, None), |report| (Some(report.changes), report.encryption));
     let heartbeat = HeartbeatReceived {
         id: request.data_server_id,
         blocks: request.block_ids_report,
@@ -171,9 +154,9 @@ async fn take(
         assembles: request.assembles,
         deadline: call.deadline.for_actors(),
         addr_is_derived: addr != request.data_server_addr,
-        is_outdated: backend.copies.is_outdated(&id, &cluster_id, call.served()),
-        known_at,
-        lacks_acknowledged: backend.copies.lacks_acknowledged(&id, &cluster_id, call.served()),
+        served: copies::index_of(&cluster_id, call.served()),
+        process: if of_this_cluster { request.process } else { 0 },
+        is_probed: false,
         of_this_cluster,
         connection: request.connection,
         disk_failure: (!request.disk_failure.is_empty()).then(|| {
@@ -187,19 +170,20 @@ async fn take(
         encryption,
         addr,
     };
-    let mut orders = backend.neighbours.registry.heartbeat(call, heartbeat).await?;
-    orders.extend(backend.wrong_replicas.orders_for(&id));
+    let registry = &backend.neighbours.registry;
+    let orders = match registry.heartbeat(call, heartbeat).await {
+        Err(Failure::Heartbeat(HeartbeatError::NewProcess(mut heartbeat))) => {
+            copies::check_original(backend, call, &cluster_id, &heartbeat).await?;
+            heartbeat.is_probed = true;
+            registry.heartbeat(call, *heartbeat).await?
+        }
+        answer => answer?,
+    };
     let (mut response, mut for_changes) = response(cluster_id, orders);
     for_changes.coded_below = backend.scanner.state.read(|view| view.counters())?.coded_below;
     response.unregistered = request.blank;
     response.position = copies::position(backend, &response.cluster_id)?;
     add_tickets(backend, &id, &mut response)?;
-    let is_checked = of_this_cluster && !request.blank;
-    let process = if is_checked { request.process } else { 0 };
-    let served = if works { call.served() } else { "" };
-    backend
-        .copies
-        .accepted(id, process, sender, [served, &response.position]);
     Ok((response, for_changes))
 }
 
@@ -307,16 +291,12 @@ fn add_tickets(backend: &Backend, id: &str, response: &mut HeartbeatResponse) ->
     for order in &mut response.commands {
         let source = order.targets.first().and_then(|addr| sources.get(addr));
         let operations: &[_] = match order.action() {
-            Action::DeleteBlock => &[Operation::Delete],
+            Action::DeleteBlock => &[Operation::Read, Operation::Delete],
             Action::CopyBlock => &[Operation::Read, Operation::Write],
         };
-        // To rebuild a block, the DataServer asks a MetaServer where the data is. So the ticket must also be valid at
-        // MetaServers (`NO_DATA_SERVER`).
-        let is_rebuild = order.action() == Action::CopyBlock && order.targets.is_empty();
-        let source = source
-            .map(String::as_str)
-            .or(is_rebuild.then_some(NO_DATA_SERVER));
-        let data_servers = source.into_iter().chain([id]);
+        // The DataServer asks a MetaServer for the block's checksum and its other replicas. So the ticket must also be valid
+        // at MetaServers (`NO_DATA_SERVER`).
+        let data_servers = source.map(String::as_str).into_iter().chain([id, NO_DATA_SERVER]);
         let keys: Vec<_> = data_servers.filter_map(|id| office.key(id, period)).collect();
         order.ticket = ticket(operations, BlockId(order.block_id).whole().0, period, &keys).into();
     }

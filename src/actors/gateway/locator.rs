@@ -14,6 +14,7 @@ use minfs_security::tickets::{
     Operation, TicketKey, TicketOffice, WriteLimit, fingerprint, ticket, ticket_to_write,
     ticket_to_write_each,
 };
+use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::blocks::failure_domains::{places, write_quorum};
 use minfs_state::domain::blocks::pieces::runs_of;
 use minfs_state::domain::blocks::replicas::replicas_of;
@@ -62,6 +63,7 @@ pub(crate) struct Locator<'v, 'e> {
     /// The cached list of DataServers that can assemble patched blocks. `None` until it is first needed.
     assemblers: Option<Vec<ServerId>>,
     replica_map: Option<&'v ReplicaMap>,
+    checksums: ChecksumReader,
     tickets: Option<Tickets<'v>>,
     /// Set if the call arrived on the port for old clients. It lists the ids of old DataServers, whose addresses are
     /// not translated because they have only one port.
@@ -85,6 +87,7 @@ impl<'v, 'e> Locator<'v, 'e> {
             servers: HashMap::new(),
             assemblers: None,
             replica_map: None,
+            checksums: ChecksumReader::default(),
             tickets: None,
             old_port: None,
         }
@@ -172,11 +175,12 @@ impl<'v, 'e> Locator<'v, 'e> {
         }
     }
 
-    /// Locates one block for a client that can read shards. For an erasure-coded block, the result includes the
-    /// locations of the shards.
-    pub(super) fn with_shards(&mut self, used: &UsedRun, block: BlockId) -> Result<v1::Block, StorageError> {
+    /// Locates one block for a current client. The result includes the writer's checksum, and for an erasure-coded block
+    /// the locations of the shards.
+    pub fn with_shards(&mut self, used: &UsedRun, block: BlockId) -> Result<v1::Block, StorageError> {
         let mut located = super::files::block(self.block(used, block)?, used.bytes_of(block));
         located.shards = self.shards(&used.run, block)?;
+        located.crc32c = self.checksums.of(self.view, block)?;
         Ok(located)
     }
 

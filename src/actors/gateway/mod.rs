@@ -11,7 +11,7 @@
 //!    use the RPC.
 //! 4. The gRPC services are `contract` for old clients, `files` for current clients, and `operators`. They pass each
 //!    RPC to the module for its topic.
-//! 5. `allocations`, `leases`, `lowering`, `heartbeats` and `copies` cover the topics that several services share.
+//! 5. `allocations`, `leases`, `lowering`, `heartbeats`, `copies` and `offers` cover the topics that several services share.
 //! 6. `backend` bundles what all handlers need: `neighbours` (the other actors), `leadership` (finding the leader and
 //!    forwarding to it), `scanner` (reads of this node's state) and `locator` (addresses of replicas).
 //! 7. The basics are `call` (the context of a request), `slow` (what a slow request waits for), `status` (errors),
@@ -54,6 +54,7 @@ mod locator;
 mod lowering;
 pub mod messages;
 mod neighbours;
+mod offers;
 mod operators;
 mod outage;
 mod record;

@@ -17,8 +17,8 @@ use super::slow::Wait;
 use super::status::{Failure, NoAnswer};
 use crate::auditor::messages::{VerifyState, VerifyStatus};
 use crate::data_servers::messages::{
-    AdmitDataServer, DataServerCommand, DataServerLeft, DataServerReports, GetDataServerReports, GetOrders,
-    HeartbeatReceived, OrderCounts, SetServerMode,
+    AdmitDataServer, DataServerCommand, DataServerLeft, DataServerReports, DiscardReplica,
+    GetDataServerReports, GetOrders, HeartbeatReceived, OrderCounts, SetServerMode,
 };
 use crate::raft_node::membership::requests::{MemberRequest, MembershipRequest};
 use crate::raft_node::messages::{
@@ -215,6 +215,7 @@ pub struct RegistryClient {
     left: Recipient<DataServerLeft>,
     admit: Recipient<AdmitDataServer>,
     set_mode: Recipient<SetServerMode>,
+    discard: Recipient<DiscardReplica>,
     get_reports: Recipient<GetDataServerReports>,
     get_orders: Recipient<GetOrders>,
 }
@@ -230,6 +231,7 @@ impl RegistryClient {
             + Handler<DataServerLeft>
             + Handler<AdmitDataServer>
             + Handler<SetServerMode>
+            + Handler<DiscardReplica>
             + Handler<GetDataServerReports>
             + Handler<GetOrders>,
     {
@@ -238,6 +240,7 @@ impl RegistryClient {
             left: actor.clone().recipient(),
             admit: actor.clone().recipient(),
             set_mode: actor.clone().recipient(),
+            discard: actor.clone().recipient(),
             get_reports: actor.clone().recipient(),
             get_orders: actor.clone().recipient(),
         }
@@ -271,6 +274,12 @@ impl RegistryClient {
     pub(super) async fn set_mode(&self, call: &Call, decided: SetServerMode) -> Result<(), Failure> {
         let recorded = ask(Self::NAME, &self.set_mode, decided, &call.deadline).await?;
         recorded.map_err(Failure::Heartbeat)
+    }
+
+    /// Has a wrong replica or shard deleted, if its block stays readable.
+    pub(super) async fn discard(&self, call: &Call, discard: DiscardReplica) -> Result<(), Failure> {
+        let accepted = ask(Self::NAME, &self.discard, discard, &call.deadline).await?;
+        accepted.map_err(Failure::Heartbeat)
     }
 
     /// Returns the last block report of every DataServer. Fails unless this node is the leader.

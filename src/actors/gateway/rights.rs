@@ -48,7 +48,7 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         Rpc::GetLeader | Rpc::GetClusterInfo => Rule::Anybody,
         // These RPCs are deprecated, and always fail.
         Rpc::SyncWAL | Rpc::RequestWALSync => Rule::Anybody,
-        Rpc::Heartbeat | Rpc::ReportBlocks => Rule::DataServer,
+        Rpc::Heartbeat | Rpc::ReportBlocks | Rpc::OfferBlocks => Rule::DataServer,
         Rpc::CreateNode | Rpc::DeleteNode | Rpc::FinalizeWrite | Rpc::Change => Rule::Change,
         Rpc::GetNodeInfo | Rpc::ListDirectory | Rpc::Stat | Rpc::List => Rule::See,
         // If the call allocates blocks, the right to write is checked when the allocation is applied.

@@ -242,9 +242,11 @@ fn describe(failure: &Failure) -> (Code, String) {
             (Code::Unavailable, error.to_string())
         }
         Failure::Read(error @ ReadError::Overloaded) => (Code::ResourceExhausted, error.to_string()),
-        Failure::Heartbeat(error @ (HeartbeatError::NotLeader | HeartbeatError::Unavailable(_))) => {
-            (Code::Unavailable, error.to_string())
-        }
+        Failure::Heartbeat(
+            error @ (HeartbeatError::NotLeader
+            | HeartbeatError::Unavailable(_)
+            | HeartbeatError::NewProcess(_)),
+        ) => (Code::Unavailable, error.to_string()),
         Failure::OutdatedState => (Code::Unavailable, LACKS_SERVED_STATE.to_owned()),
         // Only reads fail this way, so nothing was changed. The fault lies with this node's disk, not with the request,
         // so the client should try another node.

@@ -1,5 +1,6 @@
 //! Copies the blocks that the backup location lacks from the DataServers into new bundles.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,8 @@ pub(super) struct Copier<'a> {
     pub folder: String,
     pub progress: &'a dyn Progress,
     pub first_failure: OnceLock<Instant>,
+    /// The number of the next new bundle.
+    pub next_bundle: AtomicUsize,
 }
 
 /// The result of copying blocks.
@@ -49,10 +52,11 @@ impl Copier<'_> {
     pub async fn copy(&self, index: &mut Index) -> Result<Copied> {
         let lacking = index.entries.iter().filter(|entry| entry.bundle == NO_BUNDLE);
         let groups = groups(lacking.map(|entry| entry.block));
+        let first = self.next_bundle.fetch_add(groups.len(), Ordering::Relaxed);
         self.progress
             .expect(groups.iter().flatten().map(|block| u64::from(block.length)).sum());
-        let bundles =
-            stream::iter(groups.into_iter().enumerate()).map(|(number, blocks)| self.fill(number, blocks));
+        let bundles = stream::iter(groups.into_iter().enumerate())
+            .map(|(number, blocks)| self.fill(first + number, blocks));
         let mut bundles = bundles.buffer_unordered(BUNDLES).boxed();
         let mut all = Copied::default();
         while let Some((name, blocks, copied)) = bundles.try_next().await? {

@@ -10,7 +10,7 @@ use minfs_client::files::Files;
 use minfs_proto::admin::StateSummary;
 
 use super::bundle::folder;
-use super::copy::Copier;
+use super::copy::{Copied, Copier};
 use super::hold::Hold;
 use super::index::{Index, NO_BUNDLE};
 use super::lease::{Lease, Process};
@@ -132,6 +132,7 @@ impl BackupLocation {
         self.verify(&manifest).await?;
         self.reuse(lease, &manifest, &mut draft).await?;
 
+        let is_sealed = draft.is_sealed();
         let mut index = { draft }.index;
         let copier = Copier {
             place: self,
@@ -140,8 +141,14 @@ impl BackupLocation {
             folder: own,
             progress: job.progress,
             first_failure: Default::default(),
+            next_bundle: Default::default(),
         };
-        let copied = copier.copy(&mut index).await?;
+        let mut copied = copier.copy(&mut index).await?;
+        if !is_sealed {
+            index = self
+                .replace_wrong(&manifest, job, &copier, index, &mut copied)
+                .await?;
+        }
         index.drop_unused_bundles();
         let mut damage = vec![
             Damage::new(
@@ -170,6 +177,45 @@ impl BackupLocation {
         // Do not report missing blocks that only the history uses. History expires all the time, so this is normal.
         damage.retain(|damage| !damage.files.is_empty());
         Ok((manifest, index, damage))
+    }
+
+    /// Compares the blocks that are not sealed with the checksums of their files. An earlier backup may have stored wrong
+    /// bytes for one of them, or this one has read a wrong replica. Such blocks are copied again, and count as unreadable if
+    /// they stay wrong.
+    async fn replace_wrong(
+        &self,
+        manifest: &Manifest,
+        job: &Job<'_>,
+        copier: &Copier<'_>,
+        mut index: Index,
+        copied: &mut Copied,
+    ) -> Result<Index> {
+        for is_last in [false, true] {
+            let wrong;
+            (_, index, wrong) = self.compare(manifest, job, index).await?;
+            if wrong.is_empty() {
+                break;
+            }
+            for entry in index
+                .entries
+                .iter_mut()
+                .filter(|entry| wrong.binary_search(&entry.block.id).is_ok())
+            {
+                entry.bundle = NO_BUNDLE;
+            }
+            if is_last {
+                copied.why =
+                    "they do not match the checksums of their files: run `minfs fsck --deep`".to_owned();
+                copied.unreadable.extend(wrong);
+            } else {
+                let again = copier.copy(&mut index).await?;
+                *copied = Copied {
+                    bytes: copied.bytes + again.bytes,
+                    ..again
+                };
+            }
+        }
+        Ok(index)
     }
 
     /// Writes the index, checks that all objects are there, and writes the manifest.

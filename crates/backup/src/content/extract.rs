@@ -45,12 +45,15 @@ impl BackupLocation {
         job: &'a Job<'a>,
     ) -> BoxFuture<'a, Result<(Report, u64, Vec<String>)>> {
         Box::pin(async move {
-            let index = self.index(manifest).await?;
-            let catalog = self.catalog(manifest, job).await?;
+            let (catalog, mut index, mut wrong) =
+                self.compare(manifest, job, self.index(manifest).await?).await?;
             let keeps_damaged = extraction.keeps_damaged;
             let tree = Arc::new(blocking(move || LocalTree::create(&*catalog, &extraction)).await?);
+            let unlisted = Vec::from_iter(tree.blocks().filter(|block| index.position(*block).is_none()));
+            wrong.retain(|block| tree.needs(*block));
+            let wrong = index.take_wrong(&wrong);
             let (bundles, mut lacking) = index.by_bundle(|block| tree.needs(block));
-            lacking.extend(tree.blocks().filter(|block| index.position(*block).is_none()));
+            lacking.extend(unlisted);
             drop(index);
             let take = |blocks| {
                 let tree = tree.clone();
@@ -59,6 +62,7 @@ impl BackupLocation {
             let mut report = self
                 .read_blocks(manifest, (bundles, lacking), job.progress, &take)
                 .await?;
+            report.damage.extend(wrong);
             let mut damaged = BTreeSet::new();
             for Damage { blocks, files, .. } in &mut report.damage {
                 let affected: BTreeSet<_> = blocks.iter().flat_map(|block| tree.files_with(*block)).collect();

@@ -1,8 +1,10 @@
 //! The index of a backup, which lists all of its blocks and the bundle that contains each block.
 
 use bytes::{Buf, BufMut};
+use minfs_proto::admin::StoredBlocks;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::Damage;
 use super::FORMAT;
 use super::bundle::{BundledBlock, is_bundle};
 use crate::cipher::NOT_AUTHENTIC;
@@ -40,6 +42,28 @@ impl Index {
         self.bundles
             .get(entry.bundle as usize)
             .map(|(name, _)| name.as_str())
+    }
+
+    /// Returns the checksum of `block`, if it is in a bundle.
+    pub fn crc32c(&self, block: u64) -> Option<u32> {
+        let entry = &self.entries[self.position(block)?];
+        (entry.bundle != NO_BUNDLE).then_some(entry.block.crc32c)
+    }
+
+    /// Removes the sorted `blocks` from the index, because they are not what their writers sent. Returns the damage of
+    /// each of these bundles.
+    pub fn take_wrong(&mut self, blocks: &[u64]) -> Vec<Damage> {
+        let (bundles, _) = self.by_bundle(|block| blocks.binary_search(&block).is_ok());
+        self.entries
+            .retain(|entry| blocks.binary_search(&entry.block.id).is_err());
+        let damage = bundles.into_iter().map(|(name, blocks)| {
+            let what = format!(
+                "is damaged: block {} does not match its writer's checksum",
+                blocks[0].id
+            );
+            Damage::new(Some(&name), what, blocks.iter().map(|block| block.id).collect())
+        });
+        damage.collect()
     }
 
     pub fn add_bundle(&mut self, name: String, size: u64) -> u32 {
@@ -134,6 +158,17 @@ impl BackupLocation {
         )
         .await?;
         Ok(checksum)
+    }
+
+    /// Returns the sorted blocks that the metadata of a backup use, and that the backup does not contain.
+    ///
+    /// # Errors
+    /// Fails if the index cannot be read.
+    pub async fn lacking_blocks(&self, manifest: &Manifest) -> Result<Vec<u64>> {
+        let mut entries = self.index(manifest).await?.entries;
+        // The metadata themselves hold inline content that no DataServer had yet.
+        entries.retain(|entry| entry.bundle == NO_BUNDLE && !StoredBlocks::is_inline(entry.block.written_ms));
+        Ok(entries.into_iter().map(|entry| entry.block.id).collect())
     }
 
     /// Reads the index of a backup with content.

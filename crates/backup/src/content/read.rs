@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::bundle::{Bundle, BundledBlock, DAMAGED};
+use super::index::Index;
 use super::{BUNDLES, Damage, Job, Progress, Report};
 use crate::catalog::Catalog;
 use crate::{BackupLocation, Error, Manifest, Result, blocking};
@@ -114,6 +115,22 @@ impl BackupLocation {
         let mut catalog = (job.catalog)(&job.scratch, manifest.format)?;
         self.read(manifest, |records| catalog.add(&records)).await?;
         Ok(catalog)
+    }
+
+    /// Compares the blocks in `index` with their writers' checksums in the backup's metadata. Returns the catalog and the
+    /// index, and the sorted blocks that are wrong.
+    pub(super) async fn compare(
+        &self,
+        manifest: &Manifest,
+        job: &Job<'_>,
+        index: Index,
+    ) -> Result<(Box<dyn Catalog>, Index, Vec<u64>)> {
+        let catalog = self.catalog(manifest, job).await?;
+        blocking(move || {
+            let wrong = catalog.wrong_blocks(&|block| index.crc32c(block))?;
+            Ok((catalog, index, wrong))
+        })
+        .await
     }
 
     /// Fills in `files` for each entry of `damage`, with the names of the files that use its unreadable blocks.

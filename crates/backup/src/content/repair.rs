@@ -38,6 +38,7 @@ use futures::future::{BoxFuture, join_all};
 use minfs_client::Client;
 use minfs_client::Reason;
 use minfs_client::files::Files;
+use minfs_client::files::TransferError;
 use minfs_client::view::Shortage;
 use minfs_proto::admin::{
     LocateBlocksRequest, MAX_LOCATED, MAX_PLACED, PlaceLostBlocksRequest, StoredBlocks,
@@ -73,7 +74,9 @@ impl BackupLocation {
         job: &'a Job<'a>,
     ) -> BoxFuture<'a, Result<Report>> {
         Box::pin(async move {
-            let (client, index) = (files.client(), self.index(manifest).await?);
+            let client = files.client();
+            let (_, mut index, wrong) = self.compare(manifest, job, self.index(manifest).await?).await?;
+            let wrong = index.take_wrong(&wrong);
             let stored = index.entries.iter().filter(|entry| entry.bundle != NO_BUNDLE);
             let lost = place_lost(client, manifest, stored.map(|entry| entry.block).collect(), true).await?;
             check_room(client, &lost).await?;
@@ -92,6 +95,7 @@ impl BackupLocation {
             unreported.sort_unstable_by_key(|block| block.id);
             await_reports(client, manifest, unreported).await?;
             report.degraded = degraded.load(Ordering::Relaxed);
+            report.damage.extend(wrong);
             self.name_files(manifest, job, &mut report.damage).await?;
             Ok(self.conclude(report).await)
         })
@@ -212,6 +216,7 @@ async fn store(
                     degraded.fetch_add(missing.min(1), Ordering::Relaxed);
                     written.lock().unwrap_or_else(PoisonError::into_inner).push(block);
                 }
+                Err(error @ TransferError::Damaged(_)) => return Err(Error::NotMoved(error.to_string())),
                 Err(error) if begun.elapsed() > PLACED_ANEW => {
                     return Err(Error::NotMoved(error.to_string()));
                 }

@@ -41,6 +41,11 @@ impl Draft {
             .extend(entries.filter(|entry| entry.block.length > 0));
     }
 
+    /// Returns whether the MetaServer has sent a checksum for every block.
+    pub fn is_sealed(&self) -> bool {
+        self.checksums.len() >= self.index.entries.len()
+    }
+
     /// Records that `bundle` contains the block `found`, if the new backup needs exactly this block and has no bundle
     /// for it yet.
     fn offer(&mut self, found: &BundledBlock, bundle: u32) {
@@ -48,8 +53,8 @@ impl Draft {
             return;
         };
         let entry = &mut self.index.entries[at];
-        // Compare inline blocks by checksum, because their write time changes when they move from the MetaServers to
-        // DataServers.
+        // The writer's checksum decides if it is known. An earlier backup may have copied a wrong replica, and the write time
+        // of an inline block changes when it moves from the MetaServers to DataServers.
         let is_same = match self.checksums.get(&found.id) {
             Some(crc32c) => *crc32c == found.crc32c,
             None => found.written_ms == entry.block.written_ms && !StoredBlocks::is_inline(found.written_ms),

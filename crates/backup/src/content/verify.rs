@@ -64,8 +64,9 @@ impl BackupLocation {
         }
     }
 
-    /// Verifies the metadata and the index of a backup with content, and the header and size of each bundle. Also reads
-    /// a random fraction `share` (from 0 to 1) of the bundles completely, and verifies the checksums of their blocks.
+    /// Verifies the metadata and the index of a backup with content, and the header and size of each bundle. Compares
+    /// the checksums in the index with those of the writers. Also reads a random fraction `share` (from 0 to 1) of the
+    /// bundles completely, and verifies the checksums of their blocks.
     ///
     /// # Errors
     /// Fails with the same errors as [`BackupLocation::verify`]. Damaged bundles are listed in the report instead of causing an
@@ -78,7 +79,9 @@ impl BackupLocation {
     ) -> BoxFuture<'a, Result<Report>> {
         Box::pin(async move {
             self.verify(manifest).await?;
-            let (mut bundles, lacking) = self.index(manifest).await?.by_bundle(|_| true);
+            let (_, mut index, wrong) = self.compare(manifest, job, self.index(manifest).await?).await?;
+            let wrong = index.take_wrong(&wrong);
+            let (mut bundles, lacking) = { index }.by_bundle(|_| true);
             bundles.shuffle(&mut rand::rng());
             let unread =
                 bundles.split_off(((bundles.len() as f64 * share).ceil() as usize).min(bundles.len()));
@@ -101,7 +104,7 @@ impl BackupLocation {
                 Ok::<_, Error>(sort_out(&name, &wanted, find).1)
             });
             let damage: Vec<_> = damage.buffer_unordered(HEADERS).boxed().try_collect().await?;
-            report.damage.extend(damage.into_iter().flatten());
+            report.damage.extend(damage.into_iter().flatten().chain(wrong));
             self.name_files(manifest, job, &mut report.damage).await?;
             Ok(self.conclude(report).await)
         })

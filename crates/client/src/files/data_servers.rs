@@ -56,6 +56,12 @@ pub(super) enum ReadFailure {
     /// The DataServer has a damaged block.
     #[error("{0}")]
     Corrupt(String),
+    /// The answer does not match a checksum. Either it was damaged on its way, or the replica is wrong.
+    #[error("{0}")]
+    Mismatch(String),
+    /// The answer is a part of a block without its remainder, so it cannot be compared with the writer's checksum.
+    #[error("the DataServer is too old to prove a part of a block")]
+    Unproven,
     /// The ticket that authorizes the read of the block has expired.
     #[error("{0}")]
     Expired(String),
@@ -69,9 +75,17 @@ impl ReadFailure {
         ReadFailure::Unavailable(error.to_string())
     }
 
-    /// Returns whether the replica is missing or corrupt, so that retrying at the same DataServer is pointless.
+    /// Returns whether the replica is missing or wrong, so that waiting for this DataServer is pointless.
     pub(super) fn is_loss(&self) -> bool {
-        matches!(self, ReadFailure::NotFound | ReadFailure::Corrupt(_))
+        matches!(
+            self,
+            ReadFailure::NotFound | ReadFailure::Corrupt(_) | ReadFailure::Mismatch(_)
+        )
+    }
+
+    /// Returns whether another attempt at the same DataServer may succeed.
+    pub(super) fn may_pass(&self) -> bool {
+        matches!(self, ReadFailure::Unavailable(_) | ReadFailure::Mismatch(_))
     }
 }
 

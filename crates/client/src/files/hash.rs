@@ -6,32 +6,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use md5::{Digest, Md5};
 use minfs_proto::blocks::CHUNK;
-
-/// The polynomial of CRC-32C. As in the checksum itself, the highest bit stands for x^0.
-const POLYNOMIAL: u32 = 0x82F6_3B78;
-
-/// The product of two polynomials, modulo [`POLYNOMIAL`].
-fn product(a: u32, mut b: u32) -> u32 {
-    (0..32).rev().fold(0, |sum, bit| {
-        let term = b * (a >> bit & 1);
-        b = (b >> 1) ^ (POLYNOMIAL * (b & 1));
-        sum ^ term
-    })
-}
-
-/// Returns the CRC-32C of two concatenated byte strings. `before` and `next` are their checksums, and `length` is the
-/// length of the second string. As polynomials, the result is `before * x^(8 * length) + next`.
-///
-/// The library function `crc32c_combine` is not used, because it takes longer than checksumming 64 KiB.
-pub(super) fn combined(before: u32, next: u32, length: usize) -> u32 {
-    /// x^8, x^16, x^32 and so on: one factor for each bit of a length.
-    static FACTORS: LazyLock<Vec<u32>> = LazyLock::new(|| {
-        let squares = std::iter::successors(Some(1 << 23), |power| Some(product(*power, *power)));
-        squares.take(usize::BITS as usize).collect()
-    });
-    let bits = (0..usize::BITS - length.leading_zeros()).filter(|bit| before != 0 && length >> bit & 1 == 1);
-    bits.fold(before, |crc32c, bit| product(crc32c, FACTORS[bit as usize])) ^ next
-}
+use minfs_proto::checksum::combined;
 
 /// A buffer of zeros that all holes share, and its CRC-32C.
 static ZEROS: LazyLock<(Bytes, u32)> = LazyLock::new(|| {
@@ -61,7 +36,7 @@ impl BlockData {
             let expected = checksums
                 .next()
                 .filter(|expected| *expected == crc32c::crc32c(chunk))?;
-            Some(combined(before, expected, chunk.len()))
+            Some(combined(before, expected, chunk.len() as u64))
         })?;
         Some(BlockData {
             length: data.len() as u64,
@@ -73,7 +48,7 @@ impl BlockData {
     /// Adds the next chunk. Its CRC-32C is fast to compute as long as the chunk is in the processor's cache.
     pub(super) fn push(&mut self, chunk: Bytes) {
         let crc32c = crc32c::crc32c(&chunk);
-        self.crc32c = combined(self.crc32c, crc32c, chunk.len());
+        self.crc32c = combined(self.crc32c, crc32c, chunk.len() as u64);
         self.length += chunk.len() as u64;
         self.chunks.push(chunk);
     }
@@ -97,7 +72,7 @@ impl BlockData {
     /// Appends the bytes of `next` to this data, and updates the length and the CRC-32C.
     pub(super) fn append(&mut self, next: BlockData) {
         if next.length > 0 {
-            self.crc32c = combined(self.crc32c, next.crc32c, next.length as usize);
+            self.crc32c = combined(self.crc32c, next.crc32c, next.length);
             self.length += next.length;
             self.chunks.extend(next.chunks);
         }
@@ -123,7 +98,7 @@ impl BlockData {
 }
 
 /// A hasher that computes the CRC-32C of a file's content, and optionally its MD5. The MD5 takes ten times as long.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct ContentHash {
     crc32c: u32,
     md5: Option<Md5>,
@@ -145,8 +120,7 @@ impl ContentHash {
 
     /// Adds the next block.
     pub(super) fn add_block(&mut self, block: &BlockData) {
-        let length = usize::try_from(block.length).unwrap_or(usize::MAX);
-        self.crc32c = combined(self.crc32c, block.crc32c, length);
+        self.crc32c = combined(self.crc32c, block.crc32c, block.length);
         if let Some(md5) = &mut self.md5 {
             block.chunks.iter().for_each(|chunk| md5.update(chunk));
         }
@@ -170,12 +144,14 @@ mod tests {
     #[test]
     fn combined_agrees_with_the_crate() {
         for bits in 1..usize::BITS {
-            let (before, next, length) = (rand::random(), rand::random(), rand::random_range(1..1 << bits));
-            assert_eq!(
-                combined(before, next, length),
-                crc32c::crc32c_combine(before, next, length),
-                "{before} {next} {length}"
-            );
+            for length in [1 << bits, rand::random_range(1..1 << bits)] {
+                let (before, next) = (rand::random(), rand::random());
+                assert_eq!(
+                    combined(before, next, length as u64),
+                    crc32c::crc32c_combine(before, next, length),
+                    "{before} {next} {length}"
+                );
+            }
         }
     }
 

@@ -54,7 +54,7 @@ use std::time::Duration;
 use minfs_security::hex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub use self::blocks::Delivery;
+pub use self::blocks::{Delivery, Witnesses};
 pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, plain_mode_of, time_of};
 use self::data_servers::DataServers;
 pub use self::error::TransferError;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use minfs_proto::v1::BlockChecksums;
 use minfs_proto::v1::{Allocated, LocateResponse, Target, Wishes};
 use tokio::time::{Duration, Instant};
 
@@ -92,10 +93,12 @@ impl Requests {
         before: u64,
         size: u64,
         wishes: Wishes,
+        earlier_blocks: Vec<BlockChecksums>,
     ) -> Result<(Allocated, OpenWrite)> {
         let mut allocate = allocation(target, before, size)?;
         if let Operation::Allocate(allocate) = &mut allocate {
             allocate.wishes = Some(wishes);
+            allocate.block_checksums = earlier_blocks;
         }
         let allocated = allocated(self.change(client, vec![allocate]).await?)?;
         let open = OpenWrite::new(client, &allocated);

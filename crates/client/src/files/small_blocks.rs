@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use futures::{FutureExt, stream};
 use minfs_proto::blocks::blocks_client::BlocksClient;
-use minfs_proto::blocks::{ByteRange, MAX_BLOCKS, MAX_BYTES, NewBlock, ReadRequest, WriteRequest};
+use minfs_proto::blocks::{
+    ByteRange, MAX_BLOCKS, MAX_BYTES, NewBlock, ReadRequest, ReadResult, WriteRequest,
+};
 use minfs_proto::causes::FailureKind;
 use minfs_proto::dfs::WriteBlockResponse;
 use minfs_proto::v1::Block;
@@ -14,6 +16,7 @@ use minfs_security::link::Link;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use super::blocks::{check, damaged_on_the_way};
 use super::data_servers::{ReadFailure, read_failure, while_moving, wrong_length};
 use super::hash::BlockData;
 use crate::gather::{Gather, Limits};
@@ -67,6 +70,7 @@ impl SmallBlocks {
             id: block.id,
             size: block.size,
             ticket: block.ticket.clone(),
+            crc32c: block.crc32c,
             ..Block::default()
         };
         let answer = self.reads.ask((block, wanted), bytes, send).await;
@@ -146,24 +150,32 @@ async fn read(
         .into_iter()
         .zip(&blocks)
         .zip(ranges)
-        .map(|((result, block), range)| {
-            let (id, length, mut bytes) = (block.id, block.size, result.data);
-            let got = match result.cut_from {
-                0 => bytes.len() as u64,
-                whole => whole.into(),
-            };
-            if result.cut_from == 0 && got == length {
-                bytes = bytes.slice(range.start as usize..range.end as usize);
-            }
-            match result.code {
-                0 if got == length && bytes.len() as u64 == range.end - range.start => {
-                    let mut data = BlockData::default();
-                    data.push(bytes);
-                    Ok(data)
-                }
-                0 => Err(wrong_length(id, &format!("{got} bytes instead of "), length)),
-                code => Err(read_failure(&Status::new(code_of(code), result.message))),
-            }
-        });
+        .map(|((result, block), range)| checked(result, block, &range));
     read.map(Some).collect()
+}
+
+/// Checks the answer for the bytes `range` of one block, and returns them.
+fn checked(result: ReadResult, block: &Block, range: &Range<u64>) -> Read {
+    if result.code != 0 {
+        return Err(read_failure(&Status::new(code_of(result.code), result.message)));
+    }
+    // An old DataServer sends the whole block.
+    let (sent, length) = match result.cut_from {
+        0 => (0..block.size, result.data.len() as u64),
+        whole => (range.clone(), whole.into()),
+    };
+    if length != block.size || result.data.len() as u64 != sent.end - sent.start {
+        return Err(wrong_length(
+            block.id,
+            &format!("{length} bytes instead of "),
+            block.size,
+        ));
+    }
+    let mut data = BlockData::default();
+    data.push(result.data);
+    if result.crc32c.is_some_and(|stated| stated != data.crc32c) {
+        return Err(damaged_on_the_way(block.id, sent.start));
+    }
+    check(block, &sent, data.crc32c, result.remainder)?;
+    Ok(data.part(sent.start, range))
 }

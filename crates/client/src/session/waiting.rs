@@ -97,8 +97,9 @@ impl QueuedChange {
     /// Returns the request steps for this change, each with its approximate size in bytes.
     pub fn steps(&self, has_returned: bool) -> Vec<(Step, usize)> {
         let step = |mut operation: Operation| {
-            if let (Operation::Write(write), Some(staged)) = (&mut operation, &self.staged) {
-                staged.add_to(write);
+            if let Operation::Write(write) = &mut operation {
+                self.staged.iter().for_each(|staged| staged.add_to(write));
+                write.content_crc32c = content_crc32c(write);
             }
             let (bytes, operation) = (64 + operation.encoded_len(), Some(operation));
             let step = Step {
@@ -141,4 +142,15 @@ impl QueuedChange {
             let _ = answer.send(result);
         }
     }
+}
+
+/// Returns the checksum of the inline content of `write`, or `None` if it has none.
+fn content_crc32c(write: &Write) -> Option<u32> {
+    let contents = write.ranges.iter().filter_map(|range| match &range.source {
+        Some(Source::Content(content)) => Some(content),
+        Some(_) | None => None,
+    });
+    contents.fold(None, |crc32c, content| {
+        Some(crc32c::crc32c_append(crc32c.unwrap_or(0), content))
+    })
 }

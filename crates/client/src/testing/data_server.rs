@@ -285,6 +285,7 @@ impl DataHandler {
                 .chain(chunks.into_iter().map(Content::ChunkData))
                 .map(|content| WriteBlockRequest {
                     content: Some(content),
+                    chunk_crc32c: None,
                 });
             let taken = async {
                 let mut other = DataServerServiceClient::connect(format!("http://{addr}"))

@@ -247,6 +247,7 @@ impl State {
             inode: blocks[0].id,
             blocks,
             replication: self.replication as u32,
+            should_be_coded: false,
         })
     }
 

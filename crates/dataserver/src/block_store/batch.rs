@@ -21,15 +21,14 @@ const GROUP: usize = 256;
 const TRUNCATE_STEP: usize = super::PACKED_BELOW as usize;
 
 impl BlockStore {
-    /// Stores whole blocks. Small ones share a flush. Returns one result for each block, in the same order. A block whose
+    /// Stores whole blocks with their checksums. Small ones share a flush. Returns one result for each block, in the same order. A block whose
     /// result is `Ok` survives a power failure. Needs a tokio runtime.
-    pub async fn put_all(&self, blocks: Vec<(BlockId, Vec<Bytes>)>) -> Vec<io::Result<()>> {
+    pub async fn put_all(&self, blocks: Vec<(BlockId, Vec<Bytes>, Checksums)>) -> Vec<io::Result<()>> {
         let (mut small, mut large) = (Vec::new(), Vec::new());
-        for (at, (block, pieces)) in blocks.into_iter().enumerate() {
-            let length = pieces.iter().map(|piece| piece.len() as u64).sum();
-            match length < self.inner.packed_below {
-                true => small.push((at, (block, SmallBlockData::new(pieces)))),
-                false => large.push(self.put_large(at, block, pieces, length)),
+        for (at, (block, pieces, checksums)) in blocks.into_iter().enumerate() {
+            match checksums.length() < self.inner.packed_below {
+                true => small.push((at, (block, SmallBlockData::new(pieces, checksums)))),
+                false => large.push(self.put_large(at, block, pieces, checksums)),
             }
         }
         let mut groups = Vec::new();
@@ -58,11 +57,11 @@ impl BlockStore {
         at: usize,
         block: BlockId,
         pieces: Vec<Bytes>,
-        length: u64,
+        checksums: Checksums,
     ) -> (usize, io::Result<()>) {
         let put = async {
-            let writer = self.write(block, length)?.append(pieces).await?;
-            writer.finish().await
+            let writer = self.write(block, checksums.length())?.append(pieces).await?;
+            writer.finish(checksums).await
         };
         (at, put.await)
     }
@@ -82,6 +81,7 @@ impl BlockStore {
             }
         };
         let mut writer = self.write(block, 0)?;
+        let mut checksums = Checksums::default();
         loop {
             let mut left = usize::try_from(length - writer.length()).unwrap_or(usize::MAX);
             let mut pieces;
@@ -91,17 +91,21 @@ impl BlockStore {
             for piece in &mut pieces {
                 piece.truncate(left);
                 left -= piece.len();
+                checksums.add(piece);
             }
             pieces.retain(|piece| !piece.is_empty());
             if length < self.inner.packed_below {
                 return self
                     .inner
-                    .commit(vec![(block, PackChange::Put(SmallBlockData::new(pieces)))])
+                    .commit(vec![(
+                        block,
+                        PackChange::Put(SmallBlockData::new(pieces, checksums)),
+                    )])
                     .await;
             }
             writer = writer.append(pieces).await?;
             if left == 0 {
-                return writer.finish().await;
+                return writer.finish(checksums).await;
             }
         }
     }
@@ -195,13 +199,24 @@ impl Inner {
 }
 
 impl SmallBlockData {
-    fn new(pieces: Vec<Bytes>) -> SmallBlockData {
-        let mut checksums = Checksums::default();
-        pieces.iter().for_each(|piece| checksums.add(piece));
+    pub(super) fn new(pieces: Vec<Bytes>, checksums: Checksums) -> SmallBlockData {
         SmallBlockData {
             length: checksums.length() as u32,
             checksums: checksums.finish(),
             pieces,
         }
+    }
+}
+
+#[cfg(test)]
+impl BlockStore {
+    /// Like [`put_all`](Self::put_all), but computes the checksums.
+    pub(crate) async fn put_unchecked(&self, blocks: Vec<(BlockId, Vec<Bytes>)>) -> Vec<io::Result<()>> {
+        let with_checksums = |(block, data): (BlockId, Vec<Bytes>)| {
+            let checksums = Checksums::of(&data);
+            (block, data, checksums)
+        };
+        self.put_all(blocks.into_iter().map(with_checksums).collect())
+            .await
     }
 }

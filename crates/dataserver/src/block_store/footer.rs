@@ -20,7 +20,9 @@ use std::ops::Range;
 use bytes::Bytes;
 pub use minfs_proto::blocks::CHUNK;
 use minfs_proto::blocks::chunks_of;
+use minfs_proto::checksum::{combined, of_chunks};
 use minfs_proto::ids::BlockId;
+use minfs_proto::shards::Trailer;
 use rustix::buffer::spare_capacity;
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
@@ -74,6 +76,12 @@ pub enum Damage {
         /// The checksum that was stored when the chunk was written.
         expected: u32,
     },
+    /// The checksums of the replica or shard are consistent, but the writer has recorded another one.
+    #[error("it is not what its writer sent, whose checksum is {0:#010x}")]
+    NotTheWriters(u32),
+    /// The data of a shard differ from the checksum that its trailer has for them.
+    #[error("it does not match its trailer")]
+    Trailer,
     /// The disk reports a read error.
     #[error("the disk cannot read it: {0}")]
     Unreadable(String),
@@ -188,6 +196,19 @@ impl Footer {
         })
     }
 
+    /// Returns the CRC-32C of the whole block, as [`block_crc32c`] does.
+    pub fn block_crc32c(&self, file: &File, read_part: ReadPart) -> Result<Option<u32>, Fault> {
+        let tail = |tail: Range<u64>| {
+            read_part(
+                file,
+                tail.start,
+                (tail.end - tail.start) as usize,
+                file_size(self.length),
+            )
+        };
+        block_crc32c(self.block, self.length, &self.checksums, tail)
+    }
+
     /// Reads the chunks of `file` that cover `range`, verifies them, and returns the bytes of `range`.
     pub fn data(&self, file: &File, range: &Range<u64>, read_part: ReadPart) -> Result<Vec<Bytes>, Fault> {
         let Range { start, end } = chunks_of(range, self.length);
@@ -197,8 +218,8 @@ impl Footer {
 }
 
 /// Computes one checksum per [`CHUNK`] of the data that are added.
-#[derive(Debug, Default)]
-pub(super) struct Checksums {
+#[derive(Clone, Debug, Default)]
+pub struct Checksums {
     length: u64,
     complete: Vec<u32>,
     /// The checksum of the last, incomplete chunk.
@@ -206,6 +227,14 @@ pub(super) struct Checksums {
 }
 
 impl Checksums {
+    /// Returns the checksums of the concatenated `pieces`.
+    pub fn of(pieces: &[Bytes]) -> Checksums {
+        let mut checksums = Checksums::default();
+        pieces.iter().for_each(|piece| checksums.add(piece));
+        checksums
+    }
+
+    /// Adds the next bytes.
     pub fn add(&mut self, mut data: &[u8]) {
         while !data.is_empty() {
             let filled = (self.length % CHUNK as u64) as usize;
@@ -224,7 +253,12 @@ impl Checksums {
         self.length
     }
 
-    pub fn finish(mut self) -> Vec<u32> {
+    /// The CRC-32C of all bytes that were added.
+    pub fn crc32c(&self) -> u32 {
+        of_chunks(self.complete.iter().copied().chain([self.last]), self.length)
+    }
+
+    pub(super) fn finish(mut self) -> Vec<u32> {
         if !self.length.is_multiple_of(CHUNK as u64) {
             self.complete.push(self.last);
         }
@@ -252,6 +286,35 @@ pub(super) fn verified(mut data: Bytes, range: &Range<u64>, checksums: &[u32]) -
         pieces.push(piece.slice(inside(range.start)..inside(range.end)));
     }
     Ok(pieces)
+}
+
+/// Returns the CRC-32C of the whole block that the replica or shard `id` belongs to, according to its stored
+/// `checksums`. `tail` reads a range at the end of a shard. Returns `None` for a shard without a valid trailer.
+pub(super) fn block_crc32c(
+    id: BlockId,
+    length: u64,
+    checksums: &[u32],
+    tail: impl FnOnce(Range<u64>) -> Result<Vec<u8>, Fault>,
+) -> Result<Option<u32>, Fault> {
+    let stored = of_chunks(checksums.iter().copied(), length);
+    let Some(shard) = id.shard() else {
+        return Ok(Some(stored));
+    };
+    let bytes = tail(length.saturating_sub(shard.scheme.trailer_bytes())..length)?;
+    let trailer = Trailer::decode(shard.scheme, &bytes);
+    let Some(trailer) = trailer.filter(|trailer| shard.scheme.shard_bytes(trailer.size) == length) else {
+        return Ok(None);
+    };
+    // The trailer has no checksum of a parity shard.
+    if let Some(&of_part) = trailer.checksums.get(shard.index) {
+        let unpadded = shard.scheme.unpadded_bytes(trailer.size, shard.index);
+        let mut rest = vec![0; (shard.scheme.part_bytes(trailer.size) - unpadded) as usize];
+        rest.extend_from_slice(&bytes);
+        if combined(of_part, crc32c::crc32c(&rest), rest.len() as u64) != stored {
+            return Err(Damage::Trailer.into());
+        }
+    }
+    Ok(Some(trailer.block_crc32c()))
 }
 
 /// The number of checksums for `length` bytes.

@@ -17,6 +17,8 @@
 //! Invariants:
 //!
 //! - A file below `blocks/`, or a record in a pack, is complete and durable before any caller learns of it.
+//! - The store computes no checksum for a block that arrives. Its caller passes those that it has compared with the
+//!   writer's.
 //! - Data that does not match its checksum is never returned. Only [`BlockReader::into_file`] leaves the check to its
 //!   caller.
 //! - While no thread holds a block's lock (`Inner::lock`), the index matches the block files, unless another program
@@ -55,7 +57,7 @@ use tokio::task::spawn_blocking;
 pub(crate) use self::buffers::Buffer;
 pub(crate) use self::disk::{Disk, DiskFailure};
 pub(crate) use self::footer::read_cached;
-pub use self::footer::{CHUNK, Damage, MAX_BLOCK};
+pub use self::footer::{CHUNK, Checksums, Damage, MAX_BLOCK};
 pub use self::index::Inventory;
 use self::index::{Blocks, Index, State};
 use self::layout::Layout;
@@ -267,7 +269,16 @@ impl BlockStore {
     /// # Errors
     /// See [`ReadError`].
     pub fn read_range(&self, block: BlockId, range: &Range<u64>) -> Result<BlockReader, ReadError> {
-        BlockReader::open(&self.inner, block, range)
+        BlockReader::open(&self.inner, block, range, None)
+    }
+
+    /// Compares the stored checksums of a replica or shard with `expected`, the writer's checksum of the block, and
+    /// quarantines it if they differ.
+    ///
+    /// # Errors
+    /// Fails with [`ReadError::Damaged`] if they differ. See [`ReadError`] for the other cases.
+    pub fn compare(&self, block: BlockId, expected: u32) -> Result<(), ReadError> {
+        BlockReader::open(&self.inner, block, &(0..0), Some(expected)).map(drop)
     }
 
     /// Reads a short range from the page cache without blocking, which is faster than switching to another thread. If

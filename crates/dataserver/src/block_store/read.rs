@@ -9,12 +9,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use minfs_daemon::durable;
 use minfs_proto::blocks::chunks_of;
+use minfs_proto::checksum::remainder;
 use minfs_proto::ids::BlockId;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
 use super::Inner;
 use super::buffers::Buffer;
-use super::footer::{CHUNK, Damage, Fault, Footer, read_cached, read_cached_part, read_part};
+use super::footer::{
+    CHUNK, Damage, Fault, Footer, ReadPart, block_crc32c, read_cached, read_cached_part, read_part,
+};
 use super::index::{Stamp, State};
 use super::layout::Kind;
 use super::packs::{PackFile, PackLocation, SmallBlockData};
@@ -53,6 +56,9 @@ pub enum ReadError {
 #[derive(Debug)]
 pub struct BlockReader {
     length: u64,
+    /// One checksum per [`CHUNK`] of the whole replica or shard.
+    checksums: Vec<u32>,
+    block_crc32c: Option<u32>,
     source: Source,
 }
 
@@ -65,21 +71,28 @@ enum Source {
 }
 
 impl BlockReader {
+    /// Opens a block. If the writer's checksum is `expected`, a replica or shard that differs from it is damaged.
     pub(super) fn open(
         store: &Arc<Inner>,
         block: BlockId,
         range: &Range<u64>,
+        expected: Option<u32>,
     ) -> Result<BlockReader, ReadError> {
-        match Self::open_once(store, block, range) {
+        match Self::open_once(store, block, range, expected) {
             // The block was rewritten concurrently, and moved between a file and a pack. Try once more.
             Err(ReadError::Missing(_)) if store.index().get(block).is_some() => {
-                Self::open_once(store, block, range)
+                Self::open_once(store, block, range, expected)
             }
             opened => opened,
         }
     }
 
-    fn open_once(store: &Arc<Inner>, block: BlockId, range: &Range<u64>) -> Result<BlockReader, ReadError> {
+    fn open_once(
+        store: &Arc<Inner>,
+        block: BlockId,
+        range: &Range<u64>,
+        expected: Option<u32>,
+    ) -> Result<BlockReader, ReadError> {
         if store.is_closed() {
             let source = io::Error::other("the DataServer is stopping");
             return Err(ReadError::Io { block, source });
@@ -88,13 +101,18 @@ impl BlockReader {
         match known {
             Some(State::Packed(_)) => {
                 let (place, pack) = store.packed(block)?;
-                let content = read_packed(store, block, place, &pack, range)?;
-                Ok(Self::in_memory(content.length.into(), content.pieces))
+                let read = Self::of_pack(block, place, &pack, range, read_part);
+                let read = read.and_then(|reader| compare(reader.block_crc32c, expected).map(|()| reader));
+                read.map_err(|fault| handle_packed_fault(store, block, place, &pack, fault))
             }
             Some(State::File(_)) => {
                 let file = FileReader::open(store.clone(), block)?;
+                let found = file.footer.block_crc32c(&file.file, read_part);
+                let found = found.and_then(|found| compare(found, expected).map(|()| found));
                 Ok(BlockReader {
+                    block_crc32c: found.map_err(|fault| handle_fault(store, block, &file.file, fault))?,
                     length: file.footer.length,
+                    checksums: file.footer.checksums.clone(),
                     source: Source::File(file, range.clone()),
                 })
             }
@@ -110,21 +128,55 @@ impl BlockReader {
         match known {
             State::Packed(_) => {
                 let (place, pack) = store.packed(block).ok()?;
-                let content = pack.read(block, place, range, read_cached_part).ok()?;
-                Some(Self::in_memory(content.length.into(), content.pieces))
+                Self::of_pack(block, place, &pack, range, read_cached_part).ok()
             }
             State::File(_) => {
-                let CachedFile { file, footer } = CachedFile::open(store, block)?;
-                let pieces = footer.data(&file, range, read_cached_part).ok()?;
-                Some(Self::in_memory(footer.length, pieces))
+                let CachedFile {
+                    file,
+                    footer,
+                    block_crc32c,
+                } = CachedFile::open(store, block)?;
+                Some(BlockReader {
+                    source: Source::Memory(footer.data(&file, range, read_cached_part).ok()?.into()),
+                    length: footer.length,
+                    checksums: footer.checksums,
+                    block_crc32c,
+                })
             }
             State::Corrupt => None,
         }
     }
 
-    fn in_memory(length: u64, pieces: Vec<Bytes>) -> BlockReader {
-        let source = Source::Memory(pieces.into());
-        BlockReader { length, source }
+    fn of_pack(
+        block: BlockId,
+        place: PackLocation,
+        pack: &PackFile,
+        range: &Range<u64>,
+        read_part: ReadPart,
+    ) -> Result<BlockReader, Fault> {
+        let SmallBlockData {
+            pieces,
+            length,
+            checksums,
+        } = pack.read(block, place, range, read_part)?;
+        let tail = |tail: Range<u64>| pack.read_unverified(place, &tail, read_part);
+        Ok(BlockReader {
+            block_crc32c: block_crc32c(block, length.into(), &checksums, tail)?,
+            length: length.into(),
+            checksums,
+            source: Source::Memory(pieces.into()),
+        })
+    }
+
+    /// The CRC-32C of the whole block, according to the footer of this replica or the trailer of this shard. It is `None`
+    /// for a shard without a valid trailer.
+    pub fn block_crc32c(&self) -> Option<u32> {
+        self.block_crc32c
+    }
+
+    /// Returns the [remainder] of the bytes that end at `end` and have the checksum `crc32c`.
+    pub fn remainder(&self, crc32c: u32, end: u64) -> Option<u32> {
+        Some(remainder(self.block_crc32c?, crc32c, self.length - end))
     }
 
     /// The length of the block in bytes.
@@ -132,22 +184,18 @@ impl BlockReader {
         self.length
     }
 
-    /// Returns the block's file and its chunk checksums, or `None` if the block is in a pack. The caller becomes
-    /// responsible for verifying the data.
-    pub fn into_file(self) -> Option<(File, Vec<u32>)> {
+    /// Returns the block's file, or `None` if the block is in a pack. The caller becomes responsible for verifying the
+    /// data.
+    pub fn into_file(self) -> Option<File> {
         match self.source {
             Source::Memory(_) => None,
-            Source::File(reader, _) => Some((reader.file, reader.footer.checksums)),
+            Source::File(reader, _) => Some(reader.file),
         }
     }
 
-    /// Returns the checksums of all chunks. The reader must have been opened for the whole block, and must not have
-    /// been read from.
-    pub fn into_checksums(self) -> Vec<u32> {
-        match self.source {
-            Source::Memory(pieces) => pieces.iter().map(|piece| crc32c::crc32c(piece)).collect(),
-            Source::File(reader, _) => reader.footer.checksums,
-        }
+    /// Returns the stored checksum of each chunk of the whole replica or shard.
+    pub fn checksums(&self) -> &[u32] {
+        &self.checksums
     }
 
     /// Whether the rest of the block is in memory, so that [`next`](Self::next) does not block.
@@ -177,6 +225,8 @@ impl BlockReader {
 pub(crate) struct CachedFile {
     file: File,
     footer: Footer,
+    /// See [`BlockReader::block_crc32c`].
+    pub block_crc32c: Option<u32>,
 }
 
 impl CachedFile {
@@ -186,7 +236,12 @@ impl CachedFile {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let file = File::from(openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?);
         let footer = Footer::read(&file, block, read_cached_part).ok()?;
-        Some(CachedFile { file, footer })
+        let block_crc32c = footer.block_crc32c(&file, read_cached_part).ok()?;
+        Some(CachedFile {
+            file,
+            footer,
+            block_crc32c,
+        })
     }
 
     /// The length of the block in bytes.
@@ -287,16 +342,32 @@ pub(super) fn read_packed(
     pack: &PackFile,
     range: &Range<u64>,
 ) -> Result<SmallBlockData, ReadError> {
-    match pack
-        .read(block, place, range, read_part)
-        .map_err(|fault| blame(store, fault))
-    {
-        Ok(content) => Ok(content),
-        Err(Fault::Damaged(damage)) => {
+    pack.read(block, place, range, read_part)
+        .map_err(|fault| handle_packed_fault(store, block, place, pack, fault))
+}
+
+/// Converts a fault into an error, and quarantines a damaged block of a pack.
+fn handle_packed_fault(
+    store: &Inner,
+    block: BlockId,
+    place: PackLocation,
+    pack: &PackFile,
+    fault: Fault,
+) -> ReadError {
+    match blame(store, fault) {
+        Fault::Damaged(damage) => {
             store.quarantine_packed(block, place, pack, &damage);
-            Err(ReadError::Damaged { block, damage })
+            ReadError::Damaged { block, damage }
         }
-        Err(Fault::Io(source)) => Err(ReadError::Io { block, source }),
+        Fault::Io(source) => ReadError::Io { block, source },
+    }
+}
+
+/// Fails if the writer's checksum is `expected`, and the stored checksums say that another one was `found`.
+fn compare(found: Option<u32>, expected: Option<u32>) -> Result<(), Fault> {
+    match expected {
+        Some(expected) if found != Some(expected) => Err(Damage::NotTheWriters(expected).into()),
+        Some(_) | None => Ok(()),
     }
 }
 

@@ -30,7 +30,7 @@ pub fn wait<T>(future: impl Future<Output = T>) -> T {
 
 pub fn put(store: &BlockStore, id: u64, data: &[u8]) {
     let data = vec![(BlockId(id), vec![Bytes::copy_from_slice(data)])];
-    wait(store.put_all(data)).remove(0).unwrap();
+    wait(store.put_unchecked(data)).remove(0).unwrap();
 }
 
 pub fn get(store: &BlockStore, id: u64) -> Result<Vec<u8>, ReadError> {
@@ -107,7 +107,7 @@ proptest! {
             writer = wait(writer.append(batch)).unwrap();
         }
         prop_assert_eq!(writer.length(), expected.len() as u64);
-        wait(writer.finish()).unwrap();
+        wait(writer.finish(Checksums::of(&[expected.clone().into()]))).unwrap();
         let mut reader = store.read(BlockId(9)).unwrap();
         let mut found = Vec::new();
         loop {
@@ -293,7 +293,8 @@ fn concurrent_writes_of_one_block_do_not_mix() {
                         let piece = vec![seed; 10_000 + usize::from(seed)].into();
                         writer = wait(writer.append(vec![piece])).unwrap();
                     }
-                    wait(writer.finish()).unwrap();
+                    let all = vec![seed; 10 * (10_000 + usize::from(seed))];
+                    wait(writer.finish(Checksums::of(&[all.into()]))).unwrap();
                     let found = get(store, 5).unwrap();
                     assert!(found.iter().all(|byte| *byte == found[0]));
                     assert_eq!(found.len(), 100_000 + 10 * usize::from(found[0]));
@@ -475,7 +476,12 @@ fn only_one_process_can_open_the_directory() {
     let late = wait(late.append(vec![Bytes::from_static(b"late")])).unwrap();
     store.close();
     let next = open(&dir);
-    assert!(wait(late.finish()).unwrap_err().to_string().contains("stopping"));
+    assert!(
+        wait(late.finish(Checksums::of(&[Bytes::from_static(b"late")])))
+            .unwrap_err()
+            .to_string()
+            .contains("stopping")
+    );
     assert_eq!(next.counts(), (0, 0));
 }
 
@@ -503,7 +509,7 @@ async fn blocks_are_stored_together() {
         let data = Bytes::from(bytes(size, id as u8));
         (BlockId(id), vec![data.slice(..size / 3), data.slice(size / 3..)])
     });
-    let stored = store.put_all(blocks.collect()).await;
+    let stored = store.put_unchecked(blocks.collect()).await;
     assert!(
         stored.len() == 4 && stored.iter().all(Result::is_ok),
         "{stored:?}"

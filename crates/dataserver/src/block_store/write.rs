@@ -34,7 +34,7 @@ const SLOW_FLUSH: Duration = Duration::from_secs(1);
 pub struct BlockWriter {
     store: Arc<Inner>,
     block: BlockId,
-    checksums: Checksums,
+    length: u64,
     /// The data received so far, as long as the block is small enough for a pack.
     small: Vec<Bytes>,
     /// The temporary file, once the block has become too large for a pack.
@@ -99,7 +99,7 @@ impl BlockWriter {
         Ok(BlockWriter {
             store,
             block,
-            checksums: Checksums::default(),
+            length: 0,
             small: Vec::new(),
             file: None,
             next_space_check: expected.max(SPACE_CHECK_INTERVAL),
@@ -116,7 +116,7 @@ impl BlockWriter {
 
     /// The bytes written so far.
     pub fn length(&self) -> u64 {
-        self.checksums.length()
+        self.length
     }
 
     /// Appends `pieces` to the block, and returns the writer. The data stays in memory while the block is small enough
@@ -134,8 +134,8 @@ impl BlockWriter {
                 format!("block {} is larger than {MAX_BLOCK} bytes", self.block),
             ));
         }
+        self.length = length;
         if length < self.store.packed_below {
-            pieces.iter().for_each(|piece| self.checksums.add(piece));
             self.small.extend(pieces);
             return Ok(self);
         }
@@ -153,7 +153,7 @@ impl BlockWriter {
             check_room(&self.store, self.block.shard().is_some(), SPACE_CHECK_INTERVAL)?;
             self.next_space_check = length + SPACE_CHECK_INTERVAL;
         }
-        pieces.iter().for_each(|piece| self.checksums.add(piece));
+
         let mut temporary = match self.file.take() {
             Some(temporary) => temporary,
             None => {
@@ -170,25 +170,23 @@ impl BlockWriter {
         Ok(())
     }
 
-    /// Completes the block. When this function returns, the block survives a power failure.
+    /// Completes the block with the `checksums` of its data, which the caller has compared with the writer's checksum.
+    /// When this function returns, the block survives a power failure.
     ///
     /// # Errors
     /// Fails with an I/O error. A new block then does not exist. An existing block with this id is unchanged, unless
     /// only the final flush of the directory failed.
-    pub async fn finish(mut self) -> io::Result<()> {
+    pub async fn finish(mut self, checksums: Checksums) -> io::Result<()> {
+        assert_eq!(checksums.length(), self.length, "the checksums cover the block");
         let begun = Instant::now();
         let (store, block) = (self.store.clone(), self.block);
         if self.length() < store.packed_below {
-            let content = SmallBlockData {
-                pieces: std::mem::take(&mut self.small),
-                length: self.checksums.length() as u32,
-                checksums: std::mem::take(&mut self.checksums).finish(),
-            };
+            let content = SmallBlockData::new(std::mem::take(&mut self.small), checksums);
             store.put(vec![(block, content)]).await?;
         } else {
             on_thread(move || {
                 let disk = self.store.disk.clone();
-                disk.flush(|| self.write(&[], 0).and_then(|()| self.publish()))
+                disk.flush(|| self.write(&[], 0).and_then(|()| self.publish(checksums)))
             })
             .await?;
         }
@@ -203,14 +201,14 @@ impl BlockWriter {
     }
 
     /// Flushes the file to the disk and moves it to its final path.
-    fn publish(mut self) -> io::Result<()> {
+    fn publish(mut self, checksums: Checksums) -> io::Result<()> {
         let Some(TemporaryFile { path, file, direct }) = &mut self.file.take() else {
             return Ok(());
         };
         let footer = Footer {
             block: self.block,
-            length: self.checksums.length(),
-            checksums: std::mem::take(&mut self.checksums).finish(),
+            length: self.length,
+            checksums: checksums.finish(),
         };
         let written = (direct.take().map_or(Ok(()), |direct| direct.end(file)))
             .and_then(|()| write_all(file, &[footer.encode().into()]))

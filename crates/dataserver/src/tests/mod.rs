@@ -270,7 +270,13 @@ async fn wrong_requests_are_refused_with_a_reason() {
     for (messages, named) in [
         (vec![], "first message"),
         (vec![chunk("data")], "first message"),
-        (vec![WriteBlockRequest { content: None }], "first message"),
+        (
+            vec![WriteBlockRequest {
+                content: None,
+                chunk_crc32c: None,
+            }],
+            "first message",
+        ),
         (vec![first(metadata(0, &[]))], "block id: 0"),
         (vec![first(metadata(1 << 63, &[]))], "block id"),
         (vec![first(metadata(7, &["nonsense"]))], "replica_locations"),
@@ -479,7 +485,10 @@ async fn impatient(meta: &MetaServer) -> (Node, Vec<u8>) {
     let block = minfs_proto::ids::BlockId(1);
     let writer = node.server.store().write(block, data.len() as u64).unwrap();
     let writer = writer.append(vec![data.clone().into()]).await.unwrap();
-    writer.finish().await.unwrap();
+    writer
+        .finish(block_store::Checksums::of(&[data.clone().into()]))
+        .await
+        .unwrap();
     (node, data)
 }
 

@@ -37,18 +37,37 @@ impl ToProto for AppendEntriesRequest<TypeConfig> {
     type Proto = pb::AppendRequest;
 
     fn to_proto(self) -> pb::AppendRequest {
+        let entries = Vec::from_iter(self.entries.into_iter().map(ToProto::to_proto));
         pb::AppendRequest {
             clock_ms: 0,
+            crc32c: crc32c_of(&entries),
             vote: Some(self.vote.to_proto()),
             prev_log_id: self.prev_log_id.map(ToProto::to_proto),
-            entries: self.entries.into_iter().map(ToProto::to_proto).collect(),
+            entries,
             leader_commit: self.leader_commit.map(ToProto::to_proto),
         }
     }
 }
 
+/// Returns the checksum of the batches in `entries`, or `None` for a heartbeat.
+fn crc32c_of(entries: &[pb::Entry]) -> Option<u32> {
+    if entries.is_empty() {
+        return None;
+    }
+    let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
+    for entry in entries {
+        if let Some(pb::entry::Payload::Batch(batch)) = &entry.payload {
+            digest.update(batch);
+        }
+    }
+    Some(digest.finalize() as u32)
+}
+
 impl FromProto<pb::AppendRequest> for AppendEntriesRequest<TypeConfig> {
     fn from_proto(request: pb::AppendRequest) -> Result<Self, DecodeError> {
+        if request.crc32c.is_some() && request.crc32c != crc32c_of(&request.entries) {
+            return Err(DecodeError::Damaged);
+        }
         let vote: Vote = FromProto::from_proto(require(request.vote, "AppendRequest", "vote")?)?;
         let prev_log_id = optional_log_id(request.prev_log_id)?;
         let mut entries = Vec::with_capacity(request.entries.len());

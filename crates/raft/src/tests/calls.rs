@@ -325,6 +325,7 @@ async fn terms_far_ahead_and_contradicting_logs_are_refused() {
         prev_log_id: prev.map(ToProto::to_proto),
         entries,
         leader_commit: Some(log_id(1, 1, 1).to_proto()),
+        crc32c: None,
     };
     let good = append(2, None, vec![entry(1, 0), entry(1, 1), entry(1, 2)]);
     caller.append(good.clone()).await.unwrap();

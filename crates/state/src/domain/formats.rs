@@ -11,7 +11,7 @@
 
 /// The newest format of commands and records. The state uses it as soon as all members can read it
 /// ([`RaiseFormat`](crate::domain::command::UpkeepOp::RaiseFormat)).
-pub const FORMAT: u32 = 16;
+pub const FORMAT: u32 = 17;
 
 /// The oldest format that this server reads. The server keeps writing this format until all members can read a newer
 /// one.
@@ -165,3 +165,6 @@ pub const WITH_RENAME_STAMPS: u32 = 16;
 pub const WITH_FACTOR_OF_EDITS: u32 = 16;
 /// The leader skips block numbers when a MetaServer moves.
 pub const WITH_SKIPPED_BLOCKS: u32 = 16;
+
+/// The state records the writer's checksum of each stored block, and inline content must match its checksum.
+pub const WITH_BLOCK_CHECKSUMS: u32 = 17;

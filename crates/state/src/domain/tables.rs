@@ -10,8 +10,8 @@ use minfs_proto::ids::{BlockId, InodeId, PATCHED_FROM, ServerId};
 use crate::domain::command::{Applied, Refusal, RequestId};
 pub use crate::domain::state::ExpiryKey;
 use crate::domain::state::{
-    Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Names, PastEntry, Piece, Session,
-    SessionId, Snapshot, Stamp, UsedRun, User,
+    ChecksumPage, Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Names, PastEntry, Piece,
+    Session, SessionId, Snapshot, Stamp, UsedRun, User,
 };
 
 /// A request with an id, and its answer.
@@ -92,6 +92,9 @@ pub trait ReadTables {
     fn next_extents(&self, blocks: Range<u64>) -> Result<Option<(BlockId, Vec<Extent>)>, Self::Error>;
     /// The content of a small block, if the MetaServers have it.
     fn content(&self, block: BlockId) -> Result<Option<Vec<u8>>, Self::Error>;
+    /// The page of checksums with this number. It is empty if none of its blocks is sealed.
+    fn checksum_page(&self, number: u64) -> Result<ChecksumPage, Self::Error>;
+
     /// The DataServers that have the replicas of `block`, if a replica was moved after the allocation.
     fn moved(&self, block: BlockId) -> Result<Option<Vec<ServerId>>, Self::Error>;
     /// The DataServer with this number.
@@ -248,6 +251,9 @@ pub trait Tables: ReadTables {
     fn put_content(&mut self, block: BlockId, content: &[u8]) -> Result<(), Self::Error>;
     /// Removes the inline content of a block from the state, if there is any.
     fn remove_content(&mut self, block: BlockId) -> Result<(), Self::Error>;
+    /// Writes a page of checksums. An empty page is removed.
+    fn put_checksum_page(&mut self, number: u64, page: &ChecksumPage) -> Result<(), Self::Error>;
+
     /// Records which DataServers have the replicas of a block now.
     fn put_moved(&mut self, block: BlockId, servers: &[ServerId]) -> Result<(), Self::Error>;
     /// Removes the records of moved replicas of `count` blocks from `first` on.

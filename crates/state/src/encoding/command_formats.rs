@@ -74,6 +74,7 @@ fn format_of_upkeep_op(op: &UpkeepOp) -> u32 {
         UpkeepOp::MoveReplica { block, .. } if block.shard().is_some() => WITH_SHARDS,
         UpkeepOp::RequireEncryption(_) | UpkeepOp::SetDataServerEncryption { .. } => WITH_ENCRYPTION,
         UpkeepOp::SkipBlocks { .. } => WITH_SKIPPED_BLOCKS,
+        UpkeepOp::SealBlocks { .. } => WITH_BLOCK_CHECKSUMS,
         UpkeepOp::SetReplication { .. } => WITH_SET_REPLICATION,
         UpkeepOp::SetDataServerAssembles { wide: true, .. } => WITH_WIDE_BLOCKS,
         UpkeepOp::SetDataServerAssembles { wide: false, .. } => WITH_PATCHED_BLOCKS,
@@ -108,6 +109,16 @@ fn is_of_version(part: &Part) -> bool {
 fn format_of_client_op(op: &ClientOp) -> u32 {
     match op {
         ClientOp::Mount(op) => format_of_mount_op(op),
+        ClientOp::Write(write) if !write.block_checksums.is_empty() || write.content_crc32c.is_some() => {
+            WITH_BLOCK_CHECKSUMS
+        }
+        ClientOp::Allocate { block_checksums, .. }
+        | ClientOp::Finalize { block_checksums, .. }
+        | ClientOp::Compose { block_checksums, .. }
+            if !block_checksums.is_empty() =>
+        {
+            WITH_BLOCK_CHECKSUMS
+        }
         ClientOp::Write(write) if write.clears_setuid => WITH_SETUID_CLEARING,
         ClientOp::Write(write) if write.is_same_save => WITH_INTERIM_VERSIONS,
         ClientOp::Allocate { plan: Some(plan), .. } | ClientOp::Stage { plan: Some(plan), .. }
@@ -213,6 +224,9 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
         group.expected.clear();
     }
     for op in command.op.client_ops_mut() {
+        if format < WITH_BLOCK_CHECKSUMS {
+            drop_block_checksums(op);
+        }
         match op {
             ClientOp::Write(write) => {
                 write.is_same_save &= format >= WITH_INTERIM_VERSIONS;
@@ -237,5 +251,18 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
             // detects that with `format_of` and does not propose the command.
             _ => {}
         }
+    }
+}
+
+fn drop_block_checksums(op: &mut ClientOp) {
+    match op {
+        ClientOp::Write(write) => {
+            write.block_checksums.clear();
+            write.content_crc32c = None;
+        }
+        ClientOp::Allocate { block_checksums, .. }
+        | ClientOp::Finalize { block_checksums, .. }
+        | ClientOp::Compose { block_checksums, .. } => block_checksums.clear(),
+        _ => {}
     }
 }

@@ -67,7 +67,7 @@ fn op_to_proto(op: &Op) -> pb::command::Op {
 /// The digest is the XXH3-64 of the encoded operations, without these fields:
 ///
 /// - The leader's allocation plans and encrypted secrets, because they differ in every attempt.
-/// - The CRC-32C, `before` and the purpose of a copy, because members of older releases do not know these fields.
+/// - All CRC-32C values, `before` and the purpose of a copy, because members of older releases do not know these fields.
 ///
 /// The replicated state stores digests, so the way they are computed must never change.
 pub fn digest(op: &Op) -> u64 {
@@ -87,7 +87,8 @@ pub fn digest(op: &Op) -> u64 {
         let mut operation = operation_to_proto(op);
         match &mut operation.operation {
             Some(Operation::Allocate(allocate)) => {
-                (allocate.plan, allocate.before, allocate.wishes) = (None, 0, None)
+                (allocate.plan, allocate.before, allocate.wishes) = (None, 0, None);
+                allocate.block_checksums.clear();
             }
             Some(Operation::Put(put)) => {
                 put.plan = None;
@@ -99,9 +100,19 @@ pub fn digest(op: &Op) -> u64 {
             })) => reserve.lacks_space = false,
             Some(Operation::Copy(copy)) => (copy.restores, copy.undeletes) = (false, false),
             Some(Operation::Stage(stage)) => (stage.plan, stage.wishes) = (None, None),
-            Some(Operation::Write(write)) => write.plan = None,
-            Some(Operation::Finalize(finalize)) => finalize.crc32c = None,
-            Some(Operation::Compose(compose)) => compose.crc32c = None,
+            Some(Operation::Write(write)) => {
+                write.plan = None;
+                write.content_crc32c = None;
+                write.block_checksums.clear();
+            }
+            Some(Operation::Finalize(finalize)) => {
+                finalize.crc32c = None;
+                finalize.block_checksums.clear();
+            }
+            Some(Operation::Compose(compose)) => {
+                compose.crc32c = None;
+                compose.block_checksums.clear();
+            }
             _ => (),
         }
         bytes.extend(operation.encode_length_delimited_to_vec());
@@ -247,6 +258,9 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
         UpkeepOp::AddServedTime { ms } => P::AddServedTime(*ms),
         UpkeepOp::BeginEpoch { skip } => P::BeginEpoch(*skip),
         UpkeepOp::SkipBlocks { skip } => P::SkipBlocks(*skip),
+        UpkeepOp::SealBlocks { checksums } => P::SealBlocks(pb::SealBlocks {
+            checksums: checksums.clone(),
+        }),
         UpkeepOp::RaiseFormat { format } => P::RaiseFormat(*format),
     }
 }
@@ -397,6 +411,7 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
         })),
         P::AddServedTime(ms) => Op::Upkeep(UpkeepOp::AddServedTime { ms }),
         P::SkipBlocks(skip) => Op::Upkeep(UpkeepOp::SkipBlocks { skip }),
+        P::SealBlocks(pb::SealBlocks { checksums }) => Op::Upkeep(UpkeepOp::SealBlocks { checksums }),
         P::BeginEpoch(skip) => Op::Upkeep(UpkeepOp::BeginEpoch { skip }),
         P::RaiseFormat(format) => Op::Upkeep(UpkeepOp::RaiseFormat { format }),
         P::ChangeUser(change) => Op::User(user_op_from_proto(change)?),

@@ -319,6 +319,8 @@ pub(super) fn write_to_proto(write: &Write) -> v1::Write {
         clears_setuid: write.clears_setuid,
         expected: write.expected.iter().map(expected).collect(),
         plan: write.plan.as_ref().map(plan_to_proto),
+        block_checksums: write.block_checksums.clone(),
+        content_crc32c: write.content_crc32c,
     }
 }
 
@@ -374,6 +376,8 @@ pub(super) fn write_from_proto(write: v1::Write) -> Result<Write, DecodeError> {
         clears_setuid: write.clears_setuid,
         expected: expected.map(|block| (block.offset, BlockId(block.id))).collect(),
         plan: write.plan.map(plan_from_proto),
+        block_checksums: write.block_checksums,
+        content_crc32c: write.content_crc32c,
     };
     match write.inline_bytes() {
         ..=MAX_INLINE_BYTES => Ok(write),

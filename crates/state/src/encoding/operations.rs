@@ -114,7 +114,9 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             plan,
             staged,
             wishes,
+            block_checksums,
         } => P::Allocate(v1::Allocate {
+            block_checksums: block_checksums.clone(),
             target: target(at),
             size: *size,
             plain: !staged,
@@ -134,7 +136,9 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             staged,
             attributes,
             condition,
+            block_checksums,
         } => P::Finalize(v1::Finalize {
+            block_checksums: block_checksums.clone(),
             target: target(at),
             inode: inode.0,
             size: *size,
@@ -166,7 +170,9 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             checksums,
             attributes,
             condition,
+            block_checksums,
         } => P::Compose(v1::Compose {
+            block_checksums: block_checksums.clone(),
             target: target(at),
             parts: parts.iter().map(part_to_proto).collect(),
             md5: checksums.md5.clone(),
@@ -500,6 +506,7 @@ fn allocate_from_proto(allocate: v1::Allocate) -> Result<ClientOp, DecodeError> 
         plan: allocate.plan.map(plan_from_proto),
         staged: !allocate.plain,
         wishes: wishes_from_proto(allocate.wishes),
+        block_checksums: allocate.block_checksums,
     })
 }
 
@@ -515,6 +522,7 @@ fn finalize_from_proto(finalize: v1::Finalize) -> Result<ClientOp, DecodeError> 
         staged: (finalize.first_block != 0).then_some(BlockId(finalize.first_block)),
         attributes: attributes_from_proto(finalize.attributes)?,
         condition: condition_from_proto(finalize.condition),
+        block_checksums: finalize.block_checksums,
     })
 }
 
@@ -564,6 +572,7 @@ fn compose_from_proto(compose: v1::Compose) -> Result<ClientOp, DecodeError> {
         checksums,
         attributes: attributes_from_proto(compose.attributes)?,
         condition: condition_from_proto(compose.condition),
+        block_checksums: compose.block_checksums,
     })
 }
 

@@ -13,8 +13,8 @@ use prost::Message;
 
 use super::StorageError;
 use crate::domain::state::{
-    Adoption, BlockRun, Counters, DataServer, Garbage, GarbageReason, OpenWrite, Piece, Reservation, Stamp,
-    Totals, UsedRun, WriteState,
+    Adoption, BlockRun, ChecksumPage, Counters, DataServer, Garbage, GarbageReason, OpenWrite, Piece,
+    Reservation, Stamp, Totals, UsedRun, WriteState,
 };
 use crate::domain::tables::RequestRecord;
 use crate::encoding;
@@ -340,6 +340,28 @@ pub fn decode_run(key: &[u8], bytes: &[u8]) -> Result<UsedRun, StorageError> {
             }),
         },
     })
+}
+
+/// Encodes a page as its bits and its checksums, all little-endian. This record is no protobuf message, because every
+/// small file rewrites one, and tags would add to its size. Added in format 17.
+pub fn encode_checksum_page(page: &ChecksumPage) -> Vec<u8> {
+    let (present, checksums) = page.parts();
+    let mut bytes = Vec::with_capacity(8 + 4 * checksums.len());
+    bytes.extend_from_slice(&present.to_le_bytes());
+    for checksum in checksums {
+        bytes.extend_from_slice(&checksum.to_le_bytes());
+    }
+    bytes
+}
+
+pub fn decode_checksum_page(bytes: &[u8]) -> Result<ChecksumPage, StorageError> {
+    let corrupt = || StorageError::Corrupt(format!("page of checksums: {} bytes", bytes.len()));
+    let (present, checksums) = bytes.split_first_chunk::<8>().ok_or_else(corrupt)?;
+    let (checksums, []) = checksums.as_chunks::<4>() else {
+        return Err(corrupt());
+    };
+    let checksums = checksums.iter().copied().map(u32::from_le_bytes).collect();
+    ChecksumPage::from_parts(u64::from_le_bytes(*present), checksums).ok_or_else(corrupt)
 }
 
 pub fn encode_pieces(pieces: &[Piece]) -> Vec<u8> {

@@ -185,6 +185,7 @@ pub fn sample_commands() -> Vec<Command> {
             staged: None,
             attributes: AttributeChange::default(),
             condition: Condition::Any,
+            block_checksums: Vec::new(),
         }),
         Op::Client(ClientOp::CreateSnapshot {
             name: "before".to_owned(),
@@ -252,5 +253,6 @@ fn allocate(raw: &str, size: u64, staged: bool) -> Op {
         }),
         staged,
         wishes: Default::default(),
+        block_checksums: Vec::new(),
     })
 }

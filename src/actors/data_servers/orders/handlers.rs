@@ -49,16 +49,17 @@ impl DataServersActor {
     /// Returns the orders to send to a DataServer in the answer to its heartbeat.
     pub(in crate::data_servers) fn orders_for(&mut self, server: ServerId) -> Vec<DataServerCommand> {
         let now = Instant::now();
-        let Some(view) = self.view.as_ref().filter(|view| view.orders.any_for(server)) else {
+        let waiting = self.view.as_ref().filter(|view| view.orders.any_for(server));
+        let live = waiting.and_then(|view| self.live_servers(view, now).ok());
+        let Some(view) = &mut self.view else {
             return Vec::new();
         };
-        let Ok(live) = self.live_servers(view, now) else {
-            return Vec::new();
-        };
-        match &mut self.view {
-            Some(view) => view.orders.hand_out(server, &live, now),
-            None => Vec::new(),
+        let mut orders = view.doubts.hand_out(server, now);
+        if let Some(live) = live {
+            orders.extend(view.orders.hand_out(server, &live, now));
         }
+        self.expect_copies(server, &orders, now);
+        orders
     }
 }
 

@@ -194,6 +194,10 @@ impl Orders {
         }
         for removal in surplus {
             if let Some(servers) = of_blocks.get(&removal.block.whole()) {
+                assert!(
+                    !servers.contains(&(removal.server, removal.block)),
+                    "a plan removes a replica that it relies on: {removal:?}"
+                );
                 let same = last.remove(removal).filter(|(known, _)| known == servers);
                 self.keepers
                     .insert(*removal, same.unwrap_or_else(|| (servers.clone(), now)));
@@ -324,6 +328,14 @@ impl Orders {
         let once: BTreeSet<BlockId> = removals.into_iter().collect();
         let mut commands: Vec<_> = once.into_iter().map(DataServerCommand::Delete).collect();
         let copies = self.copies_to(server, live, now);
+        for copy in &copies {
+            if let DataServerCommand::Copy { block, .. } | DataServerCommand::Rebuild(block) = copy {
+                assert!(
+                    !receiver.has(*block),
+                    "a copy of block {block} would replace a good replica"
+                );
+            }
+        }
         commands.extend(self.deliveries(&copies, live, now));
         commands.extend(copies);
         commands

@@ -21,6 +21,7 @@ use super::*;
 mod admission;
 mod coding;
 mod decisions;
+mod doubts;
 mod health;
 mod heartbeats;
 mod leaving;
@@ -156,8 +157,8 @@ fn registration_of(n: u32) -> Op {
 
 fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
     HeartbeatReceived {
-        known_at: Vec::new(),
-        lacks_acknowledged: false,
+        served: None,
+        process: 0,
         id: format!("ds-{n}"),
         addr: format!("host-{n}:800{n}"),
         corrupt: vec![],
@@ -167,7 +168,7 @@ fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
         total_capacity: 1 << 41,
         deadline: Instant::now() + Duration::from_secs(60),
         addr_is_derived: false,
-        is_outdated: false,
+        is_probed: false,
         of_this_cluster: true,
         disk_failure: None,
         encryption: None,

@@ -21,7 +21,7 @@ impl Harness {
     }
 
     /// FSCK orders copies from server 1 to server 2, and removals.
-    async fn fsck(&self, term: u64, blocks: &[u64], surplus: Vec<Removal>) {
+    pub(super) async fn fsck(&self, term: u64, blocks: &[u64], surplus: Vec<Removal>) {
         let repair = |&block| Repair {
             block: BlockId(block),
             to: ServerId(2),
@@ -44,7 +44,7 @@ impl Harness {
     }
 
     /// The answer to a heartbeat.
-    async fn orders_for(&self, n: u32, blocks: &[u64]) -> Vec<DataServerCommand> {
+    pub(super) async fn orders_for(&self, n: u32, blocks: &[u64]) -> Vec<DataServerCommand> {
         self.receive(heartbeat(n, blocks.to_vec())).await.unwrap()
     }
 }

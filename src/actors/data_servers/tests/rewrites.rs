@@ -20,6 +20,7 @@ impl Harness {
             checksums: Checksums::default(),
             attributes: AttributeChange::default(),
             condition: Condition::Any,
+            block_checksums: Vec::new(),
         };
         self.state.apply(Op::Client(compose)).unwrap();
     }

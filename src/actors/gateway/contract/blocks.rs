@@ -66,6 +66,7 @@ pub(super) async fn locate_or_allocate(
         plan: None, // the leader adds it
         staged: request.staged,
         wishes: Default::default(),
+        block_checksums: Vec::new(),
     };
     if let Some(id) = call.request_id()? {
         // A retried allocation gets its original answer, even if a new allocation would fail at this point.

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use minfs_proto::admin::reports_server::Reports;
+use minfs_proto::admin::{OfferBlocksRequest, OfferBlocksResponse};
 use minfs_proto::admin::{ReportBlocksRequest, ReportBlocksResponse};
 use minfs_proto::dfs::meta_server_service_server::MetaServerService;
 use minfs_proto::dfs::*;
@@ -149,5 +150,12 @@ impl Reports for MetaService {
         }
         let answer = heartbeats::receive_changes(&self.0, &call, message).await;
         self.0.respond(&call, answer)
+    }
+
+    async fn offer_blocks(
+        &self,
+        request: Request<OfferBlocksRequest>,
+    ) -> Result<Response<OfferBlocksResponse>, Status> {
+        self.0.dispatch(request, super::offers::offer_blocks).await
     }
 }

@@ -9,6 +9,7 @@ use minfs_state::domain::command::{Applied, ClientOp, Group, Op, Outcome, Part, 
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::encoding::{conflict_to_proto, digest_by, moment_to_proto, operation_from_proto};
 
+use super::restores;
 use crate::gateway::allocations::{check_size, locate_allocated};
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
@@ -36,6 +37,7 @@ pub(super) async fn change(
     let ops = ops.collect::<Result<Vec<_>, _>>()?;
     check_ops(backend, &ops)?;
     lowering::prepare_files(backend, call, &ops).await?;
+    restores::check(backend, call, &ops).await?;
     let sizes = ops.iter().map(allocated_size).collect();
     let outcomes = carry_out(backend, call, ops, request.atomic).await?;
     results_of(backend, call, outcomes, sizes).await
@@ -314,7 +316,12 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size)
                     ..block(located, room)
                 }
             });
+            let erasure = match blocks.scheme {
+                None if blocks.count > 1 => backend.scanner.state.read(|view| view.counters())?.erasure,
+                None | Some(_) => None,
+            };
             P::Allocated(v1::Allocated {
+                should_be_coded: erasure.is_some_and(|it| it.replication == blocks.replication),
                 inode: inode.0,
                 blocks: located.collect(),
                 replication: blocks.replication,

@@ -33,6 +33,7 @@ mod operations;
 mod pages;
 mod readable;
 mod reads;
+mod restores;
 mod sessions;
 mod tickets;
 mod watch;

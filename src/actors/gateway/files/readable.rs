@@ -146,6 +146,8 @@ impl<'v, 'e> Readable<'v, 'e> {
         match content.transpose()?.flatten() {
             Some(content) => {
                 self.room = self.room.saturating_sub(content.len());
+                // Content that an earlier release stored gets a checksum for its way to the reader, too.
+                block.crc32c = block.crc32c.or_else(|| Some(crc32c::crc32c(&content)));
                 block.content = content.into();
             }
             None => check_served(used, &block.locations, id)?,

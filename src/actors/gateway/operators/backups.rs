@@ -75,6 +75,7 @@ fn located(
             && let Some(content) = view.content(BlockId(id))?
         {
             content_bytes += content.len();
+            block.crc32c = block.crc32c.or_else(|| Some(crc32c::crc32c(&content)));
             block.content = content.into();
         }
         Ok(block)

@@ -1,10 +1,12 @@
-//! Handles `GetBlockSizes`, which tells a DataServer how many bytes of each block belong to a file. The DataServer then
-//! removes any further bytes.
+//! Handles `GetBlockSizes`, which tells a DataServer what the metadata say about its blocks: how many bytes of each
+//! belong to a file, and the writer's checksum.
 
 use minfs_proto::admin::block_size::State;
 use minfs_proto::admin::{BlockSize, GetBlockSizesRequest, GetBlockSizesResponse, MAX_BLOCK_SIZES};
 use minfs_proto::ids::BlockId;
+use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::command::Refusal;
+use minfs_state::domain::state::ALL_OWN;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
@@ -33,25 +35,44 @@ pub(super) async fn block_sizes(
         return Err(Refusal::invalid_argument(why).into());
     }
     check_position(backend, call).await?;
-    let mut sizes = read(backend, &request.block_ids).await?;
+    let mut sizes = read(backend, &request).await?;
     if call.is_linearizable() && sizes.iter().any(|size| size.state() == State::Open) {
         backend.neighbours.raft_node.await_read(call).await?;
-        sizes = read(backend, &request.block_ids).await?;
+        sizes = read(backend, &request).await?;
     }
     Ok(GetBlockSizesResponse { sizes })
 }
 
-async fn read(backend: &Backend, blocks: &[u64]) -> Result<Vec<BlockSize>, StorageError> {
-    let mut sizes = Vec::with_capacity(blocks.len());
-    for blocks in blocks.chunks(BLOCKS_A_TURN) {
-        sizes.extend(backend.scanner.state.read(|view| sizes_of(view, blocks))?);
+async fn read(backend: &Backend, request: &GetBlockSizesRequest) -> Result<Vec<BlockSize>, StorageError> {
+    let mut own_from = ALL_OWN;
+    if !request.data_server.is_empty() {
+        let servers = backend.scanner.state.read(|view| view.servers())?;
+        // A DataServer that is not registered yet may have any cluster's blocks.
+        own_from = servers
+            .iter()
+            .find(|known| known.id == request.data_server)
+            .and_then(|known| known.own_from);
+    }
+    let mut sizes = Vec::with_capacity(request.block_ids.len());
+    for blocks in request.block_ids.chunks(BLOCKS_A_TURN) {
+        sizes.extend(
+            backend
+                .scanner
+                .state
+                .read(|view| sizes_of(view, blocks, own_from))?,
+        );
         tokio::task::yield_now().await;
     }
     Ok(sizes)
 }
 
-fn sizes_of(view: &StateView<'_>, blocks: &[u64]) -> Result<Vec<BlockSize>, StorageError> {
+fn sizes_of(
+    view: &StateView<'_>,
+    blocks: &[u64],
+    own_from: Option<BlockId>,
+) -> Result<Vec<BlockSize>, StorageError> {
     let counters = view.counters()?;
+    let mut checksums = ChecksumReader::default();
     let size_of = |&block: &u64| {
         let used = view.run_of(BlockId(block))?;
         let is_coded = used.as_ref().is_some_and(|used| used.run.scheme.is_some());
@@ -60,11 +81,17 @@ fn sizes_of(view: &StateView<'_>, blocks: &[u64]) -> Result<Vec<BlockSize>, Stor
             None if block < counters.next_block => (State::Unused, 0),
             Some(_) | None => (State::Open, 0),
         };
+        let is_written = state == State::Written;
+        let is_foreign = is_written && own_from.is_none_or(|from| block < from.0);
         Ok(BlockSize {
+            is_foreign,
+            crc32c: checksums
+                .of(view, BlockId(block))?
+                .filter(|_| is_written && !is_foreign),
             state: state.into(),
             bytes,
             is_coded,
-            is_immutable: state == State::Written && counters.lock_clock.is_some(),
+            is_immutable: is_written && counters.lock_clock.is_some(),
         })
     };
     blocks.iter().map(size_of).collect()

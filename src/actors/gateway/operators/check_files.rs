@@ -17,6 +17,7 @@ use minfs_proto::admin::{
 use minfs_proto::ids::{InodeId, ServerId};
 use minfs_proto::path::{CleanPath, InvalidPath, MAX_PATH_BYTES};
 use minfs_state::domain::access::rights::{Demand, real_path};
+use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::history::kept_files::{self, Position, Walk};
 use minfs_state::domain::state::{Entry, EntryKind};
@@ -231,11 +232,15 @@ impl Page {
         }
         let (mut worst, mut corrupt, mut blocks, mut bad_blocks) = (Health::Healthy, false, 0, 0);
         let (mut described, mut scheme) = (Vec::new(), None);
+        let (mut checksums, mut unsealed) = (ChecksumReader::default(), 0);
         let replication = judge_file(view, &self.replica_map, file, |block, index, alike| {
             worst = worst.max(block.health);
             scheme = scheme.or(block.view.scheme);
             blocks += alike;
             let is_damaged = block.view.servers_with(false).next().is_some();
+            if checksums.of(view, block.view.block)?.is_none() {
+                unsealed += alike;
+            }
             corrupt |= is_damaged;
             // Surplus replicas are no problem: the cluster moves replicas, and deletes the old ones afterwards.
             if block.health >= Health::UnderReplicated || is_damaged {
@@ -247,6 +252,7 @@ impl Page {
             view.spend(1)
         })?;
         self.counts.blocks = self.counts.blocks.saturating_add(blocks);
+        self.counts.unsealed_blocks = self.counts.unsealed_blocks.saturating_add(unsealed);
         self.counts.bytes = self.counts.bytes.saturating_add(file.size);
         let (count, state) = match worst {
             Health::Healthy => (&mut self.counts.healthy, FileState::FileHealthy),

@@ -46,7 +46,6 @@ mod past_replicas;
 mod read_state;
 mod upkeep;
 mod users;
-pub(super) mod wrong_replicas;
 
 /// The service for operators.
 #[derive(Clone)]
@@ -183,7 +182,7 @@ impl AdminService for OperatorService {
         &self,
         request: Request<admin::DiscardReplicaRequest>,
     ) -> Result<Response<admin::DiscardReplicaResponse>, Status> {
-        self.0.dispatch(request, wrong_replicas::discard_replica).await
+        self.0.dispatch(request, upkeep::discard_replica).await
     }
 
     async fn set_past_replicas(

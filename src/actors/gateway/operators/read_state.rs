@@ -15,6 +15,7 @@ use minfs_proto::admin::{ReadStateRequest, ReadStateResponse, StateSummary, Stor
 use minfs_proto::ids::InodeId;
 use minfs_security::Secrets;
 use minfs_state::background;
+use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::command::{ClientOp, Outcome, Refusal};
 use minfs_state::domain::state::{Stamp, UsedRun, WriteState};
 use minfs_state::domain::tables::ReadTables;
@@ -32,6 +33,9 @@ use crate::unix_ms;
 
 /// The approximate size of the records in one message of the stream, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
+
+/// The maximum number of entries for stored blocks in one message of the stream.
+const PIECE_BLOCKS: usize = 16_384;
 
 /// How many messages may be queued for the client.
 const PIECES: usize = 4;
@@ -187,13 +191,24 @@ fn send_state(
         return Ok(());
     }
     let (mut piece, mut blocks) = (Vec::with_capacity(PIECE_BYTES), Vec::new());
+    let mut checksums = ChecksumReader::default();
     view.for_each_record(|record| {
         if left_out.contains(record) {
             return Ok(true);
         }
         write_record(&mut piece, record);
         if with_content && let Some(used) = stored_run(record)? {
-            blocks.extend(stored_blocks(&used, left_out.crc32c(used.run.first)));
+            for stored in stored_blocks(view, &mut checksums, &used, left_out.crc32c(used.run.first)) {
+                blocks.push(stored?);
+                if blocks.len() == PIECE_BLOCKS
+                    && !send(
+                        Content::Records(std::mem::take(&mut piece).into()),
+                        std::mem::take(&mut blocks),
+                    )
+                {
+                    return Ok(false);
+                }
+            }
         }
         if piece.len() < PIECE_BYTES {
             return Ok(true);
@@ -205,16 +220,26 @@ fn send_state(
     Ok(())
 }
 
-fn stored_blocks(used: &UsedRun, crc32c: Option<u32>) -> Option<StoredBlocks> {
-    let WriteState::Written { at_ms, size, .. } = used.write else {
-        return None;
+/// Describes each block of a written run with its writer's checksum. `of_content` is the checksum of the run's inline
+/// content, if it has any.
+fn stored_blocks(
+    view: &StateView<'_>,
+    checksums: &mut ChecksumReader,
+    used: &UsedRun,
+    of_content: Option<u32>,
+) -> impl Iterator<Item = Result<StoredBlocks, StorageError>> {
+    let written_ms = match used.write {
+        WriteState::Written { at_ms, .. } => at_ms,
+        WriteState::Open(_) => 0,
     };
-    Some(StoredBlocks {
-        first: used.run.first.0,
-        count: used.run.count,
-        written_ms: at_ms,
-        block_size: used.run.block_size,
-        size,
-        crc32c,
+    used.run.blocks().map(move |block| {
+        Ok(StoredBlocks {
+            first: block.0,
+            count: 1,
+            written_ms,
+            block_size: used.run.block_size,
+            size: used.bytes_of(block),
+            crc32c: checksums.of(view, block)?.or(of_content),
+        })
     })
 }

@@ -1,5 +1,5 @@
-//! Handles `GetUpkeep`, `GetFaultTolerance`, `AllowMassDelete` and `AdmitDataServer`. They show the leader's background
-//! work, and let operators make the decisions that it waits for.
+//! Handles `GetUpkeep`, `GetFaultTolerance`, `AllowMassDelete`, `AdmitDataServer` and `DiscardReplica`. They show the
+//! leader's background work, and let operators make the decisions that it waits for.
 //!
 //! The figures come from three sources: block reports and orders from the DataServer registry, the results of the
 //! latest passes from the scheduler, and the garbage records from the state.
@@ -11,12 +11,15 @@ use minfs_proto::admin::{
     AdmitDataServerResponse, AllowMassDeleteResponse, DataServerUpkeep, GetFaultToleranceResponse,
     GetUpkeepResponse,
 };
+use minfs_proto::admin::{DiscardReplicaRequest, DiscardReplicaResponse};
+use minfs_proto::ids::BlockId;
 use minfs_state::domain::state::{ServerMode, ServerStatus};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::upkeep::balance::ServerUse;
 use minfs_state::domain::upkeep::gc::UnrecordedBlocks;
 
 use crate::data_servers::messages::DataServerReport;
+use crate::data_servers::messages::DiscardReplica;
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::neighbours::ask;
@@ -150,6 +153,22 @@ pub(super) async fn admit_data_server(
     backend.confirm_leadership(call).await?;
     backend.neighbours.registry.admit(call, name).await?;
     Ok(AdmitDataServerResponse {})
+}
+
+/// Has a replica or shard deleted whose bytes are wrong although its own checksums match.
+pub(super) async fn discard_replica(
+    backend: &Backend,
+    call: &Call,
+    request: DiscardReplicaRequest,
+) -> Result<DiscardReplicaResponse, Failure> {
+    backend.confirm_leadership(call).await?;
+    super::check_complete(&backend.neighbours.registry.reports(call).await?)?;
+    let discard = DiscardReplica {
+        block: BlockId(request.block_id),
+        holder: request.data_server,
+    };
+    backend.neighbours.registry.discard(call, discard).await?;
+    Ok(DiscardReplicaResponse {})
 }
 
 fn data_server(

@@ -151,8 +151,8 @@ async fn a_heartbeat_goes_to_the_registry_and_its_orders_come_back() {
     assert_eq!(commands[1].targets, ["ds-2:8000"]);
     let beats = rig.with(|neighbour, _| neighbour.beats.clone()).await;
     let beat = HeartbeatReceived {
-        known_at: Vec::new(),
-        lacks_acknowledged: false,
+        served: None,
+        process: 0,
         id: "ds-1".into(),
         addr: "127.0.0.1:8001".into(),
         blocks: vec![1, 5].into(),
@@ -162,7 +162,7 @@ async fn a_heartbeat_goes_to_the_registry_and_its_orders_come_back() {
         total_capacity: 4,
         deadline: beats[0].deadline,
         addr_is_derived: true,
-        is_outdated: false,
+        is_probed: false,
         of_this_cluster: false,
         disk_failure: None,
         encryption: None,

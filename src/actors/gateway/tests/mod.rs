@@ -33,7 +33,7 @@ use super::{
 };
 use crate::auditor::messages::{VerifyState, VerifyStatus};
 use crate::data_servers::messages::{
-    AdmitDataServer, DataServerCommand, DataServerLeft, DataServerReport, DataServerReports,
+    AdmitDataServer, DataServerCommand, DataServerLeft, DataServerReport, DataServerReports, DiscardReplica,
     GetDataServerReports, GetOrders, HeartbeatError, HeartbeatReceived, OrderCounts, SetServerMode,
 };
 use crate::raft_node::messages::{
@@ -301,6 +301,14 @@ impl Handler<DataServerLeft> for Neighbour {
 
     fn handle(&mut self, left: DataServerLeft, _: &mut Self::Context) {
         self.left.push(left);
+    }
+}
+
+impl Handler<DiscardReplica> for Neighbour {
+    type Result = Result<(), HeartbeatError>;
+
+    fn handle(&mut self, _: DiscardReplica, _: &mut Self::Context) -> Self::Result {
+        Err(HeartbeatError::NotLeader)
     }
 }
 

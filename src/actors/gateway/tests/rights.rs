@@ -270,6 +270,15 @@ impl Secured {
                 secret: SECRET.into(),
             })),
             Rpc::GetKey => ask!(admin.get_key(GetKeyRequest { id: "K1".into() })),
+            Rpc::OfferBlocks => {
+                let offer = minfs_proto::admin::OfferBlocksRequest {
+                    data_server: "ds-1".into(),
+                    ..Default::default()
+                };
+                let mut reports =
+                    minfs_proto::admin::reports_client::ReportsClient::new(self.rig.channel.clone());
+                ask!(reports.offer_blocks(offer))
+            }
             Rpc::GetBlockSizes => {
                 ask!(admin.get_block_sizes(minfs_proto::admin::GetBlockSizesRequest::default()))
             }

@@ -317,6 +317,7 @@ async fn the_proposal_of_a_staged_write_is_marked() {
         plan: None,
         staged: true,
         wishes: Default::default(),
+        block_checksums: Vec::new(),
     });
     let [first, Op::Client(ClientOp::Finalize { staged, .. })] = &ops[..] else {
         panic!("{ops:?}");

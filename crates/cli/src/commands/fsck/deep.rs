@@ -1,37 +1,10 @@
 //! `minfs fsck --deep`: reads every replica of every file, verifies the content, and has wrong replicas replaced.
 //!
-//! A DataServer detects damage through the checksums that it stores with each replica. It cannot detect a replica whose
-//! bytes are wrong but match those checksums. An ordinary reader uses only one replica, so the others may be wrong
-//! unnoticed. This check therefore compares all replicas with each other, and with the checksum of the whole file. The
-//! client's `Verifier` does that for one file.
+//! An ordinary reader uses only one replica, so the others may be wrong until the scrub reaches them. This check
+//! compares all replicas with the writer's checksums at once, and computes all parity again. The client's `Verifier`
+//! does that for one file.
 //!
-//! When replicas differ, the check must decide which of them to delete. If the file has a checksum, the checksum
-//! decides. If it has none, only a majority vote of the replicas is left. But a majority can be wrong, for example
-//! after a repair has copied a wrong replica. Files can share blocks, so another file's checksum may be able to settle
-//! the question. `read_all` therefore works in three passes:
-//!
-//! 1. It verifies all files below the given path. If the replicas of a file without a checksum differ, it sets the file
-//!    aside as *disputed*.
-//! 2. If any file is disputed, it verifies all other files of the cluster, including the history. Their checksums
-//!    repair any blocks that they share with the disputed files.
-//! 3. It verifies the disputed files again, and this time lets the majority decide.
-//!
-//! For example, with `minfs fsck --deep /a`:
-//!
-//! ```text
-//! block 7 has three replicas with the bytes X, Y, Y. X is correct.
-//! /a/f uses block 7, and has no checksum.  /b/g uses block 7, and has a checksum.
-//!
-//! pass 1   /a/f is disputed. A vote would choose Y, and delete the only correct replica.
-//! pass 2   /b/g matches its checksum only with X, so both Y replicas are discarded.
-//! pass 3   The replicas of /a/f agree, so no vote is needed.
-//! ```
-//!
-//! Invariant: a majority never overrules a checksum. If the user may not list all files for pass 2, no vote takes
-//! place, and the disputed files are reported as damaged.
-//!
-//! Trade-off: a single disputed file makes the check read the whole cluster. `--rate` limits the load on the
-//! DataServers.
+//! Invariant: only a checksum or the operator decides between replicas that differ. A majority can be wrong.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -120,8 +93,20 @@ pub(super) async fn read_all(
     checked: &FileCheck,
     rate: u64,
     max_problems: u32,
+    trusted: Option<&str>,
 ) -> Result<ReadSummary, Failure> {
     let mut verifier = Verifier::new(Files::new(client.clone(), TransferOptions::default())).repairing();
+    if let Some(name) = trusted {
+        let servers = client.upkeep().await?.data_servers;
+        let found = servers
+            .into_iter()
+            .rfind(|server| server.id == name || server.addr == name);
+        verifier = verifier.trusting(
+            found
+                .ok_or_else(|| Error::NotFound(format!("no DataServer {name}")))?
+                .addr,
+        );
+    }
     let throttle = Throttle {
         rate,
         paid_at: Cell::new(Instant::now()),
@@ -138,7 +123,7 @@ pub(super) async fn read_all(
         describe_all: true,
         ..CheckFilesRequest::default()
     });
-    let (mut content, mut disputed) = (ReadSummary::default(), Vec::new());
+    let mut content = ReadSummary::default();
     while let Some((page, _)) = pages.next(client).await? {
         let counts = page.counts.unwrap_or_default();
         if (page.problems.len() as u64) < counts.files.saturating_sub(counts.being_written) {
@@ -152,81 +137,15 @@ pub(super) async fn read_all(
         });
         let mut verified = stream::iter(verified).buffer_unordered(FILES_AT_ONCE);
         while let Some((file, verified)) = verified.next().await {
-            match verified {
-                Ok(Verified {
-                    dispute: Some(why), ..
-                }) => disputed.push((file.clone(), why)),
-                verified => content.add(&FileReport::from(file), verified)?,
-            }
+            content.add(&FileReport::from(file), verified)?;
             content.problems.truncate(max_problems as usize);
         }
-    }
-    if !disputed.is_empty() {
-        let objection = consult_checksums(client, &verifier, path, &read).await?;
-        verifier = verifier.trusting_majority();
-        for (file, why) in disputed {
-            let ((target, at), file) = (place_of(&file), FileReport::from(&file));
-            let verified = match objection {
-                Some(objection) => Err(TransferError::Damaged(format!("{why}; {objection}"))),
-                // The wrong replicas may be gone already, if another file shares the block and has a checksum. Report
-                // this file as a problem anyway.
-                None => verifier
-                    .verify(target, at, &label(&file), &read)
-                    .await
-                    .map(|mut verified| {
-                        verified.dispute = Some(format!("{why}; the wrong ones are being replaced"));
-                        verified
-                    }),
-            };
-            content.add(&file, verified)?;
-        }
-        content.problems.truncate(max_problems as usize);
     }
     progress.finish(content.bytes);
     content.problems.sort_by(|a, b| a.message.cmp(&b.message));
     content.unreachable = verifier.unreachable();
     await_reports(client, &(&content.damaged_on - &content.unreachable)).await?;
     Ok(content)
-}
-
-/// Verifies the history and all files outside the path `verified`. Their checksums may identify the correct replica of
-/// a block that they share with a disputed file (a file without a checksum whose replicas differ). Returns `None` if a
-/// majority vote among the replicas may follow, and otherwise the reason why it must not.
-async fn consult_checksums(
-    client: &Client,
-    verifier: &Verifier,
-    verified: &str,
-    read: &impl AsyncFn(u64, u64),
-) -> Result<Option<&'static str>, Failure> {
-    let mut pages = CheckPages::new(CheckFilesRequest {
-        max_problems: u32::MAX,
-        describe_all: true,
-        with_history: true,
-        ..CheckFilesRequest::default()
-    });
-    let verified = format!("{}/", verified.trim_end_matches('/'));
-    loop {
-        let files = match pages.next(client).await {
-            Ok(Some((page, _))) => page.problems,
-            Ok(None) => return Ok(None),
-            Err(Error::Denied(_)) => return Ok(Some("only an administrator of / can have it repaired")),
-            Err(error) => return Err(error.into()),
-        };
-        let others = files
-            .iter()
-            .filter(|file| file.kept.is_some() || !file.path.starts_with(&verified));
-        let results = others.map(async |file| {
-            let (target, at) = place_of(file);
-            verifier.verify(target, at, &file.path, read).await
-        });
-        let mut results = stream::iter(results).buffer_unordered(FILES_AT_ONCE);
-        // Do not report problems of these files: the user did not ask to check them.
-        while let Some(result) = results.next().await {
-            if let Err(TransferError::Meta(error @ Error::Unavailable(_))) = result {
-                return Err(error.into());
-            }
-        }
-    }
 }
 
 /// Waits for the next heartbeat of these DataServers. Until then the leader counts their damaged replicas as good.
@@ -269,19 +188,24 @@ impl ReadSummary {
         self.files += 1;
         self.bytes += u64::try_from(file.size).unwrap_or(0);
         let (count, state, message) = match verified {
+            Ok(Verified {
+                dispute: Some(why), ..
+            }) => {
+                let advice = "no checksum says which is right: choose one with `minfs fsck --deep --trust DATASERVER PATH`";
+                (&mut self.damaged, "damaged", format!("{why}; {advice}"))
+            }
             Ok(verified) => {
                 self.without_checksum += u64::from(!verified.has_checksum);
                 self.unread_replicas += verified.unread_replicas;
                 let bad = verified.damaged_replicas.iter().chain(&verified.unread);
                 self.damaged_on.extend(bad.map(|(_, addr)| addr.clone()));
-                let message = match (verified.damaged_replicas.first(), verified.dispute) {
-                    (Some((block, addr)), _) => format!(
-                        "{}: can be read, but block {block} is damaged on {addr}",
-                        label(file)
-                    ),
-                    (None, Some(dispute)) => dispute,
-                    (None, None) => return Ok(()),
+                let Some((block, addr)) = verified.damaged_replicas.first() else {
+                    return Ok(());
                 };
+                let message = format!(
+                    "{}: can be read, but block {block} is damaged on {addr}",
+                    label(file)
+                );
                 (&mut self.with_damaged_replica, "damaged replica", message)
             }
             Err(TransferError::Damaged(message)) => (&mut self.damaged, "damaged", message),

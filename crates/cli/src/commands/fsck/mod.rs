@@ -47,6 +47,10 @@ pub(crate) struct Fsck {
     /// With --deep, the maximum bytes to read per second, such as 20M. 0 means no limit
     #[arg(long, value_name = "SIZE", default_value = "100M", requires = "deep", value_parser = size_change::rate)]
     rate: u64,
+    /// With --deep, keep the replica on this DataServer (its id or address) where replicas differ and no checksum says
+    /// which is right. The other replicas are replaced
+    #[arg(long, value_name = "DATASERVER", requires_all = ["deep", "path"])]
+    trust: Option<String>,
     /// Absolute path of a file or directory [default: everything]
     pub(crate) path: Option<String>,
 }
@@ -62,7 +66,18 @@ impl Fsck {
         let mut result = view::check_files(client, below, max_problems).await?;
         let patience = begun.elapsed() * 3;
         let content = match self.deep.then_some(self.rate) {
-            Some(rate) => Some(deep::read_all(client, out, below, &result, rate, max_problems).await?),
+            Some(rate) => Some(
+                deep::read_all(
+                    client,
+                    out,
+                    below,
+                    &result,
+                    rate,
+                    max_problems,
+                    self.trust.as_deref(),
+                )
+                .await?,
+            ),
             None => None,
         };
         // A DataServer may notice that a replica is gone only when the deep check tries to read it.
@@ -203,6 +218,11 @@ fn print_files(out: &mut Output, result: &FileCheck) {
         (counts.being_written, "being written, not checked"),
     ] {
         out.line(format!("  {count:>8} {what}"));
+    }
+    let unsealed = counts.unsealed_blocks + result.kept.unsealed_blocks;
+    if unsealed > 0 {
+        let blocks = counted(unsealed, "block has", "blocks have");
+        out.line(format!("{blocks} no checksum yet: the leader records it once all replicas agree, and --deep shows those that differ"));
     }
     let kept = &result.kept;
     if kept.files > 0 {

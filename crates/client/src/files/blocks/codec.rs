@@ -2,24 +2,24 @@
 //! GF(2^8) with ISA-L's Cauchy matrix, and is the only such codec in MinFS.
 //!
 //! A shard holds data or parity. All shards of a block end with the same trailer, which contains the CRC-32C of each
-//! data part without its padding, the block's length, [`VERSION`] and the scheme. The trailer is computed without the
+//! data part without its padding, the block's length, a version and the scheme. The trailer is computed without the
 //! Reed-Solomon code, so it is an independent check of decoded data.
 //!
 //! Invariants:
 //!
 //! - Parity is returned only after the data was successfully decoded from it, and after an implementation without
 //!   vector instructions has verified a sample of it.
-//! - Decoded bytes are returned only if they match the checksums in the trailer.
+//! - Decoded bytes are returned only if they match the checksums in a trailer, and that trailer matches the writer's
+//!   checksum of a sealed block.
 
 use std::ops::Range;
 
-use bytes::{BufMut, Bytes};
-use minfs_proto::shards::Scheme;
+use bytes::Bytes;
+use minfs_proto::checksum::combined;
+use minfs_proto::shards::{Scheme, Trailer};
 use rusty_erasure::{Coder, Matrix};
 
-use crate::files::hash::{BlockData, combined};
-
-const VERSION: u8 = 1;
+use crate::files::hash::BlockData;
 
 /// The number of bytes per shard that are verified again without vector instructions. Verifying every byte would double
 /// a write's CPU time.
@@ -51,17 +51,8 @@ fn coders(scheme: Scheme) -> Option<(Coder, Coder)> {
     ))
 }
 
-/// Returns how many bytes of the block are in data shard `index`, not counting padding.
 fn unpadded(scheme: Scheme, size: u64, index: usize) -> usize {
-    let part = scheme.part_bytes(size);
-    size.saturating_sub(index as u64 * part).min(part) as usize
-}
-
-fn trailer(scheme: Scheme, size: u64, checksums: impl Iterator<Item = u32>) -> Vec<u8> {
-    let mut trailer = Vec::from_iter(checksums.flat_map(u32::to_le_bytes));
-    trailer.put_u32_le(size as u32);
-    trailer.extend([VERSION, scheme.data() as u8, scheme.parity() as u8, 0]);
-    trailer
+    scheme.unpadded_bytes(size, index) as usize
 }
 
 /// Encodes a non-empty block into all its shards. `crc32c` is the checksum that the block had when it arrived. Returns
@@ -84,7 +75,7 @@ fn encode_all_with(
         let start = block.len().min(index * length);
         let own = block.slice(start..start + unpadded(scheme, size, index));
         let (checksum, padding) = (crc32c::crc32c(&own), vec![0; length - own.len()]);
-        whole = combined(whole, checksum, own.len());
+        whole = combined(whole, checksum, own.len() as u64);
         checksums.push(checksum);
         padded.push(crc32c::crc32c_append(checksum, &padding));
         parts.push(if padding.is_empty() {
@@ -125,7 +116,14 @@ fn encode_all_with(
         .ok()?
         .then_some(())?;
 
-    let trailer = Bytes::from(trailer(scheme, size, checksums.into_iter()));
+    let trailer = Bytes::from(
+        Trailer {
+            scheme,
+            size,
+            checksums,
+        }
+        .encode(),
+    );
     let shard = |(part, checksum)| NewShard {
         part,
         trailer: trailer.clone(),
@@ -143,8 +141,13 @@ fn mutable(parts: &mut [Vec<u8>]) -> Vec<&mut [u8]> {
 }
 
 /// Reconstructs a block of `size` bytes from `shards`, which is indexed by shard number. Returns `None` if too few
-/// shards are intact and consistent with each other.
-pub(in crate::files) fn decode(scheme: Scheme, size: u64, shards: &[Option<Bytes>]) -> Option<BlockData> {
+/// shards are intact and consistent with each other, and with the writer's checksum `crc32c` if that is known.
+pub(in crate::files) fn decode(
+    scheme: Scheme,
+    size: u64,
+    crc32c: Option<u32>,
+    shards: &[Option<Bytes>],
+) -> Option<BlockData> {
     let (coder, part) = (coders(scheme)?.0, scheme.part_bytes(size) as usize);
     let is_whole = |shard: &&Bytes| shard.len() as u64 == scheme.shard_bytes(size);
     let mut trailers = Vec::from_iter(
@@ -155,49 +158,45 @@ pub(in crate::files) fn decode(scheme: Scheme, size: u64, shards: &[Option<Bytes
             .map(|shard| &shard[part..]),
     );
     trailers.dedup();
-    let end = trailer(scheme, size, std::iter::empty());
-    trailers
-        .into_iter()
-        .filter(|found| found.ends_with(&end))
-        .find_map(|trailer| {
-            let checksums = trailer.as_chunks::<4>().0;
-            let verified = |index: usize, bytes: Bytes| {
-                let mut data = BlockData::default();
-                data.push(bytes.slice(..unpadded(scheme, size, index)));
-                (data.crc32c.to_le_bytes() == checksums[index]).then_some(data)
+    let fits =
+        |found: &Trailer| found.size == size && crc32c.is_none_or(|crc32c| crc32c == found.block_crc32c());
+    trailers.into_iter().find_map(|trailer| {
+        let checksums = Trailer::decode(scheme, trailer).filter(fits)?.checksums;
+        let verified = |index: usize, bytes: Bytes| {
+            let mut data = BlockData::default();
+            data.push(bytes.slice(..unpadded(scheme, size, index)));
+            (data.crc32c == checksums[index]).then_some(data)
+        };
+        let agrees = |index: usize| {
+            shards[index]
+                .as_ref()
+                .filter(|shard| shard.get(part..) == Some(trailer))
+        };
+        let found = Vec::from_iter((0..scheme.data()).map(|index| verified(index, agrees(index)?.clone())));
+        let missing = Vec::from_iter((0..scheme.data()).filter(|index| found[*index].is_none()));
+        // A corrupt parity shard is detected only when the decoded data fails its checksum. So try each combination
+        // of parity shards.
+        let mut choices =
+            (0..1_u32 << scheme.parity()).filter(|set| set.count_ones() as usize == missing.len());
+        choices.find_map(|set| {
+            let is_used = |index: &usize| match index.checked_sub(scheme.data()) {
+                Some(parity) => set >> parity & 1 == 1,
+                None => found[*index].is_some(),
             };
-            let agrees = |index: usize| {
-                shards[index]
-                    .as_ref()
-                    .filter(|shard| shard.get(part..) == Some(trailer))
-            };
-            let found =
-                Vec::from_iter((0..scheme.data()).map(|index| verified(index, agrees(index)?.clone())));
-            let missing = Vec::from_iter((0..scheme.data()).filter(|index| found[*index].is_none()));
-            // A corrupt parity shard is detected only when the decoded data fails its checksum. So try each combination
-            // of parity shards.
-            let mut choices =
-                (0..1_u32 << scheme.parity()).filter(|set| set.count_ones() as usize == missing.len());
-            choices.find_map(|set| {
-                let is_used = |index: &usize| match index.checked_sub(scheme.data()) {
-                    Some(parity) => set >> parity & 1 == 1,
-                    None => found[*index].is_some(),
-                };
-                let known =
-                    (0..scheme.width()).map(|index| Some(&agrees(Some(index).filter(is_used)?)?[..part]));
-                let mut made = Vec::from_iter(missing.iter().map(|_| vec![0; part]));
-                if !missing.is_empty() {
-                    coder
-                        .recover(&Vec::from_iter(known), &missing, &mut mutable(&mut made))
-                        .ok()?;
-                }
-                let (mut made, mut block) = (made.into_iter(), BlockData::default());
-                for (index, found) in found.iter().enumerate() {
-                    block.append(found.clone().or_else(|| verified(index, made.next()?.into()))?);
-                }
-                Some(block)
-            })
+            let known = (0..scheme.width()).map(|index| Some(&agrees(Some(index).filter(is_used)?)?[..part]));
+            let mut made = Vec::from_iter(missing.iter().map(|_| vec![0; part]));
+            if !missing.is_empty() {
+                coder
+                    .recover(&Vec::from_iter(known), &missing, &mut mutable(&mut made))
+                    .ok()?;
+            }
+            let (mut made, mut block) = (made.into_iter(), BlockData::default());
+            for (index, found) in found.iter().enumerate() {
+                block.append(found.clone().or_else(|| verified(index, made.next()?.into()))?);
+            }
+            Some(block)
         })
+    })
 }
 
 #[cfg(test)]
@@ -222,7 +221,7 @@ mod tests {
     }
 
     fn decoded(scheme: Scheme, size: usize, shards: &[Option<Bytes>]) -> Option<Vec<u8>> {
-        let block = decode(scheme, size as u64, shards)?;
+        let block = decode(scheme, size as u64, None, shards)?;
         assert_eq!(block.crc32c, crc32c::crc32c(&block.chunks.concat()));
         Some(block.chunks.concat())
     }

@@ -49,8 +49,10 @@ impl Stripe {
         })
     }
 
-    fn read(&self, index: usize, wanted: Range<u64>) -> StoredRead {
+    /// Prepares the read of a shard. The bytes are compared with `crc32c`, the checksum of the whole block, if it is given.
+    fn read(&self, index: usize, wanted: Range<u64>, crc32c: Option<u32>) -> StoredRead {
         let shard = Block {
+            crc32c,
             id: self.scheme.shard(BlockId(self.block.id), index).0,
             size: self.scheme.shard_bytes(self.block.size),
             ticket: self.block.ticket.clone(),
@@ -77,7 +79,8 @@ impl Stripe {
         moved: Movement,
     ) -> Result<Bytes, ReadFailure> {
         let size = self.scheme.shard_bytes(self.block.size);
-        let (mut read, mut shard) = (self.read(index, 0..size), Vec::with_capacity(size as usize));
+        // The decoder compares the block with the writer's checksum, so that old DataServers can supply shards, too.
+        let (mut read, mut shard) = (self.read(index, 0..size, None), Vec::with_capacity(size as usize));
         read.moved = moved;
         while read.left() > 0 {
             let data = read.next_of_shard(&self.locations[index], has_others).await?;
@@ -88,7 +91,7 @@ impl Stripe {
         Ok(shard.into())
     }
 
-    /// Reads enough shards to decode the whole block, and verifies the result against the shards' trailers. The shards
+    /// Reads enough shards to decode the whole block, and verifies the result against the writer's checksum. The shards
     /// with the indexes in `suspects` are requested last.
     pub(in crate::files) async fn decode(&self, suspects: &[usize]) -> Result<BlockData, TransferError> {
         let (width, needed, servers) = (self.scheme.width(), self.scheme.data(), &self.files.data_servers);
@@ -131,15 +134,13 @@ impl Stripe {
                     None => break,
                 }
                 if shards.iter().flatten().count() >= needed
-                    && let Some(block) = codec::decode(self.scheme, self.block.size, &shards)
+                    && let Some(block) =
+                        codec::decode(self.scheme, self.block.size, self.block.crc32c, &shards)
                 {
                     return Ok(block);
                 }
             }
-            if !failures
-                .iter()
-                .any(|(_, failure)| matches!(failure, ReadFailure::Unavailable(_)))
-            {
+            if !failures.iter().any(|(_, failure)| failure.may_pass()) {
                 break;
             }
         }
@@ -184,7 +185,10 @@ impl CodedRead {
         let part = stripe.scheme.part_bytes(stripe.block.size);
         let parts = (wanted.start / part..wanted.end.div_ceil(part)).map(|index| {
             let bytes = wanted.start.saturating_sub(index * part)..(wanted.end - index * part).min(part);
-            (index as usize, stripe.read(index as usize, bytes))
+            (
+                index as usize,
+                stripe.read(index as usize, bytes, stripe.block.crc32c),
+            )
         });
         let parts: VecDeque<_> = parts.collect();
         let has_failed = |index: &usize| stripe.files.data_servers.has_failed(&stripe.locations[*index]);

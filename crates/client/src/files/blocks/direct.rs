@@ -1,8 +1,8 @@
 //! Reads blocks and byte ranges from a DataServer without gRPC, which halves the time of a read.
 //! [`minfs_proto::direct_reads`] defines the wire format.
 //!
-//! If a direct read fails, the client reads the block again through gRPC. That call returns a precise error, and lets
-//! the DataServer notice a damaged block.
+//! The checksums that precede the data are compared with the writer's checksum, and each chunk with those checksums. If
+//! a direct read fails, the client reads the block again through gRPC, which returns a precise error.
 
 use std::io;
 use std::ops::Range;
@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use minfs_proto::blocks::{CHUNK, chunks_of};
-use minfs_proto::direct_reads::{MAX_EXACT, PREFACE, REFUSED, range_request, request};
+use minfs_proto::checksum::of_chunks;
+use minfs_proto::direct_reads::{MAX_EXACT, PREFACE, REFUSED, range_request, remainder_request, request};
 use minfs_proto::old_servers::OldServers;
 use minfs_proto::v1::Block;
 use minfs_security::link::Movement;
@@ -19,6 +20,7 @@ use minfs_security::{Role, Stream, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
+use super::check::{check, is_whole_block};
 use crate::files::data_servers::{CONNECT_TIMEOUT, time_limit};
 use crate::files::hash::BlockData;
 
@@ -33,7 +35,7 @@ const IDLE: Duration = Duration::from_secs(30);
 pub(in crate::files) struct DirectReads {
     /// The connections that wait for the next request.
     idle: Mutex<Vec<(Stream, Instant)>>,
-    /// The kinds of request ("block" or "range") that this DataServer recently did not understand.
+    /// The kinds of request ("block", "range" or "remainder") that this DataServer recently did not understand.
     unknown: OldServers,
 }
 
@@ -41,6 +43,8 @@ pub(in crate::files) struct DirectReads {
 pub(super) enum NotRead {
     /// The caller should retry through gRPC, which either succeeds or returns a precise error.
     AskAgain,
+    /// The answer does not match a checksum.
+    Mismatch,
     /// The DataServer cannot be reached, or stopped sending. gRPC would fail, too.
     Unavailable(String),
 }
@@ -70,9 +74,13 @@ impl DirectReads {
             ..=MAX_EXACT => wanted.clone(),
             _ => chunks_of(wanted, block.size),
         };
-        let (kind, request) = match range == (0..block.size) {
-            true => ("block", request(block.id, &block.ticket)),
-            false => ("range", range_request(block.id, &range, &block.ticket)),
+        let needs_remainder = block.crc32c.is_some() && !is_whole_block(block, &range);
+        let (kind, request) = if needs_remainder {
+            ("remainder", remainder_request(block.id, &range, &block.ticket))
+        } else if range == (0..block.size) {
+            ("block", request(block.id, &block.ticket))
+        } else {
+            ("range", range_request(block.id, &range, &block.ticket))
         };
         let request = request.filter(|_| !self.unknown.contains(kind));
         let request = request.ok_or(NotRead::AskAgain)?;
@@ -100,10 +108,14 @@ impl DirectReads {
             }
         }
         let length = range.end - range.start;
-        let mut checksums = vec![0; (length as usize).div_ceil(CHUNK) * 4];
+        let chunks = (length as usize).div_ceil(CHUNK);
+        let mut checksums = vec![0; 4 * (chunks + usize::from(needs_remainder))];
         timeout(stall, stream.read_exact(&mut checksums))
             .await
             .map_err(stalled)??;
+        let mut numbers = checksums.as_chunks().0.iter().copied().map(u32::from_be_bytes);
+        let crc32c = of_chunks(numbers.by_ref().take(chunks), length);
+        check(block, &range, crc32c, numbers.next()).map_err(|_| NotRead::Mismatch)?;
         Ok(DirectRead {
             connections: self,
             stream: Some(stream),
@@ -155,7 +167,7 @@ impl DirectRead {
         }
         self.time_left = self.time_left.saturating_sub(began.elapsed());
         let checksums = std::iter::from_fn(|| self.checksums.try_get_u32().ok());
-        let data = BlockData::verified(part.freeze(), checksums).ok_or(NotRead::AskAgain)?;
+        let data = BlockData::verified(part.freeze(), checksums).ok_or(NotRead::Mismatch)?;
         self.range.start += length;
         if let Some(stream) = self.stream.take_if(|_| self.range.is_empty()) {
             self.connections.idle().push((stream, Instant::now()));

@@ -7,17 +7,21 @@
 //! - `patched`: reads a patched block, which consists of byte ranges (extents) of other blocks
 //! - `coded`: reads an erasure-coded block from its shards
 //! - `rebuild`: recreates a shard or replica for a DataServer
+//! - `check`: compares each answer with the writer's checksum
+//! - `survey`: asks the replicas or shards of a block for their stored checksums
 //! - `codec`: encodes and decodes shards
 //! - `write`: chooses the transport of a write, and waits for a quorum of replicas
 //! - `write_shards`: writes an erasure-coded block
 //! - `direct`: reads without gRPC
 
+mod check;
 mod codec;
 mod coded;
 mod direct;
 mod patched;
 mod read;
 mod rebuild;
+mod survey;
 mod write;
 mod write_shards;
 
@@ -26,15 +30,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream, StreamExt};
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 
+pub(super) use self::check::{check, damaged_on_the_way};
 pub(super) use self::codec::{decode, encode_all};
 pub(super) use self::coded::Stripe;
 pub(super) use self::direct::DirectReads;
 use self::patched::PatchedRead;
 pub(super) use self::read::{Piece, StoredRead};
 pub use self::rebuild::Delivery;
+pub use self::survey::Witnesses;
 pub(super) use self::write::{NotStored, Payload};
 use super::{Files, TransferError, pace};
 
@@ -65,6 +72,24 @@ impl Files {
                 .data;
             Ok((data.chunks, data.crc32c))
         })
+    }
+
+    /// Streams a whole replica or shard that has already been located, a few chunks at a time. Each chunk is checked
+    /// before it is delivered. The caller is responsible for limiting memory use.
+    #[doc(hidden)]
+    pub fn load_in_pieces(
+        self: Arc<Self>,
+        block: Block,
+    ) -> BoxStream<'static, Result<Vec<Bytes>, TransferError>> {
+        let size = block.size;
+        let read = StoredRead::new(self, block, 0..size).within_memory();
+        let pieces = stream::try_unfold(read, |mut read| async move {
+            if read.left() == 0 {
+                return Ok(None);
+            }
+            Ok(Some((read.next().await?.data.chunks, read)))
+        });
+        pieces.boxed()
     }
 
     /// Returns whether `block` is a patched block that the client must assemble from extents and zeros. This is never

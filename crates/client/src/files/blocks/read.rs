@@ -9,7 +9,10 @@
 //! | anything else | a direct read, piece by piece |
 //! | data that the transports above fail to deliver | the gRPC stream, buffered in memory |
 //!
-//! Invariant: each byte is delivered once and in order, whichever replicas and transports it comes from.
+//! Invariants:
+//!
+//! - Each byte is delivered once and in order, whichever replicas and transports it comes from.
+//! - A byte is delivered only after it has passed the [`check`], whichever transport it comes from.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,12 +20,14 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES};
+use minfs_proto::checksum::combined;
 use minfs_proto::dfs::ReadBlockRequest;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 use minfs_security::link::{Link, Movement};
 use tokio::time::timeout;
 
+use super::check::{check, damaged_on_the_way};
 use super::coded::{CodedRead, Stripe};
 use super::direct::{DirectRead, NotRead};
 use crate::LocalBlock;
@@ -65,6 +70,8 @@ pub(in crate::files) struct StoredRead {
     failures: Vec<(String, ReadFailure)>,
     /// The number of the current pass through the replicas, from 1. It is 0 until `replicas` has been filled.
     round: u32,
+    /// Whether the block's inline content arrived damaged. DataServers may need a moment before they have the block.
+    awaits_delivery: bool,
     pub(super) moved: Movement,
     /// The read of the shards, if the block is erasure-coded. `replicas` is then unused.
     coded: Option<Box<CodedRead>>,
@@ -72,8 +79,16 @@ pub(in crate::files) struct StoredRead {
 
 impl StoredRead {
     /// Prepares a read without sending anything. `wanted` must be a non-empty range inside the block.
-    pub(in crate::files) fn new(files: Arc<Files>, block: Block, wanted: Range<u64>) -> Self {
+    pub(in crate::files) fn new(files: Arc<Files>, mut block: Block, wanted: Range<u64>) -> Self {
+        let awaits_delivery = !block.content.is_empty()
+            && block
+                .crc32c
+                .is_some_and(|expected| expected != crc32c::crc32c(&block.content));
+        if awaits_delivery {
+            block.content.clear();
+        }
         Self {
+            awaits_delivery,
             coded: Stripe::of(&files, &block).map(|stripe| Box::new(CodedRead::new(stripe, &wanted))),
             replicas: VecDeque::new(),
             files,
@@ -305,7 +320,7 @@ impl StoredRead {
     /// Returns the address of the replica to try next. When all replicas have failed and at least one failure may be
     /// temporary, pauses and starts another round through them.
     async fn replica(&mut self) -> Result<String, TransferError> {
-        let may_pass = |(_, failure): &(_, _)| matches!(failure, ReadFailure::Unavailable(_));
+        let may_pass = |(_, failure): &(_, ReadFailure)| self.awaits_delivery || failure.may_pass();
         let is_again = self.replicas.is_empty() && self.round < ROUNDS && self.failures.iter().any(may_pass);
         if is_again {
             tokio::time::sleep(self.files.options.pause * self.round).await;
@@ -381,6 +396,9 @@ impl StoredRead {
                     .ticket;
                 read = self.transfer(addr).await;
             }
+            if let Err(ReadFailure::Mismatch(_)) = read {
+                self.files.data_servers.report_mismatch(addr, &self.block).await;
+            }
             read.inspect(|data| self.wanted.start += data.length)
         })
     }
@@ -405,6 +423,7 @@ impl StoredRead {
                 .read(&self.block, self.wanted.clone(), servers.stall)
                 .await
             {
+                Some(Err(ReadFailure::Unproven)) => {}
                 Some(answer) => return answer,
                 None => servers.old.add(addr),
             }
@@ -417,7 +436,16 @@ impl StoredRead {
             self.reserve().await.map_err(ReadFailure::unavailable)?;
         }
         let limit = time_limit(servers.stall, self.block.size);
-        let read = timeout(limit, self.read_with_grpc(addr)).await;
+        let read = async {
+            match self.read_with_grpc(addr, self.wanted.clone()).await {
+                // Without a remainder, only the whole replica can be compared with the writer's checksum.
+                Err(ReadFailure::Unproven) if BlockId(self.block.id).shard().is_none() => {
+                    self.read_with_grpc(addr, 0..self.block.size).await
+                }
+                read => read,
+            }
+        };
+        let read = timeout(limit, read).await;
         read.map_err(|_| ReadFailure::Unavailable(format!("not complete within {limit:?}")))?
     }
 
@@ -433,14 +461,19 @@ impl StoredRead {
         let Range { start, end } = self.wanted;
         let range = start..end.min((start / most + 1) * most);
         if self.local.is_none() && self.left() > CHUNK as u64 {
-            self.local = local.open(self.block.id, self.block.size);
+            let opened = local.open(self.block.id, self.block.size);
+            self.local =
+                opened.filter(|open| self.block.crc32c.is_none() || open.crc32c() == self.block.crc32c);
         }
         if let Some(open) = &self.local {
             let (data, checksums) = open.read_cached(&range)?;
             let data = BlockData::verified(data, checksums.iter().copied())?;
             return Some(data.part(start - start % CHUNK as u64, &range));
         }
-        let (length, pieces) = local.read_cached(self.block.id, &range)?;
+        let (length, pieces) = match self.block.crc32c {
+            Some(crc32c) => local.read_matching(self.block.id, crc32c, &range)?,
+            None => local.read_cached(self.block.id, &range)?,
+        };
         let mut data = BlockData::default();
         pieces.into_iter().for_each(|piece| data.push(piece));
         (length == self.block.size && data.length == range.end - start).then_some(data)
@@ -475,6 +508,10 @@ impl StoredRead {
                     return Ok(Some(data.part(at, &self.wanted)));
                 }
                 Err(NotRead::Unavailable(why)) => return Err(ReadFailure::Unavailable(why)),
+                Err(NotRead::Mismatch) => {
+                    self.files.data_servers.report_mismatch(addr, &self.block).await;
+                    return Ok(None);
+                }
                 Err(NotRead::AskAgain) if has_waited => (),
                 Err(NotRead::AskAgain) => return Ok(None),
             }
@@ -492,62 +529,67 @@ impl StoredRead {
         match reads.begin(tls, addr, block, &self.wanted, servers.stall).await {
             Ok(direct) => self.direct = Some(direct),
             Err(NotRead::AskAgain) => (),
+            Err(NotRead::Mismatch) => servers.report_mismatch(addr, block).await,
             Err(NotRead::Unavailable(why)) => return Err(ReadFailure::Unavailable(why)),
         }
         Ok(())
     }
 
-    /// Reads all remaining bytes through the gRPC stream. An old DataServer ignores the requested range and sends the
-    /// whole block, in messages without an offset.
-    async fn read_with_grpc(&self, addr: &str) -> Result<BlockData, ReadFailure> {
+    /// Requests the bytes `asked` through the gRPC stream, and returns the wanted ones. An old DataServer ignores the
+    /// requested range and sends the whole block, in messages without an offset.
+    async fn read_with_grpc(&self, addr: &str, asked: Range<u64>) -> Result<BlockData, ReadFailure> {
         let (servers, Block { id, size, .. }) = (&self.files.data_servers, &self.block);
+        // Name a range even for the whole block, because only then the messages carry checksums.
         let request = ReadBlockRequest {
             block_id: *id,
             ticket: self.block.ticket.clone(),
-            offset: self.wanted.start,
-            length: if self.left() < *size { self.left() } else { 0 },
+            offset: asked.start,
+            length: asked.end - asked.start,
         };
         let mut server = servers.connected(addr).map_err(ReadFailure::unavailable)?;
         let stalled = |_| ReadFailure::Unavailable(servers.stalled());
         let refused = |status| read_failure(&status);
         let answer = timeout(servers.stall, server.read_block(request)).await;
         let mut messages = answer.map_err(stalled)?.map_err(refused)?.into_inner();
-        // `due` is the byte range that the DataServer still has to send.
-        let (mut data, mut due) = (BlockData::default(), 0..*size);
+        // `sent` is the range that the DataServer sends, and `at` is the start of its next message.
+        let (mut sent, mut at) = (0..*size, 0);
+        let (mut data, mut crc32c, mut is_proven) = (BlockData::default(), 0, true);
         while let Some(message) = timeout(servers.stall, messages.message())
             .await
             .map_err(stalled)?
             .map_err(refused)?
         {
             self.moved.note();
-            if message.offset.is_some() && due.start == 0 {
-                due = self.wanted.clone();
+            if message.offset.is_some() && at == 0 {
+                (sent, at) = (asked.clone(), asked.start);
             }
             let mut chunk = BlockData::default();
             chunk.push(message.chunk_data);
-            let at = due.start;
             if message
                 .offset
                 .is_some_and(|offset| (offset, message.crc32c) != (at, Some(chunk.crc32c)))
             {
-                return Err(ReadFailure::Corrupt(format!(
-                    "block {id} was damaged on its way, at byte {at}"
-                )));
+                return Err(damaged_on_the_way(*id, at));
             }
-            due.start += chunk.length;
-            if due.start > due.end {
+            let end = at + chunk.length;
+            if end > sent.end {
                 return Err(wrong_length(*id, "more than ", *size));
             }
+            match message.remainder {
+                Some(remainder) => check(&self.block, &(at..end), chunk.crc32c, Some(remainder))?,
+                None => is_proven = false,
+            }
+            crc32c = combined(crc32c, chunk.crc32c, chunk.length);
             data.append(chunk.part(at, &self.wanted));
+            at = end;
         }
-        match due.is_empty() {
-            true => Ok(data),
-            false => Err(wrong_length(
-                *id,
-                &format!("{} bytes instead of ", due.start),
-                *size,
-            )),
+        if at != sent.end {
+            return Err(wrong_length(*id, &format!("{at} bytes instead of "), *size));
         }
+        if !is_proven {
+            check(&self.block, &sent, crc32c, None)?;
+        }
+        Ok(data)
     }
 }
 

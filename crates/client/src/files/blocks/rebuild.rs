@@ -1,21 +1,20 @@
 //! Creates a shard or a replica of a block from the block's existing shards or replicas. DataServers call this module.
 //!
-//! Invariant: the source data is verified first. It must match the trailers of its shards, or all its replicas must be
-//! equal. Shards that were created at different times or on different servers therefore fit together.
+//! Invariant: the source data must match the writer's checksum, or the checksum on which the replicas or shards of an
+//! unsealed block agree. Shards that were created at different times or on different servers therefore fit together.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use minfs_proto::blocks::{CHUNK, GetChecksumsRequest};
+
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::MAX_CODED_BYTES;
 use minfs_proto::v1::Block;
 use minfs_security::link::Movement;
-use tokio::time::timeout;
 
-use super::{StoredRead, Stripe, codec};
-use crate::files::hash::BlockData;
+use super::{StoredRead, Stripe, Witnesses, codec};
+
 use crate::files::{Files, TransferError};
 
 /// The destination of a shard that one DataServer encodes and sends to another DataServer.
@@ -76,13 +75,25 @@ impl Files {
                 )));
             }
             block.content.clear();
-            let (content, crc32c) = match Stripe::of(&self, &block) {
-                Some(stripe) => {
-                    let data = stripe.decode(&[]).await?;
-                    in_background(move || (data.chunks.concat(), data.crc32c)).await?
-                }
-                None => self.agreed_content(&block).await?,
+            // The replicas are deleted after a conversion to shards, so each of them must be heard first.
+            let witnesses = if block.shards.is_some() {
+                Witnesses::Reachable
+            } else {
+                Witnesses::All
             };
+            let crc32c = self.agreed_checksum(&block, witnesses).await?;
+            block.crc32c = Some(crc32c);
+            let data = match Stripe::of(&self, &block) {
+                Some(stripe) => stripe.decode(&[]).await?,
+                None => {
+                    StoredRead::new(self.clone(), block, 0..size)
+                        .within_memory()
+                        .rest()
+                        .await?
+                        .data
+                }
+            };
+            let content = in_background(move || data.chunks.concat()).await?;
             let Some(shard) = number.shard() else {
                 return Ok(content.into());
             };
@@ -119,41 +130,26 @@ impl Files {
         })
     }
 
-    /// Reads one replica, and checks that all replicas have the same checksums. Returns the content, and the CRC-32C
-    /// computed when it arrived.
-    async fn agreed_content(self: &Arc<Self>, block: &Block) -> Result<(Vec<u8>, u32), TransferError> {
-        let read = || StoredRead::new(self.clone(), block.clone(), 0..block.size).within_memory();
-        let (id, BlockData { chunks, crc32c, .. }) = (block.id, read().rest().await?.data);
-        let (checksums, content) = in_background(move || {
-            let content = chunks.concat();
-            (Vec::from_iter(content.chunks(CHUNK).map(crc32c::crc32c)), content)
-        })
-        .await?;
-        for addr in &block.locations {
-            let is_same = match self.checksums_at(addr, block).await {
-                Some(stored) => stored == checksums,
-                // An old DataServer cannot send the checksums alone, so read its whole replica.
-                None => match read().rest_from(addr).await {
-                    Ok(replica) => replica.crc32c == crc32c,
-                    Err(why) => {
-                        return Err(TransferError::DataServers(format!("block {id} on {addr}: {why}")));
-                    }
-                },
+    /// Sends `data`, a whole replica or shard with the checksum `crc32c`, to one DataServer.
+    ///
+    /// # Errors
+    /// Returns the status of the DataServer.
+    #[doc(hidden)]
+    pub fn deliver(
+        &self,
+        to: Delivery,
+        data: Bytes,
+        crc32c: u32,
+    ) -> BoxFuture<'_, Result<(), tonic::Status>> {
+        Box::pin(async move {
+            let whole = codec::NewShard {
+                part: data,
+                trailer: Bytes::new(),
+                crc32c,
             };
-            if !is_same {
-                return Err(TransferError::Damaged(format!(
-                    "the replicas of block {id} differ: run `minfs fsck --deep`"
-                )));
-            }
-        }
-        Ok((content, crc32c))
-    }
-
-    async fn checksums_at(&self, addr: &str, block: &Block) -> Option<Vec<u32>> {
-        let (block_id, ticket) = (block.id, block.ticket.clone());
-        let mut server = self.data_servers.blocks(addr).ok()?;
-        let asked = server.get_checksums(GetChecksumsRequest { block_id, ticket });
-        let answer = timeout(self.options.stall, asked).await.ok()?.ok()?.into_inner();
-        (answer.length == block.size).then_some(answer.crc32c)
+            self.data_servers
+                .write_shard(&to.addr, to.shard, &whole, to.ticket, &Movement::default())
+                .await
+        })
     }
 }

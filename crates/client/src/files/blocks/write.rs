@@ -92,11 +92,18 @@ impl Files {
     /// still missing.
     ///
     /// # Errors
-    /// Returns [`TransferError::DataServers`] if fewer DataServers than the write quorum have stored the block.
+    /// Returns [`TransferError::DataServers`] if fewer DataServers than the write quorum have stored the block, and
+    /// [`TransferError::Damaged`] if the block is sealed and `data` does not match its checksum.
     pub async fn store(&self, block: &Block, replication: u32, data: Bytes) -> Result<usize, TransferError> {
-        Ok(self
-            .write_block(block.clone(), replication, Payload::new(data))
-            .await?)
+        let payload = Payload::new(data);
+        if block.crc32c.is_some_and(|sealed| sealed != payload.crc32c) {
+            let why = format!(
+                "the content for block {} does not match its writer's checksum",
+                block.id
+            );
+            return Err(TransferError::Damaged(why));
+        }
+        Ok(self.write_block(block.clone(), replication, payload).await?)
     }
 
     /// Writes a block whose checksum is already computed, as replicas or as shards. Returns how many of them are still
@@ -383,7 +390,13 @@ impl DataServers {
             .local(addr)
             .filter(|_| replicas.iter().all(|other| other == addr))
         {
-            let written = while_moving(self.stall, length, &[], local.write(block_id, data.clone())).await;
+            let written = while_moving(
+                self.stall,
+                length,
+                &[],
+                local.write_matching(block_id, crc32c, data.clone()),
+            )
+            .await;
             if written.map_err(Status::deadline_exceeded)? {
                 return Ok(WriteBlockResponse {
                     success: true,
@@ -418,6 +431,7 @@ impl DataServers {
                 mover.note();
                 WriteBlockRequest {
                     content: Some(content),
+                    chunk_crc32c: None,
                 }
             });
         let mut server = self.connected(addr).map_err(invalid)?;

@@ -188,7 +188,8 @@ fn is_elsewhere(block: &Block, now: &Block) -> bool {
         same.is_none_or(|now| is_elsewhere(stored, now))
     };
     now.id != block.id
-        || now.shards != block.shards
+// The earlier answer may have been damaged on its way.
+|| (now.crc32c, &now.content) != (block.crc32c, &block.content) || now.shards != block.shards
         || now.locations.iter().any(|addr| !block.locations.contains(addr))
         || stored_blocks(block).any(has_moved)
 }

@@ -5,13 +5,14 @@
 //! - `cursor`: implements `AsyncRead` and `AsyncSeek`
 //! - `get`: downloads whole files to local files and other sinks
 //! - `verify`: reads and compares all replicas of a file
-//! - `disputes`: decides which replicas are wrong when they differ
+//! - `unsealed`: decides between differing replicas of blocks whose checksums the metadata lack
 
 mod cursor;
-mod disputes;
+
 mod get;
 mod located;
 mod pieces;
+mod unsealed;
 mod verify;
 
 use std::ops::Range;
@@ -42,8 +43,8 @@ const MAX_LISTED: u64 = 1 << 21;
 /// version any more, reads fail with [`TransferError::Changed`]. They never return bytes of another version. The cluster does not keep
 /// the intermediate versions of a file that a mount has open and is still writing.
 ///
-/// A read moves only the chunks of 64 KiB that cover it, and their checksums are verified. When a replica fails or is damaged,
-/// another one is read.
+/// A read moves only the chunks of 64 KiB that cover it, and compares them with the writer's checksum before it delivers a byte.
+/// When a replica fails or is wrong, another one is read.
 ///
 /// ```no_run
 /// # async fn example(files: minfs_client::files::Files) -> Result<(), Box<dyn std::error::Error>> {

@@ -36,10 +36,11 @@ use std::sync::Arc;
 use futures::future::{self, BoxFuture, FutureExt};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
+use minfs_proto::checksum::combined;
 
 use super::located::{Located, Page, Placed};
 use crate::files::blocks::{BlockRead, Piece};
-use crate::files::hash::combined;
+
 use crate::files::{Files, TransferError, pace};
 
 type Result<T> = std::result::Result<T, TransferError>;
@@ -136,7 +137,7 @@ impl Reading {
     fn deliver(&mut self, piece: Piece) -> Result<Piece> {
         self.rest.start += piece.data.length;
         if let Some(crc32c) = &mut self.crc32c {
-            *crc32c = combined(*crc32c, piece.data.crc32c, piece.data.length as usize);
+            *crc32c = combined(*crc32c, piece.data.crc32c, piece.data.length);
             if self.rest.is_empty() {
                 self.file.check(*crc32c)?;
             }

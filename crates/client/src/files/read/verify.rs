@@ -1,11 +1,12 @@
-//! Reads all replicas of a file, and compares them with each other and with the file's checksums.
+//! Reads all replicas of a file, and compares them with the writer's checksums.
 //!
-//! An ordinary reader may use any replica of a block, so a file is intact only if all replicas agree. For a patched
-//! block, each underlying stored block is compared once. For an erasure-coded block, each shard must equal the result
-//! of encoding the block again.
+//! An ordinary reader uses one replica of a block, so the others may be wrong unnoticed. For a patched block, each
+//! underlying stored block is compared once. For an erasure-coded block, each shard must equal the result of encoding
+//! the block again.
 //!
-//! If replicas differ, `disputes` decides which of them are wrong. With [`Verifier::repairing`], the verifier then asks
-//! the cluster to replace the wrong replicas.
+//! A current DataServer quarantines a wrong replica of a sealed block as soon as a read of it fails. Other wrong
+//! replicas are on old DataServers, are parity shards, or belong to blocks that are not sealed (see `unsealed`). With
+//! [`Verifier::repairing`], the verifier asks the leader to replace those.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,9 +18,9 @@ use minfs_proto::ids::BlockId;
 use minfs_proto::v1::{Block, Target};
 use tokio::time::{Instant, sleep};
 
-use super::disputes::{Disputes, DivergentReplica};
 use super::get::{hash_for, verified};
 use super::located::{Located, Placed, changed};
+use super::unsealed::{Candidate, Candidates, WrongReplica, others_than};
 use crate::Moment;
 use crate::files::blocks::{BlockRead, StoredRead, Stripe, decode, encode_all, stored_blocks};
 use crate::files::data_servers::ReadFailure;
@@ -38,7 +39,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verified {
-    /// Whether the cluster has a checksum of the file. Otherwise only its length and its replicas were compared.
+    /// Whether the cluster has a checksum of the file, or of each of its blocks. Otherwise only its length and its
+    /// replicas were compared.
     pub has_checksum: bool,
     /// The block id and DataServer address of each damaged replica. Either the DataServer reported the damage, or the
     /// verifier found wrong bytes and had the replica discarded.
@@ -47,8 +49,8 @@ pub struct Verified {
     pub unread_replicas: u64,
     /// The block id and DataServer address of each replica that is missing or unreachable.
     pub unread: Vec<(u64, String)>,
-    /// A description of differing replicas that were not repaired, because the file has no checksum and only a majority
-    /// vote could decide between them. Set only with [`Verifier::repairing`].
+    /// A description of differing replicas that were not repaired, because neither their block nor the file has a
+    /// checksum. Set only with [`Verifier::repairing`].
     pub dispute: Option<String>,
 }
 
@@ -59,10 +61,20 @@ pub struct Verifier {
     files: Arc<Files>,
     unavailable: Mutex<HashSet<String>>,
     repairs: bool,
-    trusts_majority: bool,
-    /// The blocks whose replicas differ, and for which the file's checksum could not show the right replica. Another
-    /// file may share such a block. The check of that file must not settle the difference by a majority vote.
-    undecided: Mutex<HashSet<u64>>,
+    /// The address of the DataServer whose replicas count as right if no checksum decides.
+    trusted: Option<String>,
+}
+
+/// What the comparison of one file has found so far.
+struct Findings {
+    verified: Verified,
+    candidates: Candidates,
+    /// The replicas that are wrong whichever candidate is right.
+    wrong: Vec<WrongReplica>,
+    /// A description of the first block whose replicas or shards differ.
+    difference: Option<String>,
+    /// Whether replicas differ of which neither a checksum nor the operator says which is right.
+    is_undecided: bool,
 }
 
 impl Verifier {
@@ -72,12 +84,11 @@ impl Verifier {
             files: Arc::new(files),
             unavailable: Mutex::default(),
             repairs: false,
-            trusts_majority: false,
-            undecided: Mutex::default(),
+            trusted: None,
         }
     }
 
-    /// Enables repairs: if the file's checksum shows which replicas are wrong, the verifier asks the cluster to replace
+    /// Enables repairs: if a checksum shows which replicas are wrong, the verifier asks the cluster to replace
     /// them. Verification then succeeds, and lists them in [`Verified::damaged_replicas`]. Repairs need the right to
     /// administer `/`.
     #[must_use]
@@ -88,14 +99,21 @@ impl Verifier {
         }
     }
 
-    /// Like [`Verifier::repairing`], but in a file without a checksum the majority of the replicas decides. Files can share blocks, and a
-    /// majority can be wrong. So first verify all files that have a checksum, with this verifier.
+    /// Like [`Verifier::repairing`], but where replicas differ and no checksum decides, the replica on the DataServer at
+    /// `address` counts as right.
     #[must_use]
-    pub fn trusting_majority(self) -> Self {
+    pub fn trusting(self, address: String) -> Self {
         Verifier {
-            trusts_majority: true,
+            trusted: Some(address),
             ..self.repairing()
         }
+    }
+
+    /// The same as [`Verifier::repairing`]. A majority of replicas can be wrong, so it never decides. This method exists
+    /// for programs that were written for release 0.6.0.
+    #[must_use]
+    pub fn trusting_majority(self) -> Self {
+        self.repairing()
     }
 
     /// Verifies the file that was at `target` at the moment `at`. `name` identifies the file in error messages.
@@ -130,73 +148,58 @@ impl Verifier {
         self.unavailable().iter().cloned().collect()
     }
 
-    /// Compares the replicas of `file`. If repairs are enabled, has the wrong replicas deleted and reads the file
-    /// again, until no replicas differ or it is clear that they cannot be repaired.
+    /// Compares the replicas of `file`. If repairs are enabled, has the wrong replicas deleted.
     async fn settle(&self, file: &Located, read: impl AsyncFn(u64, u64)) -> Result<Verified, TransferError> {
-        let (mut discarded, mut deadline) = (Vec::<DivergentReplica>::new(), None);
-        loop {
-            let (mut disputes, mut attempts) = (Disputes::default(), 1..);
-            let mut compared = self.compare(file, &read, &mut disputes).await;
-            while matches!(compared, Err(TransferError::Damaged(_)))
-                && self.repairs
-                && let Some(next) = attempts.next().and_then(|attempt| disputes.for_attempt(attempt))
-            {
-                disputes = next;
-                compared = self.compare(file, &read, &mut disputes).await;
-            }
-            let Some(dispute) = disputes.first else {
-                let mut found = compared?;
-                let discarded = discarded
-                    .into_iter()
-                    .map(|it| (BlockId(it.id).whole().0, it.address));
-                found.damaged_replicas.extend(discarded);
-                // The last pass could not read the replicas that were just discarded. Report them as damaged, and not
-                // also as unread.
-                let known = found
-                    .unread
-                    .extract_if(.., |it| found.damaged_replicas.contains(it));
-                found.unread_replicas -= known.count() as u64;
-                return Ok(found);
-            };
-            let damaged =
-                |why: &str| TransferError::Damaged(format!("{}: damaged: {dispute}{why}", file.name));
-            let is_undecided = {
-                let mut undecided = self.undecided.lock().unwrap_or_else(PoisonError::into_inner);
-                let mut blocks = disputes.wrong.iter().map(|it| BlockId(it.id).whole().0);
-                if compared.is_err() && (file.node.crc32c.is_some() || !file.node.md5.is_empty()) {
-                    undecided.extend(blocks.clone());
-                }
-                blocks.any(|block| undecided.contains(&block))
-            };
-            match compared.ok().filter(|_| self.repairs) {
-                Some(found) if found.has_checksum => {}
-                Some(_) if is_undecided => return Err(damaged("")),
-                Some(_) if self.trusts_majority && !disputes.needs_checksum => {}
-                Some(found) if !disputes.needs_checksum => {
-                    return Ok(Verified {
-                        dispute: Some(format!("{}: damaged: {dispute}", file.name)),
-                        ..found
-                    });
-                }
-                Some(_) | None => return Err(damaged("")),
-            }
-            if *deadline.get_or_insert(Instant::now() + DISCARD_TIMEOUT) < Instant::now() {
-                return Err(damaged("; the wrong one was not deleted in time"));
-            }
-            for wrong in &disputes.wrong {
-                let answer = self.discard(wrong).await;
-                answer.map_err(|error| damaged(&format!("; it cannot be replaced: {error}")))?;
-            }
-            discarded.extend(disputes.wrong);
-            // Wait for the deletions, and then read the file again: the cluster may have copied a wrong replica to
-            // another DataServer in the meantime.
-            self.await_heartbeats(&discarded).await?;
+        let Findings {
+            verified: mut found,
+            candidates,
+            mut wrong,
+            difference,
+            is_undecided,
+        } = self.compare(file, &read).await?;
+        let damaged = |why: &str| {
+            format!(
+                "{}: damaged: {}{why}",
+                file.name,
+                difference.as_deref().unwrap_or_default()
+            )
+        };
+        let judged = candidates
+            .0
+            .into_iter()
+            .map(|Candidate { hash, wrong }| Ok((verified(file, hash)?, wrong)));
+        let (fetched, of_candidate) = match judged.reduce(Result::or) {
+            Some(Ok(right)) => right,
+            Some(Err(error)) if difference.is_none() => return Err(error),
+            Some(Err(_)) | None => return Err(TransferError::Damaged(damaged(""))),
+        };
+        found.has_checksum |= fetched.verified;
+        wrong.extend(of_candidate);
+        if !self.repairs && difference.is_some() {
+            return Err(TransferError::Damaged(damaged("")));
         }
+        if is_undecided {
+            found.dispute = Some(damaged(""));
+        }
+        for replica in &wrong {
+            let discarded = self.discard(replica).await;
+            discarded.map_err(|error| {
+                TransferError::Damaged(damaged(&format!("; it cannot be replaced: {error}")))
+            })?;
+        }
+        if !wrong.is_empty() {
+            self.await_heartbeats(&wrong).await?;
+        }
+        found
+            .damaged_replicas
+            .extend(wrong.into_iter().map(|it| (BlockId(it.id).whole().0, it.address)));
+        found.unread_replicas = found.unread.len() as u64;
+        Ok(found)
     }
 
     /// Asks the leader to delete a wrong replica. Retries for a while, because the leader refuses until the DataServers
     /// have reported the good replicas of a new block.
-    async fn discard(&self, wrong: &DivergentReplica) -> crate::Result<()> {
+    async fn discard(&self, wrong: &WrongReplica) -> crate::Result<()> {
         let deadline = Instant::now() + REPORT_TIMEOUT;
         loop {
             let request = DiscardReplicaRequest {
@@ -214,7 +217,7 @@ impl Verifier {
 
     /// Waits until each DataServer that holds one of `replicas` has sent a new heartbeat, whose response carries the
     /// order to delete. Then waits briefly for the deletion itself.
-    async fn await_heartbeats(&self, replicas: &[DivergentReplica]) -> Result<(), TransferError> {
+    async fn await_heartbeats(&self, replicas: &[WrongReplica]) -> Result<(), TransferError> {
         let (begun, mut is_heard) = (Instant::now(), false);
         while !is_heard && begun.elapsed() < DISCARD_TIMEOUT {
             let (waited, servers) = (begun.elapsed(), self.files.client.upkeep().await?.data_servers);
@@ -235,11 +238,19 @@ impl Verifier {
         &self,
         file: &Located,
         read: &impl AsyncFn(u64, u64),
-        disputes: &mut Disputes,
-    ) -> Result<Verified, TransferError> {
+    ) -> Result<Findings, TransferError> {
         let (name, size) = (&file.name, file.node.size);
         let has_checksum = file.node.crc32c.is_some() || !file.node.md5.is_empty();
-        let (mut found, mut hash) = (Verified::default(), hash_for(&file.node, false));
+        let mut found = Findings {
+            verified: Verified {
+                has_checksum: true,
+                ..Verified::default()
+            },
+            candidates: Candidates::new(hash_for(&file.node, false)),
+            wrong: Vec::new(),
+            difference: None,
+            is_undecided: false,
+        };
         let (mut compared, mut length, mut lost) = (HashSet::new(), 0, None);
         while length < size {
             let page = file.page_at(length).await?;
@@ -257,16 +268,21 @@ impl Verifier {
                 false => vec![block],
             };
             for stored in stored {
-                let count = match self.compare_replicas(name, stored, &mut found, disputes).await {
-                    Ok((data, count)) => {
-                        if !is_patched {
-                            hash.add_block(&data);
-                        }
-                        count
-                    }
+                found.verified.has_checksum &= stored.crc32c.is_some();
+                let count = match self
+                    .compare_block(name, stored, has_checksum && !is_patched, &mut found)
+                    .await
+                {
+                    Ok(count) => count,
                     // Keep reading after a lost block. DataServers detect damage only in blocks that are read, and a
                     // repair needs to know all damaged blocks.
-                    Err(error) if found.damaged_replicas.iter().any(|(id, _)| *id == stored.id) => {
+                    Err(error)
+                        if found
+                            .verified
+                            .damaged_replicas
+                            .iter()
+                            .any(|(id, _)| *id == stored.id) =>
+                    {
                         lost.get_or_insert(error);
                         1
                     }
@@ -275,13 +291,10 @@ impl Verifier {
                 read(stored.size, count).await;
             }
             if is_patched && has_checksum && lost.is_none() {
-                // The read below may use any replica, so the file's checksum cannot show that the chosen replicas are
-                // the right ones.
-                if disputes.needs_checksum {
-                    return Err(file.damaged("its replicas differ"));
-                }
                 let mut whole = BlockRead::new(self.files.clone(), block, 0..block.size);
-                hash.add_block(&whole.rest().await.map_err(|error| error.of_file(name))?.data);
+                found
+                    .candidates
+                    .add(&whole.rest().await.map_err(|error| error.of_file(name))?.data);
             }
         }
         lost.map_or(Ok(()), Err)?;
@@ -289,49 +302,97 @@ impl Verifier {
         if length != size {
             return Err(file.damaged(&format!("{length} bytes instead of {size}")));
         }
-        found.unread_replicas = found.unread.len() as u64;
-        found.has_checksum = verified(file, hash)?.verified;
         Ok(found)
     }
 
-    /// Compares all replicas of a stored block. Returns the chosen content, and the number of replicas that were read.
-    async fn compare_replicas(
+    /// Compares all replicas or shards of a stored block, and returns how many replicas were read. `is_hashed` says that
+    /// the block's content is the next part of what the file's checksum covers.
+    async fn compare_block(
         &self,
         name: &str,
         block: &Block,
-        found: &mut Verified,
-        disputes: &mut Disputes,
-    ) -> Result<(BlockData, u64), TransferError> {
-        if let Some(stripe) = Stripe::of(&self.files, block) {
+        is_hashed: bool,
+        found: &mut Findings,
+    ) -> Result<u64, TransferError> {
+        let (data, count) = match Stripe::of(&self.files, block) {
             // Count the block as two replicas read, because all its shards together are smaller than that.
-            return Ok((
-                self.compare_shards(name, block, &stripe, found, disputes).await?,
+            Some(stripe) => (
+                self.compare_shards(name, block, &stripe, is_hashed, found)
+                    .await?,
                 2,
-            ));
-        }
-        let replicas = self.replicas(block, found).await;
-        let count = replicas.len().max(1) as u64;
-        match replicas.is_empty() {
-            false => Ok((disputes.choose(block.id, replicas), count)),
-            true => match self.read(block).rest().await {
-                Ok(piece) => Ok((piece.data, count)),
-                Err(error) if found.damaged_replicas.iter().any(|(id, _)| *id == block.id) => {
-                    Err(TransferError::Damaged(format!("{name}: damaged: {error}")))
+            ),
+            None => {
+                let mut replicas = self.replicas(block, found).await;
+                let count = replicas.len().max(1) as u64;
+                if replicas
+                    .iter()
+                    .any(|(_, data)| data.crc32c != replicas[0].1.crc32c)
+                {
+                    self.choose(block.id, &replicas, is_hashed, found);
+                    return Ok(count);
                 }
-                Err(error) => Err(error.of_file(name)),
-            },
+                match replicas.pop() {
+                    Some((_, data)) => (data, count),
+                    None => (self.read_any(name, block, found).await?, count),
+                }
+            }
+        };
+        if is_hashed {
+            found.candidates.add(&data);
+        }
+        Ok(count)
+    }
+
+    /// Reads a block as an ordinary reader does, which also asks the DataServers that the verifier skips.
+    async fn read_any(
+        &self,
+        name: &str,
+        block: &Block,
+        found: &Findings,
+    ) -> Result<BlockData, TransferError> {
+        let is_damaged = found
+            .verified
+            .damaged_replicas
+            .iter()
+            .any(|(id, _)| *id == block.id)
+            || found.wrong.iter().any(|wrong| wrong.id == block.id);
+        match self.read(block).rest().await {
+            Ok(piece) => Ok(piece.data),
+            Err(error) if is_damaged => Err(TransferError::Damaged(format!("{name}: damaged: {error}"))),
+            Err(error) => Err(error.of_file(name)),
         }
     }
 
-    /// Compares all shards of an erasure-coded block, and returns the block's content. Records unreadable shards in
-    /// `found`.
+    /// Records that the `replicas` of the unsealed block `id` differ. The file's checksum decides between them if it can,
+    /// and otherwise the trusted DataServer.
+    fn choose(&self, id: u64, replicas: &[(&String, BlockData)], is_hashed: bool, found: &mut Findings) {
+        let each = replicas
+            .iter()
+            .map(|(address, data)| format!("{:08x} on {address}", data.crc32c));
+        let each = Vec::from_iter(each).join(", ");
+        found
+            .difference
+            .get_or_insert(format!("the replicas of block {id} differ: CRC-32C {each}"));
+        if is_hashed {
+            return found.candidates.add_either(id, replicas);
+        }
+        match replicas
+            .iter()
+            .find(|(address, _)| Some(*address) == self.trusted.as_ref())
+        {
+            Some((_, trusted)) => found.wrong.extend(others_than(id, replicas, trusted.crc32c)),
+            None => found.is_undecided = true,
+        }
+    }
+
+    /// Compares all shards of an erasure-coded block, and returns the block's content.
     async fn compare_shards(
         &self,
         name: &str,
         block: &Block,
         stripe: &Stripe,
-        found: &mut Verified,
-        disputes: &mut Disputes,
+        is_hashed: bool,
+        found: &mut Findings,
     ) -> Result<BlockData, TransferError> {
         let reads = stripe.locations.iter().enumerate().map(async |(index, addr)| {
             match self.is_skipped(addr).await {
@@ -340,26 +401,42 @@ impl Verifier {
             }
         });
         let reads = stripe.locations.iter().zip(join_all(reads).await);
-        let shards = Vec::from_iter(reads.map(|(addr, read)| self.noted(block, addr, read, found)));
-        let data = match decode(stripe.scheme, block.size, &shards) {
+        let shards =
+            Vec::from_iter(reads.map(|(addr, read)| self.noted(block, addr, read, &mut found.verified)));
+        let data = match decode(stripe.scheme, block.size, block.crc32c, &shards) {
             Some(data) => data,
             None => stripe.decode(&[]).await.map_err(|error| error.of_file(name))?,
         };
+        let no_parity = || {
+            TransferError::Damaged(format!(
+                "block {}: the parity is wrong: check this machine's memory",
+                block.id
+            ))
+        };
         let expected =
-            encode_all(stripe.scheme, &data.chunks.concat().into(), data.crc32c).unwrap_or_default();
-        let (read, mut wrong) = (shards.iter().flatten().count(), 0);
-        for (index, shard) in shards.into_iter().enumerate() {
-            if shard.is_some() && shard != expected.get(index).map(|expected| expected.bytes()) {
+            encode_all(stripe.scheme, &data.chunks.concat().into(), data.crc32c).ok_or_else(no_parity)?;
+        let mut wrong = Vec::new();
+        for (index, (shard, expected)) in shards.iter().zip(expected).enumerate() {
+            if shard.as_ref().is_some_and(|shard| *shard != expected.bytes()) {
                 let (id, address) = (block.id, stripe.locations[index].clone());
-                (disputes.first).get_or_insert(format!(
+                found.difference.get_or_insert(format!(
                     "shard {index} of block {id} on {address} does not match the others"
                 ));
-                let id = stripe.scheme.shard(BlockId(id), index).0;
-                disputes.wrong.push(DivergentReplica { id, address });
-                wrong += 1;
+                wrong.push(WrongReplica {
+                    id: stripe.scheme.shard(BlockId(id), index).0,
+                    address,
+                });
             }
         }
-        disputes.needs_checksum |= wrong > 0 && 2 * wrong >= read;
+        // Without any checksum, the other shards could be the right ones if they suffice for a block of their own.
+        let is_certain = block.crc32c.is_some() || is_hashed || wrong.len() < stripe.scheme.data();
+        if is_certain
+            || self.trusted.is_some() && wrong.iter().all(|it| Some(&it.address) != self.trusted.as_ref())
+        {
+            found.wrong.extend(wrong);
+        } else {
+            found.is_undecided = true;
+        }
         Ok(data)
     }
 
@@ -375,8 +452,9 @@ impl Verifier {
         let list = match read {
             Ok(data) => return Some(data),
             Err(ReadFailure::Corrupt(_)) => &mut found.damaged_replicas,
-            Err(ReadFailure::NotFound | ReadFailure::Expired(_)) => &mut found.unread,
-            Err(ReadFailure::Unavailable(_)) => {
+            Err(ReadFailure::NotFound | ReadFailure::Expired(_) | ReadFailure::Unproven) => &mut found.unread,
+            // The link to the DataServer damages its answers, so nothing is known about the replica.
+            Err(ReadFailure::Unavailable(_) | ReadFailure::Mismatch(_)) => {
                 self.unavailable().insert(addr.to_owned());
                 &mut found.unread
             }
@@ -385,9 +463,9 @@ impl Verifier {
         None
     }
 
-    /// Reads all replicas of a block, and returns each readable replica with its address. Records the unreadable
-    /// replicas in `found`.
-    async fn replicas<'b>(&self, block: &'b Block, found: &mut Verified) -> Vec<(&'b String, BlockData)> {
+    /// Reads all replicas of a block, and returns those that pass the reader's checks, each with its address. Records the
+    /// others in `found`.
+    async fn replicas<'b>(&self, block: &'b Block, found: &mut Findings) -> Vec<(&'b String, BlockData)> {
         // This block is stored inline in the MetaServers, and may not have reached any DataServer yet.
         if !block.content.is_empty() {
             return Vec::new();
@@ -399,10 +477,34 @@ impl Verifier {
                 true => Err(ReadFailure::NotFound),
                 false => self.read(block).rest_from(addr).await,
             });
-        let reads = block.locations.iter().zip(join_all(reads).await);
-        reads
-            .filter_map(|(addr, read)| Some((addr, self.noted(block, addr, read, found)?)))
-            .collect()
+        let mut replicas = Vec::new();
+        for (addr, mut read) in block.locations.iter().zip(join_all(reads).await) {
+            // The stored checksum tells a wrong replica from a link that damages the answers.
+            if let (Err(ReadFailure::Mismatch(why)), Some(sealed)) = (&read, block.crc32c) {
+                match self
+                    .files
+                    .data_servers
+                    .stored_checksum(addr, block, BlockId(block.id))
+                    .await
+                {
+                    Ok((_, stored)) if stored == sealed => {}
+                    Ok(_) => {
+                        found.difference.get_or_insert(format!("{why} on {addr}"));
+                        found.wrong.push(WrongReplica {
+                            id: block.id,
+                            address: addr.clone(),
+                        });
+                        continue;
+                    }
+                    Err(failure) => read = Err(failure),
+                }
+            }
+            replicas.extend(
+                self.noted(block, addr, read, &mut found.verified)
+                    .map(|data| (addr, data)),
+            );
+        }
+        replicas
     }
 
     /// Returns whether the DataServer at `addr` has already failed to answer. If not, this waits for its DNS lookup,

@@ -179,6 +179,7 @@ fn operation(commit: &Commit, written: &Written, condition: Option<Condition>) -
                 crc32c: Some(crc32c),
                 attributes,
                 condition,
+                block_checksums: written.block_checksums(),
                 ..Finalize::default()
             };
             finalization(target, allocated, finalize)
@@ -186,6 +187,7 @@ fn operation(commit: &Commit, written: &Written, condition: Option<Condition>) -
         (None, _) => Ok(Operation::Compose(Compose {
             target: Some(checked(target)?),
             parts: written.parts().collect(),
+            block_checksums: written.block_checksums(),
             md5,
             crc32c: Some(crc32c),
             attributes,

@@ -18,7 +18,7 @@ use minfs_proto::v1::Wishes;
 use minfs_proto::v1::{self, Block, ExpectedBlock, Extent, Write};
 
 use super::Result;
-use super::patch::{Patch, Staged, placed, range_of, send};
+use super::patch::{Patch, Staged, checksum_of, placed, range_of, send};
 use crate::files::blocks::{NotStored, Payload};
 use crate::files::read::Listing;
 use crate::files::{Files, Opened, TransferError};
@@ -120,7 +120,9 @@ impl Files {
         {
             for (block, within) in placed(&allocated) {
                 let part = data.slice(within.start as usize..within.end as usize);
-                let stored = self.write_block(block.clone(), allocated.replication, Payload::new(part));
+                let payload = Payload::new(part);
+                staged.checksums.push(checksum_of(block, &payload));
+                let stored = self.write_block(block.clone(), allocated.replication, payload);
                 stored.await.map_err(NotStored::into_refusal)?;
             }
             let ranges = places.iter().cloned();
@@ -173,8 +175,9 @@ impl Files {
         {
             for (block, within) in placed(&allocated) {
                 let data = opened.read_at(range.start + within.start, block.size as usize);
-                let stored =
-                    self.write_block(block.clone(), allocated.replication, Payload::new(data.await?));
+                let payload = Payload::new(data.await?);
+                staged.checksums.push(checksum_of(block, &payload));
+                let stored = self.write_block(block.clone(), allocated.replication, payload);
                 stored.await.map_err(NotStored::into_refusal)?;
             }
             staged

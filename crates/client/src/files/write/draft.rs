@@ -203,6 +203,7 @@ impl<'p> Draft<'p> {
         }
         let compose = Compose {
             parts,
+            block_checksums: all.iter().flat_map(Written::block_checksums).collect(),
             attributes: Some(self.commit.attributes),
             condition: self.commit.condition,
             ..Compose::default()

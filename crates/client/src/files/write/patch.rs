@@ -36,7 +36,9 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
 use minfs_proto::v1::write_range::Source;
-use minfs_proto::v1::{self, Allocated, Block, Stage, StagedBytes, Time, Wishes, Write, WriteRange};
+use minfs_proto::v1::{
+    self, Allocated, Block, BlockChecksums, Stage, StagedBytes, Time, Wishes, Write, WriteRange,
+};
 use tokio::time::sleep;
 
 use super::compact::Tried;
@@ -87,12 +89,14 @@ pub struct Patch {
 #[derive(Debug, Default)]
 pub struct Staged {
     pub(super) ranges: Vec<WriteRange>,
+    pub(super) checksums: Vec<BlockChecksums>,
     open: Vec<OpenWrite>,
 }
 
 impl Staged {
     pub(crate) fn add_to(&self, write: &mut Write) {
         write.ranges.extend_from_slice(&self.ranges);
+        write.block_checksums.extend_from_slice(&self.checksums);
     }
 
     /// Marks the blocks as part of the file, so that dropping this value does not free them.
@@ -123,7 +127,7 @@ impl Files {
             let ranges = spans.iter().map(inline).collect();
             Ok(Staged {
                 ranges,
-                open: Vec::new(),
+                ..Staged::default()
             })
         })
     }
@@ -235,14 +239,16 @@ impl Files {
                         false => None,
                     };
                     let payload = Payload::new(bytes_of(spans, range));
+                    let checksum = checksum_of(block, &payload);
                     self.try_block(block.clone(), allocated.replication, may_move, payload)
-                        .await
+                        .await?;
+                    Ok::<_, NotStored>(checksum)
                 });
             }
         }
-        stream::iter(stores)
+        staged.checksums = stream::iter(stores)
             .buffer_unordered(self.options.jobs)
-            .try_collect::<Vec<_>>()
+            .try_collect()
             .await?;
         Ok(staged)
     }
@@ -296,6 +302,13 @@ pub(super) async fn send(
             Ok(written)
         }
         _ => Err(missing_content("Write").into()),
+    }
+}
+
+pub(super) fn checksum_of(block: &Block, payload: &Payload) -> BlockChecksums {
+    BlockChecksums {
+        first_block: block.id,
+        crc32c: vec![payload.crc32c],
     }
 }
 

@@ -13,6 +13,10 @@
 //! the file            blocks 0 and 1 of the first allocation, then the second allocation
 //! ```
 //!
+//! The DataServers may be back a moment later, and until then the blocks get replicas where they should get shards. So
+//! the upload avoids them only for a stretch of bytes, the *detour*, and then tries them again. The detour doubles with
+//! each further failure, so a long outage costs few attempts.
+//!
 //! Invariant: each block in transfer has its own task, and releases its memory permit even while nobody polls the
 //! upload. One task can therefore write to any number of uploads in turn without a deadlock.
 
@@ -24,8 +28,10 @@ use futures::{TryFutureExt, TryStreamExt};
 use md5::{Digest, Md5};
 use md5_many::Md5State;
 use minfs_proto::blocks::{MAX_BLOCK_BYTES, QUORUM};
+use minfs_proto::checksum::combined;
 use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, MAX_AVOIDED};
 use minfs_proto::refusals;
+use minfs_proto::v1::BlockChecksums;
 use minfs_proto::v1::{Allocated, Block, LocateResponse, Node, Part, Target, Wishes, WritePart, part};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -33,7 +39,7 @@ use tokio::task::JoinSet;
 use super::{Result, Work};
 use crate::Error;
 use crate::files::blocks::{NotStored, Payload};
-use crate::files::hash::combined;
+
 use crate::files::open_writes::OpenWrite;
 use crate::files::{Files, Opened, Permit, Progress, TransferError, hex, md5_lanes, writes_given_up};
 
@@ -47,6 +53,13 @@ const HASHED_HERE: usize = 64 << 10;
 /// reallocation fragments the file further.
 const NEW_PLACES: (usize, usize) = (4, 100);
 
+/// An allocation request carries the checksums of the earlier blocks once there are this many. This limits the size of
+/// the commit.
+const UNSEALED_BLOCKS: usize = 4096;
+
+/// The shortest detour, in blocks, on an allocation that the leader could not erasure-code.
+const FIRST_DETOUR: u64 = 4;
+
 /// Content that is written, and not yet part of a file. See [`Files::finish`].
 #[derive(Debug, Default)]
 pub struct Written {
@@ -55,6 +68,8 @@ pub struct Written {
     pub(super) allocations: Vec<Allocated>,
     /// Guards that abandon the allocations if this value is dropped before the commit.
     open: Vec<OpenWrite>,
+    /// How many of the first allocations are sealed, because the MetaServers have got their checksums.
+    sealed: usize,
     /// The content of a small file, which is sent to the MetaServers with the commit.
     pub(super) inline: Option<Bytes>,
     size: u64,
@@ -98,6 +113,19 @@ impl Written {
     /// Marks the blocks as part of a file, so that dropping this value does not free them.
     pub(super) fn keep(&self) {
         self.open.iter().for_each(OpenWrite::keep);
+    }
+
+    /// Returns the checksums of the blocks that were sent and are not sealed yet.
+    pub(super) fn block_checksums(&self) -> Vec<BlockChecksums> {
+        let lists = self
+            .allocations
+            .iter()
+            .skip(self.sealed)
+            .map(|allocated| BlockChecksums {
+                first_block: allocated.blocks.first().map_or(0, |block| block.id),
+                crc32c: allocated.blocks.iter().map_while(|block| block.crc32c).collect(),
+            });
+        lists.filter(|list| !list.crc32c.is_empty()).collect()
     }
 
     /// Returns the allocations as parts for a `Compose` operation.
@@ -198,6 +226,10 @@ pub(super) struct Upload<'p> {
     /// caused.
     avoided: Vec<String>,
     new_places: usize,
+    /// The offset up to which the upload keeps away from the DataServers in `avoided`, and the length of the next detour in
+    /// bytes.
+    detour_end: u64,
+    next_detour: u64,
     /// The offset up to which a truncated allocation still reserves quota. A replacement allocation within this range
     /// need not reserve it again.
     reserved_to: u64,
@@ -222,6 +254,8 @@ impl<'p> Upload<'p> {
             last_stored: None,
             avoided: Vec::new(),
             new_places: 0,
+            detour_end: 0,
+            next_detour: 0,
             reserved_to: 0,
             md5: Hashing::Off,
             sent: Written::default(),
@@ -277,9 +311,32 @@ impl<'p> Upload<'p> {
         self.allocate_behind(0, size, size.is_some()).await
     }
 
-    /// Allocates blocks for `size` more bytes, up to the limit of one allocation. Returns their capacity in bytes.
-    async fn allocate(&mut self, size: Option<u64>) -> crate::Result<u64> {
-        self.allocate_behind(self.sent.size, size, true).await
+    /// Allocates blocks for `size` more bytes, up to the limit of one allocation, or up to the end of a detour.
+    async fn allocate(&mut self, size: Option<u64>) -> crate::Result<()> {
+        let offset = self.sent.size;
+        let detour = self.detour_end.saturating_sub(offset);
+        if detour == 0 {
+            self.avoided.clear();
+        } else if size.is_none_or(|size| size > detour)
+            && self.allocate_behind(offset, Some(detour), true).await.is_ok()
+        {
+            return Ok(());
+        }
+        self.allocate_behind(offset, size, true).await?;
+        let last = self.sent.allocations.len() - 1;
+        let allocated = &self.sent.allocations[last];
+        // The allocations of a stream grow step by step anyway.
+        if allocated.should_be_coded
+            && size.is_some()
+            && let Some(first) = allocated.blocks.first()
+        {
+            self.next_detour = self.next_detour.saturating_mul(2).max(FIRST_DETOUR * first.size);
+            let kept = self.next_detour.div_ceil(first.size.max(1));
+            if kept < allocated.blocks.len() as u64 {
+                self.give_up_from((last, kept as usize)).await;
+            }
+        }
+        Ok(())
     }
 
     /// Allocates blocks for the bytes of this upload from `offset` on.
@@ -296,6 +353,10 @@ impl<'p> Upload<'p> {
         // number small.
         let mut asked = size.map_or(before.max(part), |size| size.max(1));
         let is_reserved = size.is_some_and(|size| size > 0 && offset + size <= self.reserved_to);
+        let mut checksums = self.sent.block_checksums();
+        if checksums.iter().map(|list| list.crc32c.len()).sum::<usize>() < UNSEALED_BLOCKS {
+            checksums.clear();
+        }
         let (allocated, open) = loop {
             let wishes = Wishes {
                 takes_shards,
@@ -303,10 +364,14 @@ impl<'p> Upload<'p> {
                 is_reserved,
                 edits: self.edits,
             };
-            let allocated =
-                files
-                    .requests
-                    .allocate(&files.client, self.target.clone(), before, asked, wishes);
+            let allocated = files.requests.allocate(
+                &files.client,
+                self.target.clone(),
+                before,
+                asked,
+                wishes,
+                checksums.clone(),
+            );
             match allocated.await {
                 // The guessed size exceeds the maximum file size, so try half of it.
                 Err(Error::InvalidArgument(_)) if size.is_none() && asked > part / 16 => asked /= 2,
@@ -318,6 +383,9 @@ impl<'p> Upload<'p> {
         let room = room_of(&allocated);
         if room < size.unwrap_or(1) && (allocated.blocks.len() as u64) < MAX_ALLOCATED_BLOCKS {
             return Err(refusals::beyond_quota(asked, &self.target.path).into());
+        }
+        if !checksums.is_empty() {
+            self.sent.sealed = self.sent.allocations.len();
         }
         self.sent.allocations.push(allocated);
         self.sent.open.push(open);
@@ -438,9 +506,10 @@ impl<'p> Upload<'p> {
         };
         self.md5.add(data.clone()).await?;
         let payload = Payload::new(data);
-        self.sent.crc32c = combined(self.sent.crc32c, payload.crc32c, length);
+        self.sent.crc32c = combined(self.sent.crc32c, payload.crc32c, length as u64);
         self.sent.size += length as u64;
         let at = (self.sent.allocations.len() - 1, self.used);
+        self.sent.allocations[at.0].blocks[at.1].crc32c = Some(payload.crc32c);
         self.used += 1;
         let replication = self.sent.allocations.last().map_or(0, |it| it.replication);
         let (files, (stored, is_stored)) = (self.files.clone(), oneshot::channel());
@@ -553,15 +622,16 @@ impl<'p> Upload<'p> {
                 let part = rest.split_to(rest.len().min(block.size as usize));
                 // Later bytes go into another allocation, so the last block must not count as full.
                 block.size = part.len() as u64;
-                let (length, written) = (
-                    part.len(),
-                    self.files
-                        .try_block(block.clone(), *replication, may_move, Payload::new(part)),
-                );
+                let (length, payload) = (part.len(), Payload::new(part));
+                block.crc32c = Some(payload.crc32c);
+                let written = self
+                    .files
+                    .try_block(block.clone(), *replication, may_move, payload);
                 written.map_ok(move |missing| (length, missing))
             });
             match try_join_all(Vec::from_iter(writes)).await {
                 Ok(stored) => {
+                    self.begin_detour(offset);
                     self.used = stored.len();
                     stored.into_iter().for_each(|stored| self.count(stored));
                     return Ok(());
@@ -579,6 +649,16 @@ impl<'p> Upload<'p> {
         Err(error)
     }
 
+    /// Decides for how many further bytes the upload avoids the DataServers that failed for the bytes from `offset` on.
+    fn begin_detour(&mut self, offset: u64) {
+        let has_recovered_since = offset > self.detour_end.saturating_add(self.next_detour);
+        if has_recovered_since {
+            self.next_detour = 0;
+        }
+        self.detour_end = self.sent.size.saturating_add(self.next_detour);
+        self.next_detour = self.next_detour.saturating_mul(2).max(self.sent.size - offset);
+    }
+
     /// Gives up the given block and all later blocks, and abandons the allocations that become unused.
     async fn give_up_from(&mut self, (allocation, block): (usize, usize)) {
         if block > 0 {
@@ -589,6 +669,7 @@ impl<'p> Upload<'p> {
         let kept = allocation + usize::from(block > 0);
         self.sent.allocations.truncate(kept);
         self.sent.open.truncate(kept);
+        self.sent.sealed = self.sent.sealed.min(kept);
         // Wait until the abandoned allocations are freed, because they count against quotas until then.
         writes_given_up().await;
     }

@@ -34,7 +34,7 @@ pub(in super::super) struct SmallBlockData {
     pub pieces: Vec<Bytes>,
     /// The length of the block in bytes.
     pub length: u32,
-    /// One checksum per [`super::super::CHUNK`].
+    /// One checksum for each chunk.
     pub checksums: Vec<u32>,
 }
 
@@ -166,6 +166,23 @@ impl PackFile {
             length: place.length,
             checksums,
         })
+    }
+
+    /// Reads the bytes `range` of a block. The caller must verify them.
+    pub fn read_unverified(
+        &self,
+        place: PackLocation,
+        range: &Range<u64>,
+        read_part: ReadPart,
+    ) -> Result<Vec<u8>, Fault> {
+        let data_at = u64::from(place.offset) + (HEAD + 4 * chunks(place.length.into())) as u64;
+        let length = (range.end - range.start) as usize;
+        read_part(
+            &self.file,
+            data_at + range.start,
+            length,
+            data_at + u64::from(place.length),
+        )
     }
 
     /// Returns the data of a damaged block without verifying it. Unreadable sectors become zeros.

@@ -91,7 +91,11 @@ fn blocks_that_are_put_together_share_a_flush() {
     let dir = TempDir::new().unwrap();
     let store = open(&dir);
     let blocks = (1..=5).map(|id| (BlockId(id), vec![bytes(1000, id as u8).into()]));
-    assert!(wait(store.put_all(blocks.collect())).iter().all(Result::is_ok));
+    assert!(
+        wait(store.put_unchecked(blocks.collect()))
+            .iter()
+            .all(Result::is_ok)
+    );
     put(&store, 6, b"later");
     let groups: Vec<u32> = contents(&dir, 1).heads.iter().map(|head| head.group).collect();
     assert!(
@@ -158,7 +162,7 @@ fn after_a_failed_flush_a_new_pack_goes_on() {
     let failing = || {
         fail_next_flush(&dir);
         let blocks = [2, 3].map(|id| (BlockId(id), vec![Bytes::from_static(b"lost")]));
-        wait(store.put_all(blocks.to_vec()))
+        wait(store.put_unchecked(blocks.to_vec()))
     };
     for result in failing() {
         assert!(result.unwrap_err().to_string().contains("it fails for a test"));
@@ -189,7 +193,7 @@ fn a_full_disk_can_be_emptied() {
     }
     fail_next(&dir, io::ErrorKind::StorageFull);
     let full = |store: &BlockStore| {
-        let put = wait(store.put_all(vec![(BlockId(30), vec![Bytes::from_static(b"x")])]));
+        let put = wait(store.put_unchecked(vec![(BlockId(30), vec![Bytes::from_static(b"x")])]));
         assert_eq!(put[0].as_ref().unwrap_err().kind(), io::ErrorKind::StorageFull);
     };
     full(&store);

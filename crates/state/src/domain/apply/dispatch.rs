@@ -5,7 +5,7 @@ use minfs_leases::table::By;
 
 use super::{format, replaces_parts};
 use crate::domain::access::users;
-use crate::domain::blocks::{coding, data_servers, epoch, replicas, replication};
+use crate::domain::blocks::{checksums, coding, data_servers, epoch, replicas, replication};
 use crate::domain::command::{Applied, ClientOp, Command, MountOp, Outcome, UpkeepOp};
 use crate::domain::content::{allocations, compose, finalize, inline, write_at};
 use crate::domain::history::past::ChangeContext;
@@ -58,8 +58,10 @@ pub(super) fn perform_client_op<T: Tables>(
             plan,
             staged,
             wishes,
+            block_checksums,
         } => {
             let request = allocations::Request {
+                block_checksums,
                 size: *size,
                 before: *before,
                 plan: plan.as_ref(),
@@ -78,8 +80,10 @@ pub(super) fn perform_client_op<T: Tables>(
             staged,
             attributes,
             condition,
+            block_checksums,
         } => {
             let content = finalize::WrittenContent {
+                block_checksums,
                 inode: *inode,
                 size: *size,
                 checksums,
@@ -112,8 +116,10 @@ pub(super) fn perform_client_op<T: Tables>(
             checksums,
             attributes,
             condition,
+            block_checksums,
         } => {
             let composition = compose::Composition {
+                block_checksums,
                 parts,
                 checksums,
                 attributes,
@@ -224,6 +230,7 @@ pub(super) fn perform_upkeep_op<T: Tables>(
             Some(shard) => coding::move_shard(tables, shard, *from, *to),
             None => replicas::move_replica(tables, *block, *from, *to),
         },
+        UpkeepOp::SealBlocks { checksums: lists } => checksums::seal_written(tables, lists),
         UpkeepOp::SetErasure(erasure) => coding::set_erasure(tables, *erasure),
         UpkeepOp::SetStorage { runs } => coding::set_storage(tables, runs),
         UpkeepOp::AddReplica { block, to } => replicas::add_replica(tables, *block, *to),

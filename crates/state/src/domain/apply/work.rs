@@ -15,8 +15,8 @@ use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use crate::domain::command::RequestId;
 use crate::domain::mounts::claims::Claims;
 use crate::domain::state::{
-    Counters, DataServer, Directory, Entry, EntryKind, Extent, Garbage, Hold, Names, PastEntry, Piece,
-    Session, SessionId, Snapshot, Stamp, UsedRun, User,
+    ChecksumPage, Counters, DataServer, Directory, Entry, EntryKind, Extent, Garbage, Hold, Names, PastEntry,
+    Piece, Session, SessionId, Snapshot, Stamp, UsedRun, User,
 };
 use crate::domain::tables::{ExpiryKey, ReadTables, RequestRecord, Tables};
 
@@ -213,6 +213,7 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
         next_extents(blocks: Range<u64>) -> Option<(BlockId, Vec<Extent>)> =
             |found| READ + found.as_ref().map_or(0, |(_, extents)| extents.len() as u64 / 8);
         content(block: BlockId) -> Option<Vec<u8>> = |_| READ;
+        checksum_page(number: u64) -> ChecksumPage = |_| READ;
         moved(block: BlockId) -> Option<Vec<ServerId>> = |_| READ;
         server(server: ServerId) -> Option<DataServer> = |_| READ;
         servers() -> Vec<DataServer> = |found| READ + of_each(found, |_| 0);
@@ -328,6 +329,7 @@ impl<T: Tables> Tables for Metered<'_, T> {
         put_extents(block: BlockId, extents: &[Extent]) = WRITE + extents.len() as u64 / 4;
         put_content(block: BlockId, content: &[u8]) = WRITE;
         remove_content(block: BlockId) = READ;
+        put_checksum_page(number: u64, page: &ChecksumPage) = WRITE;
         put_moved(block: BlockId, servers: &[ServerId]) = WRITE;
         remove_moved(first: BlockId, count: u64) = WRITE;
         put_server(server: &DataServer) = WRITE;

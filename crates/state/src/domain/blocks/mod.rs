@@ -9,10 +9,12 @@
 //! - [`replicas`]: records moved replicas, and turns unused blocks into garbage.
 //! - [`extents`]: manages patched blocks, which consist of byte ranges of other blocks.
 //! - [`pieces`]: counts the references from files to blocks.
+//! - [`checksums`]: records the writer's checksum of each block.
 //! - [`replication`]: changes the replication factor.
 //! - [`coding`]: switches blocks between replicas and erasure-coded shards.
 //! - [`epoch`]: skips inode and block numbers after a recovery, so that none is used twice.
 
+pub mod checksums;
 pub mod coding;
 pub(super) mod data_servers;
 pub mod epoch;

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use minfs_proto::ids::{BlockId, ServerId};
 
+use super::checksums;
 use crate::domain::command::{Applied, Orphan, Outcome, Refusal};
 use crate::domain::state::{BlockRun, Entry, EntryKind, Garbage, GarbageReason, Storage};
 use crate::domain::tables::{ReadTables, Tables};
@@ -162,6 +163,7 @@ pub(crate) fn release_garbage<T: Tables>(tables: &mut T, runs: &[BlockId]) -> Re
     for &first in runs {
         if let Some(garbage) = tables.garbage(first)? {
             tables.remove_moved(first, garbage.run.count)?;
+            checksums::unseal(tables, first.0..first.0 + garbage.run.count)?;
             tables.remove_garbage(first)?;
         }
     }

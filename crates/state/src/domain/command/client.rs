@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::shards::Scheme;
+use minfs_proto::v1::BlockChecksums;
 use minfs_proto::v1::Wishes;
 
 use super::{Handle, MountOp, Target, VersionChange, Write};
@@ -112,6 +113,8 @@ pub enum ClientOp {
         staged: bool,
         /// The writer's preferences for the placement. The leader clears them before the command enters the log.
         wishes: Wishes,
+        /// The writer's checksums of the blocks in its earlier allocations for this file.
+        block_checksums: Vec<BlockChecksums>,
     },
     /// Gives up a staged write, and frees its blocks.
     Abandon {
@@ -138,6 +141,8 @@ pub enum ClientOp {
         attributes: AttributeChange,
         /// The precondition on the version that the write replaces.
         condition: Condition,
+        /// The writer's checksums of the blocks that it has stored.
+        block_checksums: Vec<BlockChecksums>,
     },
     /// Writes a small file in one step. Its content is in the command: see [`inline`](crate::domain::content::inline).
     Put {
@@ -167,6 +172,8 @@ pub enum ClientOp {
         attributes: AttributeChange,
         /// The precondition on the version that the composed file replaces.
         condition: Condition,
+        /// The writer's checksums of the blocks that it has stored.
+        block_checksums: Vec<BlockChecksums>,
     },
     /// Permanently deletes the entry at a path together with its whole history. It disappears from snapshots, too.
     DeleteForever {
@@ -363,6 +370,11 @@ impl Target {
     }
 }
 
+/// Estimates how many bytes these checksums take in the Raft log.
+pub(super) fn size_of_checksums(lists: &[BlockChecksums]) -> usize {
+    lists.iter().map(|list| 16 + 4 * list.crc32c.len()).sum()
+}
+
 impl AttributeChange {
     /// Returns whether all attributes are left unchanged.
     pub fn is_empty(&self) -> bool {
@@ -447,15 +459,28 @@ impl ClientOp {
             | ClientOp::Copy { from, to, .. }
             | ClientOp::Restore { from, to } => from.size_hint() + to.size_hint(),
             ClientOp::CreateSnapshot { name, .. } | ClientOp::DeleteSnapshot { name } => name.len(),
-            ClientOp::Allocate { target, plan, .. } => {
-                target.size_hint() + plan.as_ref().map_or(0, |plan| 5 * plan.servers.len())
+            ClientOp::Allocate {
+                target,
+                plan,
+                block_checksums,
+                ..
+            } => {
+                target.size_hint()
+                    + plan.as_ref().map_or(0, |plan| 5 * plan.servers.len())
+                    + size_of_checksums(block_checksums)
             }
             ClientOp::Finalize {
                 target,
                 checksums,
                 attributes,
+                block_checksums,
                 ..
-            } => target.size_hint() + checksums.md5.len() + attributes.size_hint(),
+            } => {
+                target.size_hint()
+                    + checksums.md5.len()
+                    + attributes.size_hint()
+                    + size_of_checksums(block_checksums)
+            }
             ClientOp::Put {
                 target,
                 content,
@@ -468,13 +493,15 @@ impl ClientOp {
                 parts,
                 checksums,
                 attributes,
+                block_checksums,
                 ..
             } => {
                 let parts = parts.iter().map(|part| match part {
                     Part::File { file, .. } => 32 + file.size_hint(),
                     Part::Write { .. } => 24,
                 });
-                target.size_hint() + parts.sum::<usize>() + checksums.md5.len() + attributes.size_hint()
+                let checksums = checksums.md5.len() + size_of_checksums(block_checksums);
+                target.size_hint() + parts.sum::<usize>() + checksums + attributes.size_hint()
             }
         }
     }

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use minfs_leases::{Manner, Mode};
 use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::v1::BlockChecksums;
 
+use super::client::size_of_checksums;
 use super::{AllocationPlan, AttributeChange, ClientOp, Target};
 use crate::domain::state::{Lock, SessionId, Stamp, Time};
 
@@ -186,6 +188,10 @@ pub struct Write {
     /// Preconditions, as pairs of a file offset and a block. The write is refused unless the file still has each block
     /// at its offset.
     pub expected: Vec<(u64, BlockId)>,
+    /// The writer's checksums of the staged blocks.
+    pub block_checksums: Vec<BlockChecksums>,
+    /// The writer's checksum of the inline content of all ranges, in order.
+    pub content_crc32c: Option<u32>,
     /// The placement for the ranges whose content is in the command. The leader sets this field.
     pub plan: Option<AllocationPlan>,
 }
@@ -247,6 +253,7 @@ impl Write {
             + self.inline_bytes()
             + self.ranges.iter().map(|range| 32 + path(range)).sum::<usize>()
             + 20 * self.expected.len()
+            + size_of_checksums(&self.block_checksums)
     }
 }
 

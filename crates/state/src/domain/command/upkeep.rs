@@ -3,7 +3,9 @@
 use minfs_leases::Need;
 use minfs_leases::table::Revocation;
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::v1::BlockChecksums;
 
+use super::client::size_of_checksums;
 use crate::domain::state::{BlockRun, Erasure, ExpiryKey, Piece, ServerMode, ServerStatus, SessionId, Stamp};
 
 /// A maintenance operation, such as a repair, a garbage collection step or the update of a DataServer's record.
@@ -64,6 +66,11 @@ pub enum UpkeepOp {
     PlaceBlocks {
         /// The blocks with their new DataServers. Each element covers a finalized block run, or a part of one.
         runs: Vec<BlockRun>,
+    },
+    /// Records the checksums of written blocks that have none. The leader has found that all their replicas agree.
+    SealBlocks {
+        /// The checksums. Each list lies within one block run.
+        checksums: Vec<BlockChecksums>,
     },
     /// Changes the replication factor of blocks, regardless of which files use them.
     SetReplication {
@@ -219,6 +226,7 @@ impl UpkeepOp {
             UpkeepOp::PlaceBlocks { runs } | UpkeepOp::SetStorage { runs } => {
                 runs.iter().map(|run| 32 + 5 * run.servers.len()).sum()
             }
+            UpkeepOp::SealBlocks { checksums } => size_of_checksums(checksums),
             UpkeepOp::SetReplication { runs, .. } => 20 * runs.len(),
             UpkeepOp::TidySessions { ended, .. } => 10 * ended.len(),
             UpkeepOp::ResealKey { user, id, sealed } => user.len() + id.len() + sealed.len(),

@@ -16,7 +16,9 @@ use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, STREAM_PART, STREAM_START};
 use minfs_proto::refusals;
 use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES};
+use minfs_proto::v1::BlockChecksums;
 
+use crate::domain::blocks::checksums::seal_staged;
 use crate::domain::blocks::epoch::{is_earlier, stored_limit};
 use crate::domain::blocks::placement::blocks_in;
 use crate::domain::blocks::replicas::discard_run;
@@ -52,6 +54,8 @@ pub(crate) struct Request<'a> {
     pub(crate) is_reserved: bool,
     /// Whether the blocks will change only a part of the file instead of replacing it.
     pub(crate) edits: bool,
+    /// The writer's checksums of the blocks in its earlier allocations for this file.
+    pub(crate) block_checksums: &'a [BlockChecksums],
 }
 
 /// Resolves the path of a file that is about to be written, and checks the right to write. The file need not exist, but
@@ -141,6 +145,7 @@ pub(crate) fn allocate<T: Tables>(
         size = size.min(MAX_ALLOCATED_BLOCKS.saturating_mul(plan.block_size));
     }
     let (run, mut write) = allowed!(begin(tables, context, place, size, staged, &plan)?);
+    seal_staged(tables, request.block_checksums, (write.parent, &write.name))?;
     if let Some(credit) = growth {
         let mut growth = credit.map(|credit| credit.growth(size)).unwrap_or_default();
         // If the size is only a guess, do not reserve quota that mounts have booked, because that would recall their

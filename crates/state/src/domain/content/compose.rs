@@ -10,11 +10,13 @@ use minfs_proto::ids::BlockId;
 use minfs_proto::limits::MAX_PIECES;
 use minfs_proto::object_keys::VERSION_MOMENTS;
 use minfs_proto::refusals;
+use minfs_proto::v1::BlockChecksums;
 
 use super::allocations::{abandon_refused, place_to_write};
 use super::finalize::{
     Successor, check_condition, check_growth, check_room, close_run, next_version, put_version, staged_run,
 };
+use crate::domain::blocks::checksums::seal_staged;
 use crate::domain::blocks::pieces::{add_references_in, split_before};
 use crate::domain::blocks::placement::blocks_in;
 use crate::domain::blocks::replication;
@@ -37,6 +39,7 @@ const FEW_RUNS: usize = 1024;
 pub(crate) struct Composition<'a> {
     pub(crate) parts: &'a [Part],
     pub(crate) checksums: &'a Checksums,
+    pub(crate) block_checksums: &'a [BlockChecksums],
     pub(crate) attributes: &'a AttributeChange,
     pub(crate) condition: Condition,
     /// The maximum size of the composed file, in bytes.
@@ -101,6 +104,7 @@ pub(crate) fn compose<T: Tables>(
     let Composition {
         parts,
         checksums,
+        block_checksums,
         attributes,
         condition,
         max_size,
@@ -180,6 +184,7 @@ pub(crate) fn compose<T: Tables>(
         Some(old) => old.inode,
         None => allowed!(assign_inode(tables)?),
     };
+    seal_staged(tables, block_checksums, (place.directory, &place.name))?;
     take_over(tables, context.now_ms, &slices)?;
     slices.retain(|slice| slice.bytes > 0);
     if let (Some(old), Successor::New(_, Operation::Edit)) = (old, successor)

@@ -9,8 +9,10 @@
 
 use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::refusals;
+use minfs_proto::v1::BlockChecksums;
 
 use super::allocations::{abandon_refused, open_runs, requested_size};
+use crate::domain::blocks::checksums::{seal_staged, unseal};
 use crate::domain::blocks::extents::stored_runs;
 use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::blocks::placement::blocks_in;
@@ -41,6 +43,7 @@ pub(crate) struct WrittenContent<'a> {
     pub(crate) inode: InodeId,
     pub(crate) size: u64,
     pub(crate) checksums: &'a Checksums,
+    pub(crate) block_checksums: &'a [BlockChecksums],
     /// The first block of the allocation if the write is staged, or `None` for a plain write.
     pub(crate) staged: Option<BlockId>,
     pub(crate) attributes: &'a AttributeChange,
@@ -121,14 +124,27 @@ pub(crate) fn finalize<T: Tables>(
     let first = match ended {
         Some(used) => {
             let first = used.run.first;
+            seal_staged(tables, content.block_checksums, (place.directory, &place.name))?;
             let pieces = close_run(tables, context.now_ms, used, size)?;
             entry.set_content(pieces.into_iter().collect(), false);
             Some(first)
         }
-        None => None,
+        None => {
+            if let Some(old) = old.filter(|old| has_other_md5(old, checksums)) {
+                // An old client has overwritten the blocks in place, which only old DataServers allow.
+                for piece in old.pieces() {
+                    unseal(tables, piece.blocks())?;
+                }
+            }
+            None
+        }
     };
     put_version(tables, context, place, entry, first, successor)?;
     Ok(Ok(Outcome::Finalized { since: context.stamp }))
+}
+
+fn has_other_md5(file: &Entry, new: &Checksums) -> bool {
+    matches!(&file.kind, EntryKind::File { checksums, .. } if !checksums.md5.eq_ignore_ascii_case(&new.md5))
 }
 
 /// How a newly written version relates to the version that it replaces.

@@ -15,8 +15,10 @@ use minfs_proto::refusals;
 
 use super::allocations::place_to_write;
 use super::finalize::{Successor, check_condition, check_growth, next_version, put_version};
+use crate::domain::blocks::checksums::seal_inline;
 use crate::domain::blocks::epoch::stored_limit;
 use crate::domain::command::{AllocationPlan, Applied, AttributeChange, Condition, Outcome, Refusal, Target};
+use crate::domain::formats::WITH_BLOCK_CHECKSUMS;
 use crate::domain::history::past::ChangeContext;
 use crate::domain::state::{BlockRun, Checksums, Piece, Storage, UsedRun, WriteState};
 use crate::domain::tables::Tables;
@@ -58,6 +60,7 @@ pub(crate) fn put<T: Tables>(
             "{size} bytes of content without a sound plan: {target}"
         ))));
     }
+    let crc32c = allowed!(checked(context, new.content, new.checksums.crc32c));
     let place = allowed!(place_to_write(tables, context, target)?);
     allowed!(check_condition(target, &place, new.condition));
     let successor = Successor::of(
@@ -84,7 +87,7 @@ pub(crate) fn put<T: Tables>(
     )?);
     entry.inode = allowed!(assign_inode(tables)?);
     let piece = match plan.filter(|_| size > 0) {
-        Some(plan) => Some(store(tables, plan, new.content)?),
+        Some(plan) => Some(store(tables, plan, new.content, crc32c)?),
         None => None,
     };
     entry.set_content(piece.into_iter().collect(), false);
@@ -92,17 +95,33 @@ pub(crate) fn put<T: Tables>(
     Ok(Ok(Outcome::Finalized { since: context.stamp }))
 }
 
-/// Stores `content` as a new inline block with one reference.
+/// Returns the checksum of inline content, or refuses the content if the writer has `declared` another checksum. The
+/// content may have been damaged on its way to the leader.
+pub(crate) fn checked(
+    context: ChangeContext<'_>,
+    content: &[u8],
+    declared: Option<u32>,
+) -> Result<u32, Refusal> {
+    let crc32c = crc32c::crc32c(content);
+    if context.format >= WITH_BLOCK_CHECKSUMS && declared.is_some_and(|declared| declared != crc32c) {
+        return Err(refusals::damaged_inline().into());
+    }
+    Ok(crc32c)
+}
+
+/// Stores `content`, whose checksum is `crc32c`, as a new inline block with one reference.
 pub(crate) fn store<T: Tables>(
     tables: &mut T,
     plan: &AllocationPlan,
     content: &[u8],
+    crc32c: u32,
 ) -> Result<Piece, T::Error> {
     let mut counters = tables.counters()?;
     let first = BlockId(counters.next_block);
     counters.next_block += 1;
     tables.put_counters(counters)?;
     tables.put_content(first, content)?;
+    seal_inline(tables, first, crc32c)?;
     let run = BlockRun {
         scheme: None,
         first,

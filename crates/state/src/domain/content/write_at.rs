@@ -48,6 +48,7 @@ use super::fold::Folding;
 use super::layout::{Layout, StoredRange, block_size_of};
 use super::{inline, store_layout};
 use crate::domain::access::rights::Demand;
+use crate::domain::blocks::checksums::seal_writes;
 use crate::domain::blocks::replication;
 use crate::domain::command::{AllocationPlan, Applied, Handle, Outcome, Refusal, Source, Write};
 use crate::domain::formats::WITH_STEADY_WRITES;
@@ -175,7 +176,7 @@ fn write_or_refuse<T: Tables>(
         write,
         // A file that already exceeds the size limit may still be changed or truncated, as long as it does not grow.
         max_size: max_size.unwrap_or(u64::MAX).min(i64::MAX as u64).max(old.size),
-        inline: allowed!(store_inline(tables, write, plan, layout.block_size())?),
+        inline: allowed!(store_inline(tables, context, write, plan, layout.block_size())?),
         staged: &staged,
     };
     let mut stored = Vec::from_iter(
@@ -183,6 +184,9 @@ fn write_or_refuse<T: Tables>(
             .inline
             .map(|StoredRange { first, .. }| Piece { first, count: 1 }),
     );
+    seal_writes(tables, &write.block_checksums, |open| {
+        open.for_write && open.inode == write.file.inode
+    })?;
     for used in staged.values() {
         stored.extend(close_run(tables, now, used.clone(), requested_size(used))?);
     }
@@ -315,6 +319,7 @@ fn allocations_of<T: ReadTables>(
 /// Stores the inline content of all ranges of `write` together in one new block.
 fn store_inline<T: Tables>(
     tables: &mut T,
+    context: ChangeContext<'_>,
     write: &Write,
     plan: &AllocationPlan,
     block_size: u64,
@@ -331,13 +336,14 @@ fn store_inline<T: Tables>(
     if !plan.is_sound() {
         return Ok(Err(refusals::no_inline_write().into()));
     }
+    let crc32c = allowed!(inline::checked(context, &content, write.content_crc32c));
     let block_size = block_size.max(content.len() as u64);
     let plan = AllocationPlan {
         block_size,
         ..plan.clone()
     };
     allowed!(next_run(tables, 1, &plan)?);
-    let first = inline::store(tables, &plan, &content)?.first;
+    let first = inline::store(tables, &plan, &content, crc32c)?.first;
     Ok(Ok(Some(StoredRange {
         first,
         block_size,

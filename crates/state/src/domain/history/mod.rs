@@ -26,4 +26,4 @@ pub mod kept_files;
 pub mod past;
 pub mod past_shares;
 pub mod read_versions;
-pub(super) mod thinning;
+pub mod thinning;

@@ -31,11 +31,17 @@
 //! - A version that a restore has replaced is never thinned out, so the restore can be undone.
 //! - Nothing is thinned out in a bucket with versioning, or below a directory that keeps all versions.
 
+use std::ops::Range;
+
 use minfs_proto::ids::InodeId;
 
+use super::expiry::can_expire_early;
+use super::past::remove_past;
+use crate::domain::blocks::extents::stored_runs;
+use crate::domain::blocks::pieces::runs_of;
 use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_INTERIM_VERSIONS};
 use crate::domain::state::{CLOCK_TOLERANCE_MS, Change, Entry, PastEntry, Stamp};
-use crate::domain::tables::ReadTables;
+use crate::domain::tables::{ExpiryKey, ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;
 
 /// Returns the history entry directly before `past`, if it may be dropped because its successor `past` has ended, too.
@@ -122,4 +128,67 @@ fn keeps_versions<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<b
         directory = record.parent;
     }
     Ok(false)
+}
+
+/// Drops the versions that use a block for which `is_lost` holds, at a site that is restored from a backup without those
+/// blocks. The successor of a dropped version stands in for it. Versions that a snapshot or versioning keeps stay, so
+/// that `fsck` reports them. Returns the number of dropped versions.
+///
+/// # Errors
+/// Fails if the tables cannot be read or written.
+pub fn drop_lost_versions<T: Tables>(
+    tables: &mut T,
+    now: i64,
+    is_lost: &dyn Fn(Range<u64>) -> bool,
+) -> Result<u64, T::Error> {
+    let mut position = ExpiryKey::default();
+    let mut dropped = 0;
+    while let Some(key) = tables.next_to_expire(&position)? {
+        if let Some(past) = can_expire_early(tables, &key)?
+            && uses_any(tables, &past.entry, is_lost)?
+        {
+            remove_past(tables, now, key.directory, &key.name, &past)?;
+            stand_in(tables, key.directory, &key.name, &past)?;
+            dropped += 1;
+        }
+        position = key;
+    }
+    Ok(dropped)
+}
+
+fn uses_any<T: ReadTables>(
+    tables: &T,
+    file: &Entry,
+    is_lost: &dyn Fn(Range<u64>) -> bool,
+) -> Result<bool, T::Error> {
+    for used in runs_of(tables, file) {
+        for stored in stored_runs(tables, used?) {
+            let run = stored?.1.run;
+            if is_lost(run.first.0..run.first.0 + run.count) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Extends the file that followed `dropped` directly, if there is one, backward over the lifetime of `dropped`.
+fn stand_in<T: Tables>(
+    tables: &mut T,
+    directory: InodeId,
+    name: &str,
+    dropped: &PastEntry,
+) -> Result<(), T::Error> {
+    let follows = |next: &Entry| next.is_file() && next.first() == dropped.until;
+    let from = Some(dropped.entry.first());
+    let newer = tables.next_past(directory, name, dropped.until)?;
+    if let Some((_, mut next)) = newer.filter(|(found, next)| found == name && follows(&next.entry)) {
+        next.entry.origin.stands_in_from = from;
+        return tables.put_past(directory, name, &next);
+    }
+    if let Some(mut next) = tables.entry(directory, name)?.filter(follows) {
+        next.origin.stands_in_from = from;
+        tables.put_entry(directory, name, &next)?;
+    }
+    Ok(())
 }

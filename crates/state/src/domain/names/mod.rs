@@ -15,4 +15,4 @@ pub mod inodes;
 pub(super) mod links;
 pub(super) mod namespace;
 pub(super) mod rename;
-pub(super) mod restore;
+pub mod restore;

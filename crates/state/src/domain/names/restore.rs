@@ -39,10 +39,10 @@ use minfs_proto::object_keys::{IMPLICIT, LIFECYCLE, RESTORING, VERSION_MOMENTS, 
 use minfs_proto::refusals;
 
 use super::carry::{Operation, carry};
-use crate::domain::access::rights::real_path;
+use crate::domain::access::rights::{Access, real_path};
 use crate::domain::blocks::pieces::add_references;
 use crate::domain::blocks::replicas::discard_open_writes;
-use crate::domain::command::{Applied, AttributeChange, Outcome, Purpose, Refusal, Target};
+use crate::domain::command::{Applied, AttributeChange, ClientOp, Outcome, Purpose, Refusal, Target};
 use crate::domain::formats::{WITH_GUARDED_SETTINGS, WITH_INTERIM_VERSIONS, WITH_SAFE_UNDO};
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::unlinked;
@@ -335,6 +335,47 @@ fn find_lost<T: ReadTables>(
         }
     }
     Ok(None)
+}
+
+/// If `op` restores a file over an existing file, returns the file that it brings back, and the file that it replaces.
+/// The leader uses this to check that readable content is not replaced with lost content.
+///
+/// # Errors
+/// Fails if the tables cannot be read.
+pub fn replacement<T: ReadTables>(
+    tables: &T,
+    access: &Access,
+    op: &ClientOp,
+) -> Result<Option<[Entry; 2]>, T::Error> {
+    let (source, to) = match op {
+        ClientOp::Restore { from, to } if from == to => {
+            let lost = find_lost(tables, from.directory, &Vec::from_iter(from.path.names()))?;
+            (lost.map(|lost| lost.entry), to)
+        }
+        ClientOp::Copy {
+            from,
+            at,
+            to,
+            replace: true,
+            purpose: Purpose::Restore | Purpose::Undelete,
+        } => {
+            let place = place_at(tables, access.to(Right::Read), from, *at, LastLink::Keep)?;
+            (place.ok().and_then(|place| place.entry), to)
+        }
+        _ => return Ok(None),
+    };
+    let place = place_of(
+        tables,
+        access.to(Right::Write),
+        to,
+        Stamp::PRESENT,
+        LastLink::Keep,
+    )?;
+    let present = place.ok().and_then(|place| place.entry);
+    Ok(source
+        .zip(present)
+        .map(<[Entry; 2]>::from)
+        .filter(|both| both.iter().all(Entry::is_file)))
 }
 
 /// Restores the entry that was last deleted at `from`, or the previous version of an existing file, to the path `to`.

@@ -153,6 +153,56 @@ pub enum GarbageReason {
     Orphaned,
 }
 
+/// The writers' checksums of [`ChecksumPage::BLOCKS`] consecutive blocks. The key of the record is the number of its
+/// first block, divided by that constant.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChecksumPage {
+    /// One bit for each block, from the lowest bit on. A set bit means that the block has a checksum.
+    present: u64,
+    /// One CRC-32C for each set bit.
+    checksums: Vec<u32>,
+}
+
+impl ChecksumPage {
+    /// The number of blocks in a page.
+    pub const BLOCKS: u64 = u64::BITS as u64;
+
+    /// Builds a page from its stored parts. Returns `None` unless there is one checksum for each bit in `present`.
+    pub fn from_parts(present: u64, checksums: Vec<u32>) -> Option<ChecksumPage> {
+        (checksums.len() == present.count_ones() as usize).then_some(ChecksumPage { present, checksums })
+    }
+
+    /// Returns the bits that say which blocks have a checksum, and those checksums.
+    pub fn parts(&self) -> (u64, &[u32]) {
+        (self.present, &self.checksums)
+    }
+
+    /// Returns the bit of `block`, and the position that its checksum has or would have.
+    fn place(&self, block: BlockId) -> (u64, usize) {
+        let bit = 1 << (block.0 % Self::BLOCKS);
+        (bit, (self.present & (bit - 1)).count_ones() as usize)
+    }
+
+    /// Returns the checksum of `block`, which must belong to this page.
+    pub fn get(&self, block: BlockId) -> Option<u32> {
+        let (bit, at) = self.place(block);
+        (self.present & bit != 0).then(|| self.checksums[at])
+    }
+
+    /// Sets or removes the checksum of `block`, which must belong to this page.
+    pub fn set(&mut self, block: BlockId, checksum: Option<u32>) {
+        let (bit, at) = self.place(block);
+        if self.present & bit != 0 {
+            self.checksums.remove(at);
+            self.present &= !bit;
+        }
+        if let Some(checksum) = checksum {
+            self.checksums.insert(at, checksum);
+            self.present |= bit;
+        }
+    }
+}
+
 /// A byte range of a patched block, and its location in a stored block. See
 /// [`extents`](crate::domain::blocks::extents).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,7 +22,9 @@ mod tests;
 mod user;
 mod version;
 
-pub use blocks::{BlockRun, Erasure, Extent, Garbage, GarbageReason, OpenWrite, UsedRun, WriteState};
+pub use blocks::{
+    BlockRun, ChecksumPage, Erasure, Extent, Garbage, GarbageReason, OpenWrite, UsedRun, WriteState,
+};
 pub use corrections::{CLOCK_TOLERANCE_MS, Corrections};
 pub use data_server::{ALL_OWN, DataServer, ServerMode, ServerStatus};
 pub use limits::{Reservation, Reserved};

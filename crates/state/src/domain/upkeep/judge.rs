@@ -353,6 +353,14 @@ impl<'j> Judgement<'j> {
         self.view
             .unrecorded()
             .filter(move |it| self.is_settled() && (it.scheme == scheme || is_spread()))
+            .inspect(move |_| {
+                let good = self.with(ReplicaState::Good).count();
+                assert!(
+                    good >= self.view.wanted,
+                    "block {} has only {good} good replicas or shards",
+                    self.view.block
+                );
+            })
     }
 }
 

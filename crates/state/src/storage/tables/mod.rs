@@ -24,6 +24,7 @@
 //! | `contents` | block | the inline content of a small block |
 //! | `mounts` | a kind, two numbers | sessions, pins, locks, and the names of files (see the module `mounts`) |
 //! | `extents` | patched block | the byte ranges of other blocks that make up the block |
+//! | `checksums` | block ÷ 64 | the writers' checksums of those 64 blocks |
 //! | `requests` | request id | the request's outcome, for answering retries |
 //! | `request_order` | sequence number | the time and id of a stored request |
 //! | `meta` | a fixed name | the counters, the applied index, the membership, or how far the history has expired |
@@ -31,7 +32,7 @@
 //! | `meta` | `~unreleased/NUMBER` | pieces of files whose block references have yet to be released |
 //! | `hashes` | `newest`, or a slot of a ring | the current state hash, or the hash after a recent log entry |
 //!
-//! States of older formats lack the tables `contents`, `mounts` and `extents`.
+//! States of older formats lack the tables `contents`, `mounts`, `extents` and `checksums`.
 //!
 //! # How the history is stored
 //!
@@ -104,7 +105,7 @@ const UNRELEASED: &[u8] = b"~unreleased/";
 
 /// The tables that the state hash covers. Their numbers, from 1 on in this order, are part of the hash: never change
 /// the order.
-const COVERED: [&str; 19] = [
+const COVERED: [&str; 20] = [
     "entries",
     "past",
     "expiry",
@@ -124,6 +125,7 @@ const COVERED: [&str; 19] = [
     "contents",
     "mounts",
     "extents",
+    "checksums",
 ];
 
 /// The table of state hashes.
@@ -151,10 +153,11 @@ pub struct Layout {
     requests: Table,
     request_order: Table,
     meta: Table,
-    /// This table and the next two are `None` in a Raft snapshot whose format is too old to contain them.
+    /// This table and the next three are `None` in a Raft snapshot whose format is too old to contain them.
     contents: Option<Table>,
     mounts: Option<Table>,
     extents: Option<Table>,
+    checksums: Option<Table>,
     hashes: HashTable,
 }
 
@@ -238,6 +241,7 @@ impl Layout {
             contents: next_if_any(),
             mounts: next_if_any(),
             extents: next_if_any(),
+            checksums: next_if_any(),
             hashes: HashTable::new(hashes.ok_or_else(missing)?),
         })
     }
@@ -264,6 +268,7 @@ impl Layout {
             contents,
             mounts,
             extents,
+            checksums,
             hashes: _,
         } = *self;
         let always = [
@@ -284,7 +289,12 @@ impl Layout {
             meta,
             rewrites,
         ];
-        always.into_iter().chain(contents).chain(mounts).chain(extents)
+        always
+            .into_iter()
+            .chain(contents)
+            .chain(mounts)
+            .chain(extents)
+            .chain(checksums)
     }
 
     /// Returns the table `mounts` for writing. Fails if the state lacks that table.

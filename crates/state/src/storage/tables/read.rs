@@ -15,8 +15,8 @@ use super::{
 };
 use crate::domain::command::RequestId;
 use crate::domain::state::{
-    Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Names, PastEntry, Piece, Session,
-    SessionId, Snapshot, Stamp, UsedRun, User,
+    ChecksumPage, Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Names, PastEntry, Piece,
+    Session, SessionId, Snapshot, Stamp, UsedRun, User,
 };
 use crate::domain::tables::{ExpiryKey, ReadTables, RequestRecord};
 use crate::storage::StorageError;
@@ -213,6 +213,15 @@ macro_rules! read_tables {
                 let found = self.layout.contents()?.get(self.txn(), &block.0.to_be_bytes())?;
                 self.count_record(found)?;
                 Ok(found.map(<[u8]>::to_vec))
+            }
+
+            fn checksum_page(&self, number: u64) -> Result<ChecksumPage, StorageError> {
+                // A state of an older format lacks the table, and has no sealed block.
+                let Some(table) = self.layout.checksums else {
+                    return Ok(ChecksumPage::default());
+                };
+                let found = table.get(self.txn(), &number.to_be_bytes())?;
+                found.map_or(Ok(ChecksumPage::default()), codec::decode_checksum_page)
             }
 
             fn moved(&self, block: BlockId) -> Result<Option<Vec<ServerId>>, StorageError> {

@@ -19,8 +19,8 @@ use super::{
 use crate::domain::command::RequestId;
 use crate::domain::formats::WITH_UNREWRITTEN_SSE_C;
 use crate::domain::state::{
-    Counters, DataServer, Directory, Entry, Extent, Garbage, HIDDEN, Hold, Names, PastEntry, Piece, Session,
-    SessionId, Snapshot, Stamp, UsedRun, User, WriteState,
+    ChecksumPage, Counters, DataServer, Directory, Entry, Extent, Garbage, HIDDEN, Hold, Names, PastEntry,
+    Piece, Session, SessionId, Snapshot, Stamp, UsedRun, User, WriteState,
 };
 use crate::domain::tables::{ExpiryKey, RequestRecord, Tables};
 use crate::encoding::OLDEST_FORMAT;
@@ -378,6 +378,16 @@ impl Tables for StateTxn<'_> {
     fn remove_content(&mut self, block: BlockId) -> Result<(), StorageError> {
         let contents = self.layout.contents()?;
         self.txn.delete(contents, &block.0.to_be_bytes())
+    }
+
+    fn put_checksum_page(&mut self, number: u64, page: &ChecksumPage) -> Result<(), StorageError> {
+        let missing = || StorageError::Corrupt("the table of checksums is missing".to_owned());
+        let table = self.layout.checksums.ok_or_else(missing)?;
+        if *page == ChecksumPage::default() {
+            return self.txn.delete(table, &number.to_be_bytes());
+        }
+        self.txn
+            .put(table, &number.to_be_bytes(), &codec::encode_checksum_page(page))
     }
 
     fn put_moved(&mut self, block: BlockId, servers: &[ServerId]) -> Result<(), StorageError> {

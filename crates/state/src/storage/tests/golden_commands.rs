@@ -278,6 +278,7 @@ fn writes() -> Vec<(ClientOp, Vec<u8>)> {
         }),
         staged,
         wishes: Default::default(),
+        block_checksums: Vec::new(),
     };
     // 4 plan { 1 block_size, 2 replication, 3 servers, packed }
     let plan = &nested(0x22, &[b"\x08\x04", b"\x10\x02", b"\x1a\x03\x09\xc8\x01"]);
@@ -292,6 +293,7 @@ fn writes() -> Vec<(ClientOp, Vec<u8>)> {
             ..AttributeChange::default()
         },
         condition,
+        block_checksums: Vec::new(),
     };
     // 2 inode, 3 size, 4 md5
     let content = b"\x10\x07\x18\xac\x02\x22\x02d4";
@@ -346,6 +348,7 @@ fn coded() -> (ClientOp, Vec<u8>) {
         }),
         staged: true,
         wishes: Default::default(),
+        block_checksums: Vec::new(),
     };
     // 4 plan { ..., 4 scheme }
     let plan = &nested(0x22, &[b"\x08\x04\x10\x02\x1a\x03\x01\x02\x03", b"\x20\x21"]);
@@ -368,6 +371,7 @@ fn verified() -> (ClientOp, Vec<u8>) {
         staged: None,
         attributes: AttributeChange::default(),
         condition: Condition::Any,
+        block_checksums: Vec::new(),
     };
     // 2 inode, 8 crc32c
     let bytes = nested(
@@ -430,6 +434,7 @@ fn composition() -> (ClientOp, Vec<u8>) {
             ..AttributeChange::default()
         },
         condition: Condition::Missing,
+        block_checksums: Vec::new(),
     };
     let source = &target_bytes(0x0a, "/b");
     let parts = [

@@ -11,6 +11,7 @@
 //! - [`inodes`] tests mount sessions, locks, hard links, and open files that are renamed or deleted, against a separate
 //!   model.
 //! - [`limits`] and [`quotas`] test how many resources one user can take.
+//! - [`checksums`] tests how blocks are sealed.
 //! - [`versions`] tests S3 object versions against a separate model.
 //! - [`patches`] tests the operations `Stage` and `Write` against a model of a file's bytes.
 //! - [`scans`], [`walk`] and [`objects`] test range reads of the tables, the walk over all files, and S3 object
@@ -35,6 +36,7 @@ use crate::domain::state::{Checksums, Counters, Entry, Garbage, GarbageReason, O
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::walk::{self as tree, LastLink};
 
+mod checksums;
 mod comparison;
 mod damage;
 mod directories;
@@ -279,6 +281,7 @@ fn allocate(raw: &str, size: u64, block_size: u64, servers: &[u32]) -> Op {
         }),
         staged: false,
         wishes: Default::default(),
+        block_checksums: Vec::new(),
     })
 }
 
@@ -312,6 +315,7 @@ fn join(raw: &str, sources: &[&str]) -> Op {
         checksums: Checksums::default(),
         attributes: AttributeChange::default(),
         condition: Condition::Any,
+        block_checksums: Vec::new(),
     })
 }
 
@@ -324,6 +328,7 @@ fn finalize(raw: &str, inode: u64, size: u64) -> Op {
         staged: None,
         attributes: AttributeChange::default(),
         condition: Condition::Any,
+        block_checksums: Vec::new(),
     })
 }
 

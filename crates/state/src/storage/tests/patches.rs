@@ -133,6 +133,8 @@ impl Mount {
             is_same_save: false,
             expected: Vec::new(),
             plan: self.plan(),
+            block_checksums: Vec::new(),
+            content_crc32c: None,
         }
     }
 

@@ -246,6 +246,7 @@ fn a_refusal_changes_only_the_applied_index() {
         plan: None,
         staged: false,
         wishes: Default::default(),
+        block_checksums: Vec::new(),
     });
     let unnamed = Op::Upkeep(UpkeepOp::RegisterDataServer {
         id: String::new(),
@@ -491,6 +492,7 @@ fn replicas_are_added_up_to_the_replication_of_the_file() {
         plan: Some(plan),
         staged: false,
         wishes: Default::default(),
+        block_checksums: Vec::new(),
     });
     apply_op(&mut storage, allocate).unwrap();
     let add = |block, to| {

@@ -1,10 +1,12 @@
 //! How many bytes a file takes in the state.
 
+use super::checksums::with_checksums;
 use super::*;
+use crate::domain::formats::WITH_BLOCK_CHECKSUMS;
 
 /// Writes files of one block with an MD5, in the order of their names, as `minfs put` does. The names have 12 characters.
 /// Returns the bytes that each file takes.
-fn bytes_per_file(count: u64) -> f64 {
+fn bytes_per_file(count: u64, is_sealed: bool) -> f64 {
     const BATCH: u64 = 256;
     let dir = tempfile::tempdir().unwrap();
     let mut storage = Storage::open(&StorageOptions {
@@ -12,6 +14,10 @@ fn bytes_per_file(count: u64) -> f64 {
         ..options(dir.path())
     })
     .unwrap();
+    if is_sealed {
+        let format = WITH_BLOCK_CHECKSUMS;
+        apply_op(&mut storage, UpkeepOp::RaiseFormat { format }.into()).unwrap();
+    }
     let bytes = |storage: &Storage| storage.reader().read(|view| view.bytes()).unwrap();
     let (empty, block_size) = (bytes(&storage), 4 << 20);
     for begin in (1..=count).step_by(BATCH as usize) {
@@ -25,6 +31,11 @@ fn bytes_per_file(count: u64) -> f64 {
         };
         let finalize = |n: u64| {
             let op = finalize_staged(&format!("/file-{n:07}"), n + 1, 1_000_000, n);
+            let op = if is_sealed {
+                with_checksums(op, n, [n as u32])
+            } else {
+                op
+            };
             with_md5(op, &format!("{n:032x}"))
         };
         // A millisecond for each batch.
@@ -39,14 +50,16 @@ fn bytes_per_file(count: u64) -> f64 {
 }
 
 #[test]
-fn a_file_takes_at_most_110_bytes_when_names_come_in_order() {
-    let bytes = bytes_per_file(5_000);
+fn a_file_takes_at_most_110_bytes_and_8_for_its_checksum_when_names_come_in_order() {
+    let bytes = bytes_per_file(5_000, false);
     assert!(bytes <= 110.0, "{bytes:.1} bytes a file");
+    let more = bytes_per_file(5_000, true) - bytes;
+    assert!((4.0..=8.0).contains(&more), "{more:.1} bytes for a checksum");
 }
 
 /// `cargo test -p minfs-state --lib bytes_of_200_000_files -- --ignored --nocapture`
 #[test]
 #[ignore = "a measurement"]
 fn bytes_of_200_000_files() {
-    println!("{:.1} bytes a file", bytes_per_file(200_000));
+    println!("{:.1} bytes a file", bytes_per_file(200_000, true));
 }

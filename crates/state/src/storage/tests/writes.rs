@@ -77,6 +77,7 @@ fn a_staged_allocation_is_refused_for_an_invalid_path() {
         plan: None,
         staged: true,
         wishes: Default::default(),
+        block_checksums: Vec::new(),
     });
     assert_refused(
         &mut storage,

@@ -57,6 +57,7 @@ impl Leader {
             checksums: Checksums::default(),
             attributes: AttributeChange::default(),
             condition: Condition::Any,
+            block_checksums: Vec::new(),
         };
         self.state.apply(Op::Client(compose)).unwrap();
     }

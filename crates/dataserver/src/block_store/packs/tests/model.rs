@@ -73,7 +73,7 @@ impl Trial {
         match step {
             Step::Put(sizes) => {
                 let blocks = self.blocks(sizes);
-                let results = wait(self.store.put_all(blocks.clone()));
+                let results = wait(self.store.put_unchecked(blocks.clone()));
                 results.into_iter().for_each(|result| result.unwrap());
                 self.model
                     .extend(blocks.into_iter().map(|(id, data)| (id.0, data.concat())));
@@ -88,7 +88,7 @@ impl Trial {
             Step::FailedPut(sizes) => {
                 let blocks = self.blocks(sizes);
                 fail_next_flush(&self.dir);
-                assert!(wait(self.store.put_all(blocks)).iter().all(Result::is_err));
+                assert!(wait(self.store.put_unchecked(blocks)).iter().all(Result::is_err));
             }
             Step::FailedDelete(id) => {
                 let packed = matches!(self.store.inner.index().get(BlockId(*id)), Some(State::Packed(_)));
@@ -131,7 +131,7 @@ impl Trial {
         } else {
             let blocks = self.blocks(put);
             possible.extend(blocks.iter().map(|(id, data)| (id.0, data.concat())));
-            wait(self.store.put_all(blocks));
+            wait(self.store.put_unchecked(blocks));
         }
         fs::create_dir_all(after.path().join(FOLDER)).unwrap();
         for number in packs(&self.dir) {

@@ -31,7 +31,10 @@ async fn write(packed_below: u64, size: usize, count: u64) -> (f64, f64) {
             for id in (1 + writer..=count).step_by(32) {
                 let writer = store.write(BlockId(id), data.len() as u64).unwrap();
                 let writer = writer.append(vec![data.clone()]).await.unwrap();
-                writer.finish().await.unwrap();
+                writer
+                    .finish(crate::block_store::Checksums::of(std::slice::from_ref(&data)))
+                    .await
+                    .unwrap();
             }
         })
     });

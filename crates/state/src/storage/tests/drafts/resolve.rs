@@ -119,6 +119,7 @@ impl Paths<'_> {
             staged: first.map(BlockId),
             attributes: AttributeChange::default(),
             condition: Condition::Any,
+            block_checksums: Vec::new(),
         }
     }
 
@@ -199,6 +200,7 @@ impl Paths<'_> {
                 plan,
                 staged,
                 wishes: Default::default(),
+                block_checksums: Vec::new(),
             },
             Draft::Finalize {
                 at,
@@ -332,6 +334,7 @@ impl Paths<'_> {
             plan: Some(plan),
             staged: true,
             wishes: Default::default(),
+            block_checksums: Vec::new(),
         };
         let finalize = ClientOp::Finalize {
             target,
@@ -341,6 +344,7 @@ impl Paths<'_> {
             staged: Some(BlockId(first)),
             attributes: AttributeChange::default(),
             condition: Condition::Any,
+            block_checksums: Vec::new(),
         };
         vec![allocate, finalize]
     }
@@ -353,6 +357,7 @@ fn compose(target: Target, parts: Vec<Part>, condition: Condition) -> ClientOp {
         checksums: Checksums::default(),
         attributes: AttributeChange::default(),
         condition,
+        block_checksums: Vec::new(),
     }
 }
 

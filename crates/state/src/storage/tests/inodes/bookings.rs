@@ -158,6 +158,8 @@ impl Mount {
                 servers: [1, 2].map(ServerId).into(),
                 scheme: None,
             }),
+            block_checksums: Vec::new(),
+            content_crc32c: None,
         };
         self.returned(rig, ClientOp::Write(Box::new(write)));
         true

@@ -134,6 +134,8 @@ impl Model {
                         servers: vec![ServerId(1)],
                         scheme: None,
                     }),
+                    block_checksums: Vec::new(),
+                    content_crc32c: None,
                 };
                 let written = rig.step(session, ClientOp::Write(Box::new(write)).into());
                 match written.map_err(reason_of) {

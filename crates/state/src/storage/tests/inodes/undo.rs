@@ -77,6 +77,8 @@ fn write(file: &Handle, content: Option<&'static str>, amends: bool, is_same_sav
             servers: [1, 2].map(ServerId).into(),
             scheme: None,
         }),
+        block_checksums: Vec::new(),
+        content_crc32c: None,
     })))
 }
 

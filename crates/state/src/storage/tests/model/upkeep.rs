@@ -59,6 +59,7 @@ impl Model {
             | UpkeepOp::RequireEncryption(_)
             | UpkeepOp::SetDataServerEncryption { .. }
             | UpkeepOp::SetStorage { .. }
+            | UpkeepOp::SealBlocks { .. }
             | UpkeepOp::PlaceBlocks { .. } => {
                 panic!("tested by example")
             }

@@ -112,6 +112,7 @@ impl Model {
 
     pub(super) fn finalize(&self, at: Moment, op: &ClientOp) -> Changed {
         let ClientOp::Finalize {
+            block_checksums: _,
             target,
             inode,
             size,
@@ -267,6 +268,7 @@ impl Model {
 
     pub(super) fn compose(&self, at: Moment, op: &ClientOp) -> Changed {
         let ClientOp::Compose {
+            block_checksums: _,
             target,
             parts,
             checksums,

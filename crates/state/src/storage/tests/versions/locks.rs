@@ -256,6 +256,8 @@ impl World {
                     servers: [1, 2].map(ServerId).into(),
                     scheme: None,
                 }),
+                block_checksums: Vec::new(),
+                content_crc32c: None,
             })),
         };
         self.session.1 += 1;

@@ -1,0 +1,77 @@
+//! Compares the answers of DataServers with the writer's checksum. Every transport calls [`check`] before it delivers
+//! a byte.
+//!
+//! An answer carries two things. The checksums of the bytes that were sent reveal damage on the way. The
+//! [remainder](minfs_proto::checksum::remainder) ties those checksums to the one in the metadata, and so reveals a
+//! replica that is wrong but consistent in itself.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use minfs_proto::blocks::GetChecksumsRequest;
+use minfs_proto::checksum;
+use minfs_proto::ids::BlockId;
+use minfs_proto::v1::Block;
+use tokio::time::timeout;
+
+use crate::files::data_servers::{DataServers, ReadFailure};
+
+/// How long a reader waits while a DataServer checks a replica whose answer has failed.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns whether `range` of the stored replica or shard `block` is the whole block, so that it needs no remainder.
+pub(in crate::files) fn is_whole_block(block: &Block, range: &Range<u64>) -> bool {
+    *range == (0..block.size) && BlockId(block.id).shard().is_none()
+}
+
+/// Checks that the bytes `range` of the replica or shard `block`, whose CRC-32C is `crc32c`, are the writer's.
+/// `remainder` is what the DataServer has sent. A block that is not sealed passes.
+pub(in crate::files) fn check(
+    block: &Block,
+    range: &Range<u64>,
+    crc32c: u32,
+    remainder: Option<u32>,
+) -> Result<(), ReadFailure> {
+    let Some(expected) = block.crc32c else {
+        return Ok(());
+    };
+    let sent = if is_whole_block(block, range) {
+        0
+    } else {
+        remainder.ok_or(ReadFailure::Unproven)?
+    };
+    if sent != checksum::remainder(expected, crc32c, block.size - range.end) {
+        let id = BlockId(block.id).whole();
+        return Err(ReadFailure::Mismatch(format!(
+            "block {id} does not match its writer's checksum"
+        )));
+    }
+    Ok(())
+}
+
+/// The failure for bytes that differ from the checksum with which the DataServer sent them.
+pub(in crate::files) fn damaged_on_the_way(block: u64, at: u64) -> ReadFailure {
+    ReadFailure::Mismatch(format!(
+        "block {} was damaged on its way, at byte {at}",
+        BlockId(block).whole()
+    ))
+}
+
+impl DataServers {
+    /// Tells the DataServer at `addr` that its answer for `block` has failed the check. It then quarantines a wrong
+    /// replica, and counts the failure for the operator.
+    pub(super) async fn report_mismatch(&self, addr: &str, block: &Block) {
+        log::debug!("the answer of {addr} for block {} fails its checksum", block.id);
+        self.mark_failed(addr);
+        let request = GetChecksumsRequest {
+            block_id: block.id,
+            ticket: block.ticket.clone(),
+            expected: block.crc32c,
+            has_failed: true,
+        };
+        if let Ok(mut server) = self.blocks(addr) {
+            // The read goes on elsewhere, whatever the DataServer finds.
+            let _ = timeout(REPORT_TIMEOUT, server.get_checksums(request)).await;
+        }
+    }
+}
